@@ -67,7 +67,7 @@ def _puts(before: str | None, after: str) -> list[txn.Operation]:
 
 def _balances(entries: Iterable[Any]) -> str | None:
     """Return the values of all accounts, and check their sum."""
-    balances = [entry[1].decode() for entry in entries]
+    balances = [value.decode() for _key, value, *_ in entries]
     if why := balance_error(balances):
         raise Violation("the sum of all accounts stays the same", why)
     return " ".join(balances) or None

@@ -16,7 +16,6 @@ from zraft.sim.damage_faults import DamageFaults
 from zraft.sim.link_faults import both_ways
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS
-from zraft.sim.options import FAULTS
 from zraft.sim.slow_faults import SlowFaults
 from zraft.sim.violation import Violation
 
@@ -39,7 +38,52 @@ class SimFaults(DamageFaults, SlowFaults):
         super().__init__(*arguments)
         self._kinds = self._shared.options.faults
         self._actions: dict[str, Callable[[SimMachine], str]] = {
-            kind: getattr(self, "_" + kind.replace("-", "_")) for kind in (*FAULTS, *self._kinds)
+            "kill-actor": self._kill_actor,
+            "crash-process": self._crash_process,
+            "crash-power": self._crash_power,
+            "crash-all": self._crash_all,
+            "partition": self._partition,
+            "one-way": self._one_way,
+            "isolate": self._isolate,
+            "partial": self._partial,
+            "flap": self._flap,
+            "loss-burst": self._loss_burst,
+            "pause-node": self._pause_node,
+            "pause-actor": self._pause_actor,
+            "clock-drift": self._clock_drift,
+            "slow-disk": self._slow_disk,
+            "stalled-disk": self._stalled_disk,
+            "full-disk": self._full_disk,
+            "failing-sync": self._failing_sync,
+            "bit-flip": self._bit_flip,
+            "snapshot-flip": self._snapshot_flip,
+            "covered-flip": self._covered_flip,
+            "lost-end": self._lost_end,
+            "damage": self._damage,
+            "damage-anywhere": self._damage_anywhere,
+            "wiped-disk": self._wiped_disk,
+            "replace": self._replace,
+            "crash-in-snapshot": self._crash_in_snapshot,
+            "thread-death": self._thread_death,
+            "kill-in-write": self._kill_in_write,
+            "one-link": self._one_link,
+            "lag": self._lag,
+            "stall-and-cut": self._stall_and_cut,
+            "cut-with-tail": self._cut_with_tail,
+            "clean-stop": self._clean_stop,
+            "transfer": self._transfer,
+            "members": self._members,
+            "members-at-once": self._members_at_once,
+            "unfit-joiner": self._unfit_joiner,
+            "rejoin": self._rejoin,
+            "crash-in-change": self._crash_in_change,
+            # Only profiles use the rest.
+            "leader-in-minority": self._leader_in_minority,
+            "change-after-transfer": self._change_after_transfer,
+            "slow-leader": self._slow_leader,
+            "slow-cluster": self._slow_cluster,
+            "busy-leader": self._busy_leader,
+            "slow-while-leading": self._slow_while_leading,
         }
         self._wiped_initial_members: set[str] = set()
 
@@ -73,7 +117,7 @@ class SimFaults(DamageFaults, SlowFaults):
     def _pick(self) -> SimMachine:
         """Pick a random target machine, with a bias toward the leader."""
         shared = self._shared
-        leader = max(shared.invariants.leader_of.items(), default=(0, ""))[1]
+        _, leader = max(shared.invariants.leader_of.items(), default=(0, ""))
         name = leader if leader and self._rng.random() < 0.35 else self._rng.choice(shared.names)
         return self._network.machines[name]
 

@@ -23,7 +23,7 @@ Pairs = list[tuple[str, str]]  # each is (sender, receiver)
 
 
 class LinkFaults:
-    """Injects network faults. Each fault has a method of its name that returns a description, or "" if skipped."""
+    """Injects network faults. The method of each fault returns a description, or "" if skipped."""
 
     def __init__(
         self,

@@ -141,7 +141,7 @@ class MemberFaults(LinkFaults):
             return self._add(node, rng.random() < 0.3) if node else None
         if dice < 0.7:
             return self._draw_set(members)
-        leader = max(self._shared.invariants.leader_of.items(), default=(0, ""))[1]
+        _, leader = max(self._shared.invariants.leader_of.items(), default=(0, ""))
         node = leader if leader and rng.random() < 0.35 else rng.choice(list(members.members))
         return self._remove(node)
 

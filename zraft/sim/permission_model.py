@@ -19,7 +19,7 @@ def is_permitted(permissions: Permissions, op: int, arguments: Sequence[Any], fo
         if isinstance(element, Put):
             return element.key.startswith(permissions.write.prefixes) and element.lease not in foreign_leases
         space = permissions.write if isinstance(element, Delete) else permissions.read
-        start, end = element[:2]
+        start, end = element.start, element.end
         return (end is not None and end <= start) or any(
             start.startswith(prefix) and (end == prefix_end(prefix) or (end or b"").startswith(prefix))
             for prefix in space.prefixes

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from zraft.statemachine import quota
 from zraft.statemachine.contents import LEASE_BYTES
@@ -13,9 +13,11 @@ Values = Mapping[bytes, tuple[bytes, int] | None]
 
 
 def usage(values: Values) -> int:
-    return sum(
-        quota.KEY_BYTES + len(key) + len(state[0]) + 8 * bool(state[1]) for key, state in values.items() if state
-    )
+    return sum(quota.KEY_BYTES + len(key) + len(value) + 8 * bool(lease) for key, (value, lease) in _present(values))
+
+
+def _present(values: Values) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
+    return ((key, state) for key, state in values.items() if state)
 
 
 class QuotaModel:
@@ -29,7 +31,7 @@ class QuotaModel:
 
     def end_entry(self, values: Values, lease_count: int, quota_bytes: int) -> None:
         self._lease_bytes = lease_count * LEASE_BYTES
-        self._leases_with_keys = {state[1] for state in values.values() if state}
+        self._leases_with_keys = {lease for _, (_, lease) in _present(values)}
         used = usage(values) + self._lease_bytes
         inherited = min(used, self._reserve_start) if quota_bytes == self.quota_bytes else used
         self.quota_bytes, self._reserve_start = quota_bytes, max(quota_bytes, inherited)
@@ -46,7 +48,7 @@ class QuotaModel:
         after = usage({**values, **changed})
         if after + self._lease_bytes <= self.quota_bytes:
             return None
-        leased = {key: state for key, state in changed.items() if state and state[1]}
+        leased = {key: (value, lease) for key, (value, lease) in _present(changed) if lease}
         privileged = {key: state for key, state in leased.items() if _is_lock_or_claim(key, *state)}
         empty = {lease for key, (_, lease) in leased.items() if key not in privileged} - self._leases_with_keys
         share = self._share_of_reserve(after)

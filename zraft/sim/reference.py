@@ -34,6 +34,15 @@ class KeyState(NamedTuple):
     modified: int = 0
 
 
+class KeyChange(NamedTuple):
+    """A change of one key. An absent key has the value None."""
+
+    revision: int
+    key: bytes
+    value: bytes | None
+    previous: bytes | None
+
+
 ABSENT = KeyState()
 
 _COMMANDS_OF_LEVEL_1 = (Op.SET, Op.DELETE, Op.CAS)
@@ -57,14 +66,14 @@ class Reference:
     Attributes:
         level: The feature level.
         revision_at: The store's revision after each log index.
-        changes: Every change as (revision, key, value, previous value). An absent key has the value None.
+        changes: Every change, in order.
         leases: The TTL and the expiry in log time, by lease ID.
         ended_leases: The log index at which each lease expired or was revoked.
     """
 
     def __init__(self) -> None:
         self.revision_at = [0]
-        self.changes: list[tuple[int, bytes, bytes | None, bytes | None]] = []
+        self.changes: list[KeyChange] = []
         self.leases: dict[int, tuple[int, int]] = {}
         self.ended_leases: dict[int, int] = {}
         self._revision = 0
@@ -219,7 +228,7 @@ class Reference:
             self._detached.add(old.lease)
             if new is not None:
                 self._values[key] = KeyState(*new, old.created or self._revision, old.version + 1, self._revision)
-            self.changes.append((self._revision, key, None if new is None else new[0], old.value))
+            self.changes.append(KeyChange(self._revision, key, self._values.get(key, ABSENT).value, old.value))
 
     def _end_lease(self, ended: int) -> None:
         del self.leases[ended]

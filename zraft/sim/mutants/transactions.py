@@ -34,7 +34,7 @@ def _range_keeps_a_key(original: Any, self: Any, start: bytes, end: bytes | None
 def _splits_a_transaction(original: Any, self: History, *arguments: Any) -> ChangeBatch:
     """Ends a watch response in the middle of a transaction."""
     batch = original(self, *arguments)
-    revisions = [change[2] for change in batch.changes]
+    revisions = [revision for _, _, revision, *_ in batch.changes]
     return ChangeBatch(batch.changes[:-1], batch.revision) if len(set(revisions)) < len(revisions) else batch
 
 

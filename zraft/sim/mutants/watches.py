@@ -12,7 +12,7 @@ from zraft.statemachine.history import ChangeBatch, History
 
 @mutant("watch-answers-too-far", "every-change-once")
 @instead_of(History, "since")
-def _answers_too_far(original: Any, self: History, *arguments: Any) -> ChangeBatch:
+def _responds_too_far(original: Any, self: History, *arguments: Any) -> ChangeBatch:
     """Omits changes from a watch response but still reports its full revision."""
     batch = original(self, *arguments)
     return ChangeBatch(batch.changes[:3], batch.revision)
