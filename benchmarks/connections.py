@@ -36,7 +36,14 @@ class ZraftConnections(Zraft):
         self._loader = build([need("gcc", "gcc libzmq3-dev"), "-O2", "-o", target, source, "-lzmq"], source, target)
 
     def load(self, cell: Cell) -> Loaded:
-        arguments = (cell.operation, cell.in_flight, self.keys, VALUE_BYTES, cell.warm_up_s, cell.duration_s)
+        arguments = (
+            cell.operation,
+            cell.in_flight,
+            self.keys,
+            VALUE_BYTES,
+            cell.warm_up_seconds,
+            cell.duration_seconds,
+        )
         return run_generator([self._loader, self.cluster.leader().endpoint, *map(str, arguments)], cell)
 
 

@@ -86,7 +86,7 @@ class ZraftCoordination(Zraft):
     def load(self, cell: Cell) -> Loaded:
         try:
             return asyncio.run(
-                asyncio.wait_for(self._coordinate(cell), cell.warm_up_s + cell.duration_s + TIMEOUT_SECONDS)
+                asyncio.wait_for(self._coordinate(cell), cell.warm_up_seconds + cell.duration_seconds + TIMEOUT_SECONDS)
             )
         except asyncio.TimeoutError:
             raise RuntimeError(f"zraft: the {cell.operation} load timed out") from None

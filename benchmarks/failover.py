@@ -44,7 +44,7 @@ class TunedEtcd(Etcd):
 STORES = {store.name: store for store in (Zraft, Etcd, TunedEtcd)}
 
 
-def outage_s(store: Zraft | Etcd, fault: signal.Signals) -> float:
+def outage_seconds(store: Zraft | Etcd, fault: signal.Signals) -> float:
     acknowledged: list[float] = []
 
     def attempt() -> None:
@@ -77,7 +77,7 @@ def outage_s(store: Zraft | Etcd, fault: signal.Signals) -> float:
 @subset_option("--stores", *STORES)
 def main(rounds: int, faults: list[str], stores: list[str]) -> None:
     columns = (
-        Column("failover, ms", "outage_s", 1000),
+        Column("failover, ms", "outage_seconds", 1000),
         Column("min election timeout, ms", "minimum"),
         Column("max election timeout, ms", "maximum"),
         Column("heartbeat, ms", "heartbeat"),
@@ -88,7 +88,7 @@ def main(rounds: int, faults: list[str], stores: list[str]) -> None:
         timeouts = {"minimum": minimum, "maximum": maximum, "heartbeat": store.heartbeat_ms}
         for fault in faults:
             with running(store):
-                results.add((fault, store.name), {"outage_s": outage_s(store, FAULTS[fault]), **timeouts})
+                results.add((fault, store.name), {"outage_seconds": outage_seconds(store, FAULTS[fault]), **timeouts})
     click.echo(results.table())
 
 

@@ -34,7 +34,7 @@ from zraft.bench.load import key_of
 STORES = {"zraft": Zraft, "etcd": Etcd}
 SETTLE_SECONDS = 1.0
 COLUMNS = (
-    Column("restart, s", "restart_s", decimals=2),
+    Column("restart, s", "restart_seconds", decimals=2),
     Column("RSS after fill, bytes/key", "filled_rss"),
     Column("of which anonymous", "filled_anonymous"),
     Column("RSS after restart, bytes/key", "restarted_rss"),
@@ -58,7 +58,7 @@ class Filled:
         store, began = self.store, time.monotonic()
         store.relaunch()
         eventually(f"{store.name} returns the last key", lambda: store.has(key_of(store.keys - 1)))
-        sample = {"restart_s": time.monotonic() - began, **self._filled, **self._memory("restarted")}
+        sample = {"restart_seconds": time.monotonic() - began, **self._filled, **self._memory("restarted")}
         store.kill()
         return sample
 

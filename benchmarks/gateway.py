@@ -28,11 +28,11 @@ CPU_BY_PROCESS = (Column("gateway CPU, µs/op", "gateway_us"), Column("node CPU,
 
 def sample(store: Etcd, cell: Cell) -> dict[str, Any]:
     gateway = [store.processes[0].pid] if isinstance(store, Gateway) else []
-    before = machine.cpu_s(gateway)
+    before = machine.cpu_seconds(gateway)
     result = measure(store, cell)
     if result["errors"] or not result["ops_per_s"]:
         raise click.ClickException(f"{store.name}: requests failed or timed out; {store.last_log_line()}")
-    gateway_us = (machine.cpu_s(gateway) - before) * 1e6 / result["total"]
+    gateway_us = (machine.cpu_seconds(gateway) - before) * 1e6 / result["total"]
     return {**result, "gateway_us": gateway_us, "nodes_us": result["nodes_cpu_s_per_1000"] * 1000 - gateway_us}
 
 

@@ -12,7 +12,7 @@ QUIET_CORES = 0.25
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
-def cpu_s(pids: Iterable[int]) -> float:
+def cpu_seconds(pids: Iterable[int]) -> float:
     """Return the CPU seconds used by these processes, including threads that have exited."""
     total = 0
     for pid in pids:

@@ -25,9 +25,9 @@ class Recorder:
     """Collects the latencies of the operations that complete between the warm-up and the end of a cell."""
 
     def __init__(self, cell: Cell) -> None:
-        self._start = time.perf_counter() + cell.warm_up_s
-        self._end = self._start + cell.duration_s
-        self._cpu_s = time.process_time()
+        self._start = time.perf_counter() + cell.warm_up_seconds
+        self._end = self._start + cell.duration_seconds
+        self._cpu_seconds = time.process_time()
         self._measured: list[float] = []
         self._unmeasured: list[float] = []
 
@@ -45,11 +45,11 @@ class Recorder:
             self.record(began)
 
     def result(self) -> Loaded:
-        cpu_s, count = time.process_time() - self._cpu_s, len(self._measured)
+        cpu_seconds, count = time.process_time() - self._cpu_seconds, len(self._measured)
         ordered = sorted(self._measured) or [0.0]
         p50, p99 = (ordered[int((len(ordered) - 1) * share)] for share in (0.5, 0.99))
         rate = count / (self._end - self._start)
-        return Loaded(rate, p50, p99, None, ordered[-1], 0, count + len(self._unmeasured), cpu_s)
+        return Loaded(rate, p50, p99, None, ordered[-1], 0, count + len(self._unmeasured), cpu_seconds)
 
 
 def _random_key() -> bytes:

@@ -21,7 +21,7 @@ from itertools import count, cycle, product
 from statistics import median
 
 import click
-from machine import cpu_s
+from machine import cpu_seconds
 from rounds import Benchmark, log
 
 from zraft import Client
@@ -47,15 +47,15 @@ class Task:
     """An action that repeats. After a delay it continues at its normal pace, so that a busy machine sees no bursts."""
 
     name: str
-    interval_s: float
+    interval_seconds: float
     action: Callable[[], object]
-    due_s: float = 0.0
+    due_seconds: float = 0.0
     runs: int = 0
 
     def run(self) -> None:
         self.action()
         self.runs += 1
-        self.due_s = max(self.due_s + self.interval_s, time.monotonic())
+        self.due_seconds = max(self.due_seconds + self.interval_seconds, time.monotonic())
 
 
 def visit(endpoints: Sequence[str], number: int, crash: bool) -> None:
@@ -109,9 +109,9 @@ class Soak:
 
 
 def run_tasks(tasks: Sequence[Task], seconds: float) -> None:
-    end_s = time.monotonic() + seconds
-    while (task := min(tasks, key=lambda task: task.due_s)).due_s < end_s:
-        time.sleep(max(0.0, task.due_s - time.monotonic()))
+    end_seconds = time.monotonic() + seconds
+    while (task := min(tasks, key=lambda task: task.due_seconds)).due_seconds < end_seconds:
+        time.sleep(max(0.0, task.due_seconds - time.monotonic()))
         task.run()
 
 
@@ -154,7 +154,7 @@ def main(minutes: float) -> None:
                 Task("actor kills", 8.0, soak.kill_actor),
             ]
             run_tasks([Task("samples", seconds / SAMPLES, soak.sample), *load], seconds)
-        cores = cpu_s([os.getpid(), *(node.pid for node in cluster.running if node.pid)]) / seconds
+        cores = cpu_seconds([os.getpid(), *(node.pid for node in cluster.running if node.pid)]) / seconds
         complaints = cluster.complaints()
     flat = report(soak.samples, minutes)
     click.echo(f"{', '.join(f'{task.runs:,} {task.name}' for task in load)}; {cores:.2f} cores")

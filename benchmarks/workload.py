@@ -26,8 +26,8 @@ class Cell(NamedTuple):
 
     operation: str
     in_flight: int
-    warm_up_s: float
-    duration_s: float
+    warm_up_seconds: float
+    duration_seconds: float
 
 
 class Loaded(NamedTuple):
@@ -58,9 +58,9 @@ class Store(Protocol):
 def measure(peer: Store, cell: Cell, load: Callable[[Cell], Loaded] | None = None) -> dict[str, Any]:
     """Run `load` or the store's own generator, and return the result with the CPU time of nodes, client and others."""
     pids = peer.pids()
-    nodes, busy, began = machine.cpu_s(pids), cpu.of_machine(), time.monotonic()
+    nodes, busy, began = machine.cpu_seconds(pids), cpu.of_machine(), time.monotonic()
     loaded = (load or peer.load)(cell)
-    nodes, wall_s = machine.cpu_s(pids) - nodes, time.monotonic() - began
+    nodes, wall_seconds = machine.cpu_seconds(pids) - nodes, time.monotonic() - began
     busy = cpu.of_machine() - busy
     thousands = max(loaded.total, 1) / 1000
     client = loaded.client_cpu_s or 0.0
@@ -71,7 +71,7 @@ def measure(peer: Store, cell: Cell, load: Callable[[Cell], Loaded] | None = Non
         **loaded._asdict(),
         "nodes_cpu_s_per_1000": nodes / thousands,
         "client_cpu_s_per_1000": None if loaded.client_cpu_s is None else client / thousands,
-        "others_cores": max(0.0, busy - nodes - client) / wall_s,
+        "others_cores": max(0.0, busy - nodes - client) / wall_seconds,
     }
 
 
@@ -82,7 +82,7 @@ def run_generator(command: Sequence[str | Path], cell: Cell, **environment: str)
         [str(word) for word in command],
         capture_output=True,
         text=True,
-        timeout=cell.warm_up_s + cell.duration_s + TIMEOUT_SECONDS,
+        timeout=cell.warm_up_seconds + cell.duration_seconds + TIMEOUT_SECONDS,
         env={**os.environ, **environment},
     )
     after = resource.getrusage(resource.RUSAGE_CHILDREN)

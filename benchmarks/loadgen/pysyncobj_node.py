@@ -67,18 +67,18 @@ class Loader:
         self.total = self.errors = 0
         self.is_done = threading.Event()
 
-    def run(self, in_flight: int, warm_up_s: float, duration_s: float) -> dict[str, Any]:
-        self.from_s = time.perf_counter() + warm_up_s
-        self.end_s = self.from_s + duration_s
+    def run(self, in_flight: int, warm_up_seconds: float, duration_seconds: float) -> dict[str, Any]:
+        self.from_seconds = time.perf_counter() + warm_up_seconds
+        self.end_seconds = self.from_seconds + duration_seconds
         self.running = in_flight
         for _ in range(in_flight):
             self.begin()
-        self.is_done.wait(warm_up_s + duration_s + TIMEOUT_SECONDS)
+        self.is_done.wait(warm_up_seconds + duration_seconds + TIMEOUT_SECONDS)
         found = sorted(self.latencies)
         p50, p99, p999, longest = (
             found[int(share * (len(found) - 1))] if found else 0 for share in (0.5, 0.99, 0.999, 1)
         )
-        rate = len(found) / duration_s if duration_s else 0.0
+        rate = len(found) / duration_seconds if duration_seconds else 0.0
         metrics = {"ops_per_s": rate, "p50_us": p50, "p99_us": p99, "p999_us": p999, "max_us": longest}
         return {**metrics, "errors": self.errors, "total": self.total}
 
@@ -88,7 +88,7 @@ class Loader:
         if self.to_fill is not None:
             key = next(self.to_fill, None)
         else:
-            key = random.randrange(self.plan["keys"]) if began < self.end_s else None
+            key = random.randrange(self.plan["keys"]) if began < self.end_seconds else None
         if key is None:
             self.running -= 1
             if not self.running:
@@ -100,7 +100,7 @@ class Loader:
             self.total += 1
             if error:
                 self.errors += 1
-            elif self.from_s <= now < self.end_s:
+            elif self.from_seconds <= now < self.end_seconds:
                 self.latencies.append((now - began) * 1e6)
             self.begin()
 
@@ -114,7 +114,7 @@ def handle(store: Store, plan: dict[str, Any], request: dict[str, Any]) -> dict[
         return {"leader": str(leader), "is_ready": store.isReady(), "leads": str(leader) == plan["address"]}
     if do == "fill":
         return Loader(store, plan, range(plan["keys"])).run(request["in_flight"], 0.0, 0.0)
-    return Loader(store, plan, None).run(request["in_flight"], request["warm_up_s"], request["duration_s"])
+    return Loader(store, plan, None).run(request["in_flight"], request["warm_up_seconds"], request["duration_seconds"])
 
 
 def main() -> None:

@@ -81,10 +81,10 @@ class Etcd(Peer):
         self.leader = eventually("etcd has a leader", self._find_leader)
         return self.processes[self._clients.index(self.leader)].pid
 
-    def writer(self, timeout_s: float) -> Callable[[], object]:
+    def writer(self, timeout_seconds: float) -> Callable[[], object]:
         """Return a function that writes one key through a follower."""
         fields = {"key": b64encode(b"probe").decode()}
-        return lambda: _post(self._clients[self._clients.index(self.leader) - 1], "kv/put", fields, timeout_s)
+        return lambda: _post(self._clients[self._clients.index(self.leader) - 1], "kv/put", fields, timeout_seconds)
 
     def has(self, key: bytes) -> bool:
         """Return whether any member finds the key with a linearizable read."""
@@ -116,8 +116,8 @@ class Etcd(Peer):
         command = self.generator(
             op=operation,
             inflight=cell.in_flight,
-            warmup=cell.warm_up_s,
-            duration=cell.duration_s,
+            warmup=cell.warm_up_seconds,
+            duration=cell.duration_seconds,
             keys=self.keys,
             value=VALUE_BYTES,
             **options,
@@ -125,8 +125,8 @@ class Etcd(Peer):
         return run_generator(command, cell)
 
 
-def _post(address: str, method: str, fields: dict[str, str], timeout_s: float) -> dict[str, Any]:
+def _post(address: str, method: str, fields: dict[str, str], timeout_seconds: float) -> dict[str, Any]:
     request = urllib.request.Request(f"{address}/v3/{method}", json.dumps(fields).encode())
-    with urllib.request.urlopen(request, timeout=timeout_s) as response:
+    with urllib.request.urlopen(request, timeout=timeout_seconds) as response:
         document: dict[str, Any] = json.load(response)
         return document

@@ -45,9 +45,9 @@ class Zraft(Peer):
         assert pid is not None
         return pid
 
-    def writer(self, timeout_s: float) -> Callable[[], object]:
+    def writer(self, timeout_seconds: float) -> Callable[[], object]:
         """Return a function that writes one key through a client of the whole cluster."""
-        client = self._cleanup.enter_context(self.cluster.client(timeout_s))
+        client = self._cleanup.enter_context(self.cluster.client(timeout_seconds))
         return lambda: client.set("probe", "")
 
     def has(self, key: bytes) -> bool:
@@ -61,7 +61,7 @@ class Zraft(Peer):
 
     def fill(self) -> None:
         workload = Workload("put", 1.0, 1, 1, 0.0, self.keys, VALUE_BYTES, 0.0, 0.0)
-        with Clients(workload.plans(self.cluster.endpoints, time.time_ns(), True)) as clients:
+        with Clients(workload.plans(self.cluster.endpoints, time.time_ns())) as clients:
             clients.begin(time.monotonic() + LEAD_SECONDS)
             clients.results()
 

@@ -49,8 +49,6 @@ class Plan(NamedTuple):
     """Operations per second for an open loop, or 0 for a closed loop."""
     keys: int
     """Number of keys. Each operation uses a random one."""
-    fill: bool
-    """Whether to write all keys first."""
     value_bytes: int
     duration_s: float
     """The length of the measurement, excluding the warm-up."""
@@ -73,22 +71,16 @@ class Outcome:
 
     Attributes:
         completed: Successful operations within the measurement period.
-        answered: All finished operations, including the warm-up.
-        cpu_s: Client CPU time, including the warm-up.
         seconds: Latencies by operation kind, for each second of the measurement.
     """
 
     def __init__(self) -> None:
         self.completed = 0
-        self.answered = 0
-        self.cpu_s = 0.0
         self.errors: Counter[str] = Counter()
         self.seconds: dict[int, dict[str, Histogram]] = {}
 
     def add(self, other: Outcome) -> None:
         self.completed += other.completed
-        self.answered += other.answered
-        self.cpu_s += other.cpu_s
         self.errors.update(other.errors)
         for second, kinds in other.seconds.items():
             _add_kinds(self.seconds.setdefault(second, _histograms()), kinds)
@@ -148,7 +140,7 @@ class Load:
     def fill(self) -> Iterator[Request]:
         """Yield puts of this client's share of all keys, but at least one, so that the client finds the leader."""
         yield requests.set_key(key_of(self.plan.client % self.plan.keys), self._value)
-        for number in range(self.plan.client, self.plan.keys * self.plan.fill, self.plan.clients):
+        for number in range(self.plan.client, self.plan.keys, self.plan.clients):
             yield requests.set_key(key_of(number), self._value)
 
     def begin(self, start: float) -> None:
@@ -163,8 +155,9 @@ class Load:
         if error is not None:
             self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
             return
+        _, revision = response
         for _ in range(self.plan.watches):
-            self._watch(WatchPosition(KEY_PREFIX, True, response[1]))
+            self._watch(WatchPosition(KEY_PREFIX, True, revision))
 
     def _watch(self, position: WatchPosition) -> None:
         def on_changes(changes: Any, error: ZraftError | None) -> None:
@@ -219,7 +212,6 @@ class Load:
     def _on_done(self, kind: str, due: float, value: Any, error: ZraftError | None) -> None:
         now = self._clock()
         self._open -= 1
-        self.outcome.answered += 1
         self._record(kind, due, now, error)
 
     def _record(self, kind: str, due: float, now: float, error: ZraftError | None = None) -> None:

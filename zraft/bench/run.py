@@ -27,9 +27,7 @@ END_SECONDS = 5.0
 
 
 class Workload(NamedTuple):
-    """The combined workload of all clients. `name` is put, get, mixed or watch. See `load.Plan` for the other
-    fields.
-    """
+    """The workload of all clients. `name` is put, get, mixed or watch. See `load.Plan` for the other fields."""
 
     name: str
     put_share: float
@@ -42,8 +40,8 @@ class Workload(NamedTuple):
     warm_up_s: float
     watches: int = 0
 
-    def plans(self, endpoints: Sequence[str], seed: int, fill: bool = True) -> list[Plan]:
-        """Split the workload into one plan per client. If `fill` is true, the clients write all keys first."""
+    def plans(self, endpoints: Sequence[str], seed: int) -> list[Plan]:
+        """Split the workload into one plan per client."""
         fields = {**self._asdict(), "rate": self.rate / self.clients}
         del fields["name"]
         share, more = divmod(self.in_flight, self.clients)
@@ -51,7 +49,7 @@ class Workload(NamedTuple):
         plans = []
         for client in range(self.clients):
             fields |= {"in_flight": share + (client < more), "watches": watches + (client < more_watches)}
-            plans.append(Plan(endpoints=tuple(endpoints), fill=fill, client=client, seed=seed, **fields))
+            plans.append(Plan(endpoints=tuple(endpoints), client=client, seed=seed, **fields))
         return plans
 
 
@@ -60,7 +58,7 @@ class Measured(NamedTuple):
 
     workload: Workload
     outcome: Outcome
-    wall_s: float
+    wall_seconds: float
     """The elapsed time between the two CPU samples."""
     nodes: dict[str, cpu.Times]
     clients: list[float]
@@ -76,19 +74,18 @@ class Measured(NamedTuple):
 
     def client_bound(self) -> list[str]:
         return [
-            f"client {number} used {seconds / self.wall_s:.0%} of a core: it may be the bottleneck, not the cluster"
+            f"client {number} used {seconds / self.wall_seconds:.0%} of a core: "
+            "it may be the bottleneck, not the cluster"
             for number, seconds in enumerate(self.clients, 1)
-            if seconds / self.wall_s >= CLIENT_BOUND
+            if seconds / self.wall_seconds >= CLIENT_BOUND
         ]
 
     def disturbance(self) -> float:
-        return max(0.0, self.others / self.wall_s)
+        return max(0.0, self.others / self.wall_seconds)
 
 
 class Clients:
-    """A context manager for the client processes. The constructor raises ZraftError if they cannot reach the
-    cluster.
-    """
+    """A context manager for the client processes. Creating it raises ZraftError if the cluster is unreachable."""
 
     def __init__(self, plans: Sequence[Plan]) -> None:
         self._processes = [
@@ -216,6 +213,6 @@ def measure(
     used = {name: cpu.difference(before.nodes[name], after.nodes.get(name, {})) for name in before.nodes}
     by_client = [late - early for early, late in zip(before.clients, after.clients, strict=True)]
     own = sum(by_client) + sum(seconds for times in used.values() for seconds in times.values())
-    wall_s = after.at - before.at
+    wall_seconds = after.at - before.at
     others = after.machine - before.machine - own
-    return Measured(workload, outcome, wall_s, used, by_client, others, (seen_before, seen_after))
+    return Measured(workload, outcome, wall_seconds, used, by_client, others, (seen_before, seen_after))

@@ -13,14 +13,12 @@ import json
 import random
 import sys
 import time
-from collections.abc import Iterator
 from typing import Any
 
 from zraft.bench.load import FILL_IN_FLIGHT, TIMEOUT_SECONDS, Load, Outcome, Plan
 from zraft.client.core.core import ClientCore
 from zraft.client.credentials import find_credentials
 from zraft.client.polling import ExactPolling
-from zraft.client.requests import Request
 from zraft.errors import ZraftError
 
 
@@ -37,8 +35,9 @@ class Worker:
         self.polling.send()
         self.polling.wait(until)
 
-    def do_all(self, wanted: Iterator[Request], in_flight: int) -> None:
-        """Run these set-up requests to completion. Raises the first ZraftError."""
+    def prepare(self) -> None:
+        """Write the keys, which also opens a connection and a session. Raises the first ZraftError."""
+        wanted = self.load.fill()
         failed: list[ZraftError] = []
         pending = 0
 
@@ -50,7 +49,7 @@ class Worker:
 
         request = next(wanted, None)
         while (pending or request is not None) and not failed:
-            while request is not None and pending < in_flight:
+            while request is not None and pending < FILL_IN_FLIGHT:
                 pending += 1
                 self.core.submit(request, time.monotonic() + 2 * TIMEOUT_SECONDS, on_done)
                 request = next(wanted, None)
@@ -58,21 +57,16 @@ class Worker:
         if failed:
             raise failed[0]
 
-    def prepare(self) -> None:
-        """Write the keys, which also opens a connection and a session. Raises ZraftError."""
-        self.do_all(self.load.fill(), FILL_IN_FLIGHT)
-
     def run(self, start: float) -> Outcome:
         load = self.load
         while time.monotonic() < start:
             self.turn(start)
         load.begin(start)
-        now, cpu_s = start, time.process_time()
+        now = start
         while not load.is_done(now):
             until = load.turn(now)
             self.turn(until)
             now = time.monotonic()
-        load.outcome.cpu_s = time.process_time() - cpu_s
         return load.outcome
 
     def close(self) -> None:

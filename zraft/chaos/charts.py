@@ -189,7 +189,7 @@ def _step(span: float) -> float:
 
 
 def _round_up(maximum: int) -> int:
-    power = 10 ** max(0, len(str(max(maximum, 1))) - 1)
+    power: int = 10 ** max(0, len(str(max(maximum, 1))) - 1)
     return next(power * factor // 2 for factor in (2, 3, 4, 6, 8, 10, 15, 20) if power * factor // 2 >= maximum)
 
 

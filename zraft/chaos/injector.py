@@ -125,7 +125,7 @@ class Injector:
             for _ in range(int(LEADER_SECONDS / POLL_SECONDS)):
                 leader = leader_of(self._watches)
                 if leader is not None:
-                    return (leader[0],)
+                    return (leader.node,)
                 await asyncio.sleep(POLL_SECONDS)
         return (drawn,)
 
@@ -151,9 +151,9 @@ class Injector:
     async def _stall(self, node: str, fault: Fault) -> bool:
         """Stall an actor, and return whether that succeeded. A node that is restarting is stalled once it responds."""
         end_s = self._clock() + fault.for_s
-        while (left_s := end_s - self._clock()) > 0:
-            if await self._watches[node].stall_actor(fault.parameters["actor"], left_s):
-                await asyncio.sleep(left_s)
+        while (left_seconds := end_s - self._clock()) > 0:
+            if await self._watches[node].stall_actor(fault.parameters["actor"], left_seconds):
+                await asyncio.sleep(left_seconds)
                 return True
             await asyncio.sleep(POLL_SECONDS)
         return False
@@ -183,7 +183,7 @@ class Injector:
                 await asyncio.sleep(POLL_SECONDS)
             # This does not wait for an election, because a short run has only one turn for damage.
             leader = leader_of(self._watches) if fault.whom == "leader" else None
-            node = Random(fault.draw).choice(names) if leader is None else leader[0]
+            node = Random(fault.draw).choice(names) if leader is None else leader.node
             file, repair = self.damager.inflict(fault, node)
             state = "stopped" if fault.parameters["stopped"] else "running"
             happened = Injected("damage", f"{fault.what} {file} of {state}", (node,), repair.start_s)
@@ -230,8 +230,8 @@ class Injector:
             watch = self._watches[turn.whom]
             actor = choose_victim(str(turn.parameters["actor"]), self._killable, watch.deaths)
             if watch.is_fresh and await watch.kill_actor(actor, int(turn.parameters["boundary"])):
-                now_s = self._clock()
-                self.injected.append(Injected("actors", actor, (turn.whom,), now_s, now_s))
+                now_seconds = self._clock()
+                self.injected.append(Injected("actors", actor, (turn.whom,), now_seconds, now_seconds))
             elif len(self._deferred_kills) < MAX_DEFERRED_KILLS:
                 self._deferred_kills.append(turn)
 

@@ -31,7 +31,8 @@ class JsonLines:
 
     def close(self) -> None:
         if self._streams is not None:
-            self._streams[1].close()
+            _, writer = self._streams
+            writer.close()
             self._streams = None
 
     async def _request(self, fields: dict[str, str]) -> dict[str, Any]:

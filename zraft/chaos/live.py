@@ -18,11 +18,11 @@ class LiveView:
     """A progress display. It writes to stderr, because stdout is reserved for the verdict."""
 
     def __init__(self, duration_s: float) -> None:
-        self._duration_s = duration_s
+        self._duration_seconds = duration_s
         self._in_place = sys.stderr.isatty()
         self._last = (time.monotonic(), 0)
-        self._per_s = 0.0
-        self._printed_s = -LINE_SECONDS
+        self._rate = 0.0
+        self._printed_seconds = -LINE_SECONDS
         self._printed_phase = ""
         self._height = 0
 
@@ -30,27 +30,27 @@ class LiveView:
         at, count = self._last
         if time.monotonic() - at >= 1.0:
             ended = sum(now.outcomes.values())
-            self._per_s = (ended - count) / (time.monotonic() - at)
+            self._rate = (ended - count) / (time.monotonic() - at)
             self._last = (time.monotonic(), ended)
         if self._in_place:
             self._redraw(now)
-        elif now.at_s - self._printed_s >= LINE_SECONDS or now.phase != self._printed_phase:
-            self._printed_s, self._printed_phase = now.at_s, now.phase
+        elif now.at_s - self._printed_seconds >= LINE_SECONDS or now.phase != self._printed_phase:
+            self._printed_seconds, self._printed_phase = now.at_s, now.phase
             click.echo("  ".join(self._parts(now)), err=True)
 
     def _parts(self, now: RunProgress) -> list[str]:
-        leader = f"{now.leader[0]} leads in term {now.leader[1]}" if now.leader else "no leader"
+        leader = f"{now.leader.node} leads in term {now.leader.term}" if now.leader else "no leader"
         faults = "; ".join(map(str, now.faults)) or "none"
         return [
-            f"{min(now.at_s, self._duration_s):5.1f}/{self._duration_s:g} s {now.phase}",
+            f"{min(now.at_s, self._duration_seconds):5.1f}/{self._duration_seconds:g} s {now.phase}",
             leader,
-            f"{self._per_s:,.0f} ops/s ({now.outcomes.get('ok', 0):,} ok, {now.outcomes.get('unknown', 0):,} unknown)",
+            f"{self._rate:,.0f} ops/s ({now.outcomes.get('ok', 0):,} ok, {now.outcomes.get('unknown', 0):,} unknown)",
             f"{now.injected} faults so far, active: {faults}",
         ]
 
     def _redraw(self, now: RunProgress) -> None:
         width = shutil.get_terminal_size().columns
-        done = min(BAR, int(BAR * now.at_s / self._duration_s))
+        done = min(BAR, int(BAR * now.at_s / self._duration_seconds))
         lines = [f"[{'#' * done:<{BAR}}]", *self._parts(now)]
         up = f"\x1b[{self._height}A" if self._height else ""
         # Truncate lines, because wrapping would make the display taller than `_height`.

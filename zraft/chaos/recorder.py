@@ -27,20 +27,20 @@ class Recorder:
 
         A canceled operation is also recorded, because it may have been applied.
         """
-        call_s = self._clock()
+        call_seconds = self._clock()
         try:
             result = _as_result(op, await response)
         except Unavailable:
-            self._record(RecordedOperation(client, op, key, args, None, call_s, self._clock(), "fail"))
+            self._record(RecordedOperation(client, op, key, args, None, call_seconds, self._clock(), "fail"))
             return None
         except (OutcomeUnknown, asyncio.CancelledError) as error:
             # A read has no side effects, so it can be recorded as a definite failure.
             outcome = "fail" if op == "get" else "unknown"
-            self._record(RecordedOperation(client, op, key, args, None, call_s, None, outcome))
+            self._record(RecordedOperation(client, op, key, args, None, call_seconds, None, outcome))
             if isinstance(error, asyncio.CancelledError):
                 raise
             return None
-        operation = RecordedOperation(client, op, key, args, result, call_s, self._clock(), "ok")
+        operation = RecordedOperation(client, op, key, args, result, call_seconds, self._clock(), "ok")
         self._record(operation)
         return operation
 

@@ -15,7 +15,7 @@ LABELS = {Holds.YES: "All checks passed", Holds.NO: "Violated", Holds.UNKNOWN: "
 
 
 def render(result: ChaosResult) -> str:
-    end_s = max(result.seen.healed_s, 1.0)
+    end_s = max(result.seen.healed_seconds, 1.0)
     seconds = result.seconds
     kinds = [kind for kind in charts.LANES if kind in result.plan.kinds]
     nodes = result.nodes
@@ -52,7 +52,7 @@ def _tiles(result: ChaosResult) -> str:
     succeeded = sum(second.ok for second in result.seconds)
     return tiles([
         (f"{len(result.operations):,}", "operations"),
-        (f"{succeeded / max(result.seen.healed_s, 1.0):,.0f}/s", "succeeded"),
+        (f"{succeeded / max(result.seen.healed_seconds, 1.0):,.0f}/s", "succeeded"),
         (f"{outcomes['unknown']:,}", "of unknown outcome"),
         (f"{len(result.seen.injected):,}", "faults"),
         (f"{gap.seconds:.2f} s", f"longest write outage, starting at {gap.start_s:.1f} s"),

@@ -39,13 +39,13 @@ class ChaosResult:
     @property
     def seconds(self) -> list[statistics.Second]:
         """Per-second client statistics for the fault phase, excluding recovery."""
-        end_s = max(self.seen.healed_s, 1.0)
+        end_s = max(self.seen.healed_seconds, 1.0)
         return statistics.by_second((operation for operation in self.operations if operation.call < end_s), end_s)
 
     @property
     def gap(self) -> statistics.Gap:
         """The longest time without an acknowledged write during the faults."""
-        return statistics.longest_write_gap(self.operations, 0.0, self.seen.healed_s)
+        return statistics.longest_write_gap(self.operations, 0.0, self.seen.healed_seconds)
 
     @property
     def fault_counts(self) -> dict[str, dict[str, int]]:

@@ -19,7 +19,7 @@ from zraft.chaos.schedule import make_schedule
 from zraft.chaos.statistics import first_write_after
 from zraft.chaos.target import Target
 from zraft.chaos.verdict import FinalState
-from zraft.chaos.watch import NodeMonitor, Sample, leader_of
+from zraft.chaos.watch import Leadership, NodeMonitor, Sample, leader_of
 from zraft.chaos.workload import TIMEOUT_SECONDS, ChaosWorker, JsonWorker, ReadWorker, WorkloadKeys, read_accounts
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
@@ -39,9 +39,7 @@ CANCEL_AGAIN_SECONDS = 0.5
 
 
 class ChaosPlan(NamedTuple):
-    """The parameters of a chaos run. `kinds` is a subset of `schedule.KINDS`, and `prefix` is prepended to
-    every key.
-    """
+    """The parameters of a chaos run. `kinds` is a subset of `schedule.KINDS`, and every key starts with `prefix`."""
 
     duration_s: float
     seed: int
@@ -63,7 +61,7 @@ class Observations:
     hashes: dict[str, dict[int, str]] = field(default_factory=dict)
     ends: dict[str, int | None] = field(default_factory=dict)
     repairs: list[Repair] = field(default_factory=list)
-    healed_s: float = 0.0
+    healed_seconds: float = 0.0
     served_after_s: float | None = None
     was_read: bool = False
     """Whether the final read of all keys succeeded."""
@@ -86,7 +84,7 @@ class RunProgress(NamedTuple):
 
     at_s: float
     phase: str
-    leader: tuple[str, int] | None
+    leader: Leadership | None
     outcomes: dict[str, int]
     faults: Sequence[Injected]
     injected: int
@@ -114,7 +112,7 @@ class ChaosRun:
         self._plan = plan
         self._target = target
         self._show = show
-        self._start_s = time.monotonic()
+        self._start_seconds = time.monotonic()
         self._recorder = Recorder(self._clock, history)
         self._keys = WorkloadKeys(plan.prefix, plan.keys, target.has_transactions)
         schedule = make_schedule(plan.seed, plan.kinds, sorted(target.endpoints), actors, plan.duration_s)
@@ -125,7 +123,7 @@ class ChaosRun:
         self._phase = "faults"
 
     def _clock(self) -> float:
-        return time.monotonic() - self._start_s
+        return time.monotonic() - self._start_seconds
 
     def _make_workers(self) -> list[ChaosWorker]:
         plan = self._plan
@@ -147,7 +145,7 @@ class ChaosRun:
         for watch in self._watches.values():
             await watch.check_accepts_faults()
         first_revision = await self._begin()
-        self._start_s = time.monotonic()
+        self._start_seconds = time.monotonic()
         seen = Observations(self._recorder, self._injector.injected)
         monitoring = _spawn([self._changes.run(first_revision), *(watch.run() for watch in self._watches.values())])
         if (damager := self._injector.damager) is not None:
@@ -161,8 +159,8 @@ class ChaosRun:
             self._phase = "healing"
             await _cancel(injecting)
             await self._injector.heal()
-            seen.healed_s = self._clock()
-            first_write = partial(first_write_after, self._recorder.operations, seen.healed_s)
+            seen.healed_seconds = self._clock()
+            first_write = partial(first_write_after, self._recorder.operations, seen.healed_seconds)
             await self._until(lambda: first_write() is not None, SERVE_SECONDS, monitoring + working)
             seen.served_after_s = first_write()
             for worker in self._workers:
@@ -170,8 +168,8 @@ class ChaosRun:
             await asyncio.wait(working, timeout=2 * TIMEOUT_SECONDS)
             if damager is not None:
                 self._phase = "repairing"
-                left_s = seen.healed_s + REPAIR_SECONDS - self._clock()
-                await self._until(lambda: damager.is_repaired, left_s, monitoring)
+                left_seconds = seen.healed_seconds + REPAIR_SECONDS - self._clock()
+                await self._until(lambda: damager.is_repaired, left_seconds, monitoring)
             self._phase = "converging"
             await self._until(self._has_converged, CONVERGE_SECONDS, monitoring)
             await self._read_all(seen, first_revision)
@@ -203,9 +201,11 @@ class ChaosRun:
 
     # --- phases
 
-    async def _until(self, condition: Callable[[], bool], limit_s: float, tasks: Iterable[asyncio.Task[None]]) -> None:
-        """Wait up to `limit_s` seconds for the condition. Exceptions from `tasks` are propagated."""
-        deadline = time.monotonic() + limit_s
+    async def _until(
+        self, condition: Callable[[], bool], limit_seconds: float, tasks: Iterable[asyncio.Task[None]]
+    ) -> None:
+        """Wait up to `limit_seconds` seconds for the condition. Exceptions from `tasks` are propagated."""
+        deadline = time.monotonic() + limit_seconds
         while not condition() and time.monotonic() < deadline:
             for task in tasks:
                 if task.done():

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle, product
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from zraft.node.faults import damage
 
@@ -20,48 +20,57 @@ KINDS = ("actors", "nodes", "pauses", "partitions", "delay", "drop", "disk", "st
 PROCESS_KINDS = ("nodes", "pauses", "disk", "stalls")
 LINK_KINDS = ("partitions", "delay", "drop")
 
-VARIANTS: dict[str, tuple[tuple[str, str, float, float], ...]] = {
+
+class Variant(NamedTuple):
+    """A variant of a kind of fault. `what` and `whom` are as in `Fault`."""
+
+    what: str
+    whom: str
+    min_seconds: float
+    max_seconds: float
+
+
+VARIANTS: dict[str, tuple[Variant, ...]] = {
     "nodes": (
-        ("kill", "leader", 0.3, 2.0),
-        ("kill", "any", 0.3, 3.0),
-        ("kill", "majority", 0.5, 1.5),
-        ("kill", "all", 0.3, 1.0),
+        Variant("kill", "leader", 0.3, 2.0),
+        Variant("kill", "any", 0.3, 3.0),
+        Variant("kill", "majority", 0.5, 1.5),
+        Variant("kill", "all", 0.3, 1.0),
     ),
     "pauses": (
-        ("pause", "leader", 0.5, 3.0),
-        ("pause", "any", 0.5, 4.0),
-        ("pause", "majority", 0.5, 1.5),
+        Variant("pause", "leader", 0.5, 3.0),
+        Variant("pause", "any", 0.5, 4.0),
+        Variant("pause", "majority", 0.5, 1.5),
     ),
     "stalls": (
-        ("stall", "leader", 5.0, 6.0),  # long enough for the watchdog
-        ("stall", "leader", 0.2, 2.0),
-        ("stall", "any", 0.5, 6.0),
+        Variant("stall", "leader", 5.0, 6.0),  # long enough for the watchdog
+        Variant("stall", "leader", 0.2, 2.0),
+        Variant("stall", "any", 0.5, 6.0),
     ),
     "disk": (
-        ("slow", "leader", 1.0, 3.0),
-        ("slow", "majority", 1.0, 3.0),
-        ("full", "leader", 1.0, 2.5),
-        ("full", "any", 1.0, 3.0),
-        ("fail-fsync", "leader", 1.0, 2.0),
-        ("fail-fsync", "any", 1.0, 2.0),
+        Variant("slow", "leader", 1.0, 3.0),
+        Variant("slow", "majority", 1.0, 3.0),
+        Variant("full", "leader", 1.0, 2.5),
+        Variant("full", "any", 1.0, 3.0),
+        Variant("fail-fsync", "leader", 1.0, 2.0),
+        Variant("fail-fsync", "any", 1.0, 2.0),
     ),
     "partitions": (
-        ("isolate", "leader", 3.0, 5.0),
-        ("isolate", "any", 2.0, 4.0),
-        ("halves", "all", 2.0, 4.0),
-        ("one-way", "leader", 2.0, 4.0),
-        ("cut-pair", "leader", 2.0, 4.0),
+        Variant("isolate", "leader", 3.0, 5.0),
+        Variant("isolate", "any", 2.0, 4.0),
+        Variant("halves", "all", 2.0, 4.0),
+        Variant("one-way", "leader", 2.0, 4.0),
+        Variant("cut-pair", "leader", 2.0, 4.0),
     ),
     "delay": (
-        ("delay", "all", 2.0, 4.0),
-        ("delay", "leader", 2.0, 4.0),
+        Variant("delay", "all", 2.0, 4.0),
+        Variant("delay", "leader", 2.0, 4.0),
     ),
     "drop": (
-        ("drop", "all", 2.0, 4.0),
-        ("drop", "leader", 2.0, 4.0),
+        Variant("drop", "all", 2.0, 4.0),
+        Variant("drop", "leader", 2.0, 4.0),
     ),
 }
-"""The variants of each kind of fault, as (name, target, minimum seconds, maximum seconds)."""
 
 STALLED_ACTORS = ("frontend", "transport", "consensus", "applier", "election_timer", "log_writer")
 
@@ -124,17 +133,17 @@ def _actor_kills(rng: Random, nodes: Sequence[str], actors: Sequence[str], durat
     """Return rounds in which every actor of every node is killed once, each in a random order."""
     pairs = [(node, actor) for node in nodes for actor in actors]
     # Allow half an extra round, because kills are deferred while their node is down.
-    every_s = duration_s / (len(pairs) * (MIN_KILLS + 0.5))
-    every_s = min(max(every_s, MIN_KILL_EVERY_SECONDS), MAX_KILL_EVERY_SECONDS)
+    every_seconds = duration_s / (len(pairs) * (MIN_KILLS + 0.5))
+    every_seconds = min(max(every_seconds, MIN_KILL_EVERY_SECONDS), MAX_KILL_EVERY_SECONDS)
     faults: list[Fault] = []
-    at_s = every_s
+    at_s = every_seconds
     while at_s < duration_s:
         for node, actor in rng.sample(pairs, len(pairs)):
             kill_point = rng.choice((0, 0, rng.randint(1, MAX_KILL_POINT)))
             if at_s < duration_s:
                 parameters = {"actor": actor, "boundary": kill_point}
                 faults.append(Fault(at_s, 0.0, "actors", "kill-actor", node, rng.getrandbits(32), parameters))
-            at_s += every_s
+            at_s += every_seconds
     return faults
 
 
@@ -162,17 +171,15 @@ def _sequence(rng: Random, kinds: list[str], duration_s: float) -> list[Fault]:
     at_s = rng.uniform(*CALM_SECONDS) * scale
     while True:
         kind = next(order)
-        what, whom, min_s, max_s = next(variants[kind])
-        for_s = rng.uniform(min_s, max_s) * scale
+        what, whom, min_seconds, max_seconds = next(variants[kind])
+        for_s = rng.uniform(min_seconds, max_seconds) * scale
         if at_s + for_s > duration_s:
             return faults
         faults.append(Fault(at_s, for_s, kind, what, whom, rng.getrandbits(32), _parameters(rng, what)))
         at_s += for_s + rng.uniform(*CALM_SECONDS) * scale
 
 
-def _shuffled_cycle(
-    rng: Random, variants: Sequence[tuple[str, str, float, float]]
-) -> Iterator[tuple[str, str, float, float]]:
+def _shuffled_cycle(rng: Random, variants: Sequence[Variant]) -> Iterator[Variant]:
     while True:
         yield from rng.sample(variants, len(variants))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from zraft.chaos.checker.history import OUTCOMES, RecordedOperation
@@ -73,7 +74,7 @@ def longest_write_gap(operations: Iterable[RecordedOperation], start_s: float, e
         if start_s <= operation.ret <= end_s
     )
     edges = [start_s, *times, end_s]
-    gaps = [Gap(before, after) for before, after in zip(edges, edges[1:], strict=False)]
+    gaps = [Gap(before, after) for before, after in pairwise(edges)]
     return max(gaps, key=lambda gap: gap.seconds)
 
 
@@ -82,15 +83,15 @@ def first_write_after(operations: Sequence[RecordedOperation], start_s: float) -
 
     `operations` must be in order of completion.
     """
-    after_s = None
+    after_seconds = None
     for operation in reversed(operations):
         if operation.ret is None:
             continue
         if operation.ret < start_s:
             break
         if operation.outcome == "ok" and is_write(operation) and operation.call >= start_s:
-            after_s = operation.ret - start_s
-    return after_s
+            after_seconds = operation.ret - start_s
+    return after_seconds
 
 
 def is_write(operation: RecordedOperation) -> bool:

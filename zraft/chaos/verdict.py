@@ -145,19 +145,21 @@ def equal_states(hashes: Mapping[str, Mapping[int, str]], ends: Mapping[str, int
     return CheckResult("equal states", Holds.YES, detail)
 
 
-def serves_again(after_s: float | None, limit_s: float) -> CheckResult:
-    """Check that writes resumed after the faults. `after_s` is the recovery time, or None if it exceeded `limit_s`."""
-    if after_s is None:
-        return CheckResult("serves again", Holds.NO, f"no write was acknowledged within {limit_s:g} s after the faults")
-    return CheckResult("serves again", Holds.YES, f"{after_s * 1000:.0f} ms after the faults")
+def serves_again(after_seconds: float | None, limit_seconds: float) -> CheckResult:
+    """Check that writes resumed after the faults. `after_seconds` is None if they did not within the limit."""
+    if after_seconds is None:
+        return CheckResult(
+            "serves again", Holds.NO, f"no write was acknowledged within {limit_seconds:g} s after the faults"
+        )
+    return CheckResult("serves again", Holds.YES, f"{after_seconds * 1000:.0f} ms after the faults")
 
 
-def damage_repaired(repairs: Sequence[Repair], limit_s: float) -> CheckResult:
+def damage_repaired(repairs: Sequence[Repair], limit_seconds: float) -> CheckResult:
     """Check that every damaged node became a voter with intact files again."""
     times = []
     for repair in repairs:
         if repair.end_s is None:
-            detail = f"{repair.node} was not repaired within {limit_s:g} s after the faults ({repair.damage})"
+            detail = f"{repair.node} was not repaired within {limit_seconds:g} s after the faults ({repair.damage})"
             return CheckResult("damage repaired", Holds.NO, f"{detail}: {repair.remaining}")
         times.append(repair.end_s - repair.start_s)
     detail = f"{len(times)} of {len(times)}; the longest took {max(times):.1f} s" if times else "there was no damage"

@@ -28,6 +28,11 @@ class Sample(NamedTuple):
     term: int
 
 
+class Leadership(NamedTuple):
+    term: int
+    node: str
+
+
 class NodeMonitor:
     """Monitors one node. `clock` returns seconds since the run began."""
 
@@ -46,9 +51,9 @@ class NodeMonitor:
         self.hashes: dict[int, str] = {}
         """Last applied index -> hash of its state."""
         self.report: dict[str, Any] | None = None
-        self.answered_at_s = -1.0
+        self.responded_at_seconds = -1.0
         self._clock = clock
-        self._polled_at_s = -POLL_SECONDS
+        self._polled_at_seconds = -POLL_SECONDS
         self._client = AsyncClient([endpoint], TIMEOUT_SECONDS)
         self._active: object = None
 
@@ -56,8 +61,8 @@ class NodeMonitor:
         try:
             while True:
                 if not self.is_stopped:
-                    if self._clock() - self._polled_at_s >= POLL_SECONDS:
-                        self._polled_at_s = self._clock()
+                    if self._clock() - self._polled_at_seconds >= POLL_SECONDS:
+                        self._polled_at_seconds = self._clock()
                         await self._poll_status()
                     await self._enforce()
                 self._note_role()
@@ -72,7 +77,11 @@ class NodeMonitor:
     @property
     def is_fresh(self) -> bool:
         """Whether the node is running and has reported its status recently."""
-        return self.report is not None and not self.is_stopped and self._clock() - self.answered_at_s < FRESH_SECONDS
+        return (
+            self.report is not None
+            and not self.is_stopped
+            and self._clock() - self.responded_at_seconds < FRESH_SECONDS
+        )
 
     @property
     def has_desired_faults(self) -> bool:
@@ -112,12 +121,12 @@ class NodeMonitor:
         if report.get("error"):
             return
         self.report = report
-        self.answered_at_s = self._clock()
+        self.responded_at_seconds = self._clock()
         if report.get("state_hash"):
             self.hashes[report["last_applied"]] = report["state_hash"]
-        for actor, facts in report["actors"].items():
+        for actor, status in report["actors"].items():
             key = (report["pid"], actor)
-            self.incarnations[key] = max(self.incarnations.get(key, 1), facts["incarnation"])
+            self.incarnations[key] = max(self.incarnations.get(key, 1), status["incarnation"])
 
     async def _enforce(self) -> None:
         """Send the desired faults if they have changed, or if the node has restarted and lost them."""
@@ -146,15 +155,15 @@ class NodeMonitor:
         if self.is_fresh and self.report is not None:
             # A consensus actor that has just started reports neither role nor term.
             role, term = self.report.get("role") or "starting", self.report.get("term") or 0
-        if not self.samples or self.samples[-1][2:] != (role, term):
+        if not self.samples or (self.samples[-1].role, self.samples[-1].term) != (role, term):
             self.samples.append(Sample(self._clock(), self.name, role, term))
 
 
-def leader_of(watches: dict[str, NodeMonitor]) -> tuple[str, int] | None:
+def leader_of(watches: dict[str, NodeMonitor]) -> Leadership | None:
     """Return the leader and its term, or None. If several nodes claim leadership, the highest term wins."""
     found = [
-        (int(watch.report["term"]), name)
+        Leadership(int(watch.report["term"]), name)
         for name, watch in watches.items()
         if watch.is_fresh and watch.report is not None and watch.report.get("role") == "leader"
     ]
-    return (max(found)[1], max(found)[0]) if found else None
+    return max(found, default=None)

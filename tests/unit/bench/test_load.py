@@ -8,7 +8,7 @@ from zraft.bench.load import TIMEOUT_SECONDS, Load, Outcome, Plan, key_of
 from zraft.cli.bench import MAX_KEYS
 from zraft.errors import OutcomeUnknown
 
-PLAN = Plan(("tcp://127.0.0.1:1",), 1.0, 4, 0.0, 100, True, 256, 2.0, 1.0, 0, 1, seed=1)
+PLAN = Plan(("tcp://127.0.0.1:1",), 1.0, 4, 0.0, 100, 256, 2.0, 1.0, 0, 1, seed=1)
 START = 100.0
 
 

@@ -5,9 +5,10 @@ import sys
 from zraft.chaos.injector import Injected
 from zraft.chaos.live import LiveView
 from zraft.chaos.runner import RunProgress
+from zraft.chaos.watch import Leadership
 
 FAULTS = [Injected("partitions", "isolate", (f"n{number}",), 1.0) for number in range(9)]
-NOW = RunProgress(5.0, "faults", ("n1", 3), {"ok": 7}, FAULTS, 12)
+NOW = RunProgress(5.0, "faults", Leadership(3, "n1"), {"ok": 7}, FAULTS, 12)
 
 
 def test_terminal_display_is_redrawn_in_place(monkeypatch, capsys):

@@ -58,10 +58,10 @@ class RecordedOperation:
         args = "".join(f" {json.dumps(argument, ensure_ascii=False)}" for argument in self.args)
         returned = "" if self.ret is None else f"{self.ret:.6g}"
         if self.outcome == "ok":
-            answer = "" if self.op == "set" else f" -> {json.dumps(self.result, ensure_ascii=False)}"
+            response = "" if self.op == "set" else f" -> {json.dumps(self.result, ensure_ascii=False)}"
         else:
-            answer = f" ({self.outcome})"
-        text = f"{where}client {self.client} {self.op}{args}{answer}  [{self.call:.6g} .. {returned}]"
+            response = f" ({self.outcome})"
+        text = f"{where}client {self.client} {self.op}{args}{response}  [{self.call:.6g} .. {returned}]"
         return text.encode("utf-8", "backslashreplace").decode()  # lone surrogates cannot be printed
 
 
@@ -123,11 +123,11 @@ def _operation(fields: dict[str, Any], line: int) -> RecordedOperation:
 
 
 def _seconds(fields: dict[str, Any], name: str) -> float | None:
-    seconds = fields.get(name)
+    seconds: object = fields.get(name)
     if seconds is None:
         return None
-    is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
-    if not is_number or not abs(seconds) <= sys.float_info.max:  # also rejects NaN
+    # The comparison also rejects NaN.
+    if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not abs(seconds) <= sys.float_info.max:
         raise ValueError(f"{name} must be a time in seconds, not {seconds!r}")
     return seconds
 

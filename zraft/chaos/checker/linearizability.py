@@ -60,23 +60,23 @@ class Report:
     failure: Counterexample | None = None
 
 
-def check(operations: Iterable[RecordedOperation], clock: Callable[[], float], limit_s: float) -> Report:
+def check(operations: Iterable[RecordedOperation], clock: Callable[[], float], limit_seconds: float) -> Report:
     """Check the history of each key, shortest first, and stop at the first violation.
 
-    The check gives up after `limit_s` seconds on the monotonic `clock`. Each key gets an equal share of the remaining
+    The check gives up after `limit_seconds` on the monotonic `clock`. Each key gets an equal share of the remaining
     time, so that an expensive key cannot hide a violation in another.
     """
     by_key: dict[str, list[RecordedOperation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
     count = sum(map(len, by_key.values()))
-    end_s = clock() + limit_s
+    end_s = clock() + limit_seconds
     undecided: list[str] = []
     for index, key in enumerate(sorted(by_key, key=lambda key: (len(by_key[key]), key))):
-        now_s = clock()
-        share_s = (end_s - now_s) / (len(by_key) - index)
+        now_seconds = clock()
+        share_seconds = (end_s - now_seconds) / (len(by_key) - index)
         try:
-            dead_end = KeySearch(by_key[key], clock, now_s + share_s).run()
+            dead_end = KeySearch(by_key[key], clock, now_seconds + share_seconds).run()
         except LimitReached as limit:
             undecided.append(f"key {key!r}: {limit}")
             continue
@@ -136,7 +136,7 @@ def _failure(operations: list[RecordedOperation], dead_end: DeadEnd) -> Countere
     return Counterexample(dead_end.operation, prefix, since, dead_end.values, window, tuple(order))
 
 
-def _had_returned(operation: RecordedOperation, time_s: float | None) -> bool:
-    if time_s is None or operation.ret is None or operation.outcome == "unknown":
+def _had_returned(operation: RecordedOperation, time_seconds: float | None) -> bool:
+    if time_seconds is None or operation.ret is None or operation.outcome == "unknown":
         return False
-    return operation.ret <= time_s
+    return operation.ret <= time_seconds

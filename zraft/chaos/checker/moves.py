@@ -25,14 +25,14 @@ class Move:
         overwrites: The new value does not depend on the old one, and the move is always legal after a set.
         hides: The move is a set, so it may take effect unobserved just before a move that overwrites.
         wants: Old values for which the move is legal.
-        refuses: Old values for which the move is illegal.
+        rejects: Old values for which the move is illegal.
         wants_presence: The move is legal whenever the key exists.
         takes_anything: The move accepts any old value and includes it in the new one.
         appends: The move extends the value.
     """
 
     __slots__ = (
-        "appends", "bit", "effect", "hides", "observes", "operation", "optional", "overwrites", "refuses", "step",
+        "appends", "bit", "effect", "hides", "observes", "operation", "optional", "overwrites", "rejects", "step",
         "takes_anything", "wants", "wants_presence",
     )  # fmt: skip
 
@@ -44,7 +44,7 @@ class Move:
         self.optional = operation.outcome == "unknown"
         self.observes = self.overwrites = self.hides = self.appends = False
         self.wants: tuple[Value, ...] = ()
-        self.refuses: tuple[Value, ...] = ()
+        self.rejects: tuple[Value, ...] = ()
         self.wants_presence = self.takes_anything = False
 
     @property
@@ -128,7 +128,7 @@ def _cas(operation: RecordedOperation, label: _Label) -> Move:
     expected, new = operation.args[0], label(operation.args[1])
     if operation.outcome == "ok" and not operation.result:
         move = Move(operation, lambda value: value if value != expected else ILLEGAL)
-        move.observes, move.refuses = True, (expected,)
+        move.observes, move.rejects = True, (expected,)
     else:
         move = Move(operation, lambda value: new if value == expected else ILLEGAL, expected, new)
         move.wants = (expected,)

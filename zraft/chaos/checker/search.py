@@ -109,7 +109,7 @@ class Wanted:
         self._anything = self._presence = self._appends = False
         for move in moves:
             self._values.update(move.wants)
-            self._unwanted.update(move.refuses)
+            self._unwanted.update(move.rejects)
             self._anything |= move.takes_anything and not move.optional
             self._presence |= move.wants_presence
             self._appends |= move.appends
@@ -228,7 +228,7 @@ class KeySearch:
             if fresh:
                 self._deepest = max(self._deepest, passed + 1)
                 if this.quiet:
-                    self._quiet.setdefault(passed + 1, set()).update(each[0] for each in fresh)
+                    self._quiet.setdefault(passed + 1, set()).update(value for value, _, _, _ in fresh)
             yield fresh, is_last
 
     def _dead_end(self) -> DeadEnd:
