@@ -1,7 +1,8 @@
 """All messages between the actors of a node, and between nodes.
 
 Each docstring gives the sender and receiver, the purpose, the response, and what happens if the message is lost. A
-message between actors is lost only if either actor restarts before it is handled. Encoding is in `zraft.protocol.wire`.
+message between actors is lost only if either actor restarts before it is handled. Encoding is in `zraft.protocol.wire`
+and `zraft.bus.encoding`.
 
 On the bus, an envelope carries the sender and the incarnations of both actors. A message is delivered only if both
 incarnations are current (`zraft.bus.delivery`), so the messages themselves need not include them.
@@ -10,7 +11,7 @@ incarnations are current (`zraft.bus.delivery`), so the messages themselves need
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from zraft.protocol.enums import direct_members
 from zraft.protocol.levels import LEVEL_1
@@ -36,6 +37,57 @@ class Entry(NamedTuple):
     time_ms: int
     kind: int
     data: bytes
+
+
+class LogPosition(NamedTuple):
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    term: int
+
+
+class TermAndVote(NamedTuple):
+    """A node's hard state."""
+
+    term: int
+    voted_for: str | None
+
+
+class EncodedRun(NamedTuple):
+    """Consecutive entries of one term. Only the first `count` are valid, because later runs may overwrite the rest."""
+
+    first_index: int
+    count: int  # type: ignore[assignment]  # shadows the unused tuple.count
+    term: int
+    entries: bytes
+    has_config: bool
+
+
+class OutboundBody(NamedTuple):
+    """An encoded message for a peer."""
+
+    peer: str
+    store_id: int  # 0 addresses the peer's data directory in the active configuration
+    body: bytes
+
+
+class InboundFrame(NamedTuple):
+    """The encoded messages of one frame from a peer."""
+
+    peer: str
+    store_id: int
+    meant_for: int  # the store id that the peer expects of this node, or 0
+    bodies: tuple[bytes, ...]
+
+
+class Peer(NamedTuple):
+    address: str
+    store_id: int  # 0 if unknown
+
+
+class Quota(NamedTuple):
+    """How much a node may store."""
+
+    size_bytes: int = 0  # 0 means no limit
+    is_default: bool = False  # whether the size of the volume may lower it
 
 
 RequestRow = tuple[int, bytes]
@@ -236,19 +288,14 @@ class Recover(NamedTuple):
 
 
 class Recovered(NamedTuple):
-    """log_writer -> consensus: the durable state. Entries before `tail` are read on demand.
+    """log_writer -> consensus: the durable state. Entries before `tail` are read on demand."""
 
-    Batches are as in Append, but only the first `count` entries of each are valid.
-    """
-
-    term: int
-    voted_for: str  # "" if there is none
-    fresh: bool  # no hard state was ever written to this disk (wiped-disk-does-not-vote)
-    base: tuple[int, int]  # index and term of the last compacted entry, or (0, 0)
+    hard_state: TermAndVote | None  # None if none was ever written to this disk (wiped-disk-does-not-vote)
+    base: LogPosition  # of the last compacted entry, or (0, 0)
     last_index: int
     term_runs: tuple[tuple[int, int], ...]  # (first_index, term) of each run of entries of one term
-    configs: tuple[tuple[int, int, int, bytes, bool], ...]  # the batches that contain a CONFIG entry
-    tail: tuple[tuple[int, int, int, bytes, bool], ...]  # the last batches of the log
+    configs: tuple[EncodedRun, ...]  # the runs that contain a CONFIG entry
+    tail: tuple[EncodedRun, ...]  # the last runs of the log
     cluster_id: int
     store_id: int
     is_replacement: bool = False  # a repair created this store, so it must not bootstrap a cluster
@@ -263,7 +310,7 @@ class Damaged(NamedTuple):
     cluster_id: int
     store_id: int  # 0 if unknown
     new_store_id: int
-    configs: tuple[tuple[int, int, int, bytes, bool], ...]  # the last readable batch with a CONFIG entry, if any
+    configs: tuple[EncodedRun, ...]  # the last readable run with a CONFIG entry, if any
 
 
 class LogDamaged(NamedTuple):
@@ -308,18 +355,17 @@ class StoreChanged(NamedTuple):
 class Append(NamedTuple):
     """consensus -> log_writer: persist this write, then send the replies.
 
-    The replies go to transport only when this and all earlier Appends are durable (durable-before-said). A batch is
-    (first_index, count, term, encoded entries, whether it has a CONFIG entry), and replaces any existing entries from
-    first_index on.
+    The replies go to transport only when this and all earlier Appends are durable (durable-before-said). A run
+    replaces any existing entries from its first index on.
 
     Response: Appended. If log_writer restarts, consensus resends whatever is not durable.
     """
 
     sequence: int  # 1, 2, 3 ... within one incarnation of consensus
-    hard_state: tuple[Any, ...]  # () or (term, voted_for)
-    batches: tuple[tuple[int, int, int, bytes, bool], ...]
-    responses: tuple[tuple[str, int, bytes], ...]  # as in Outbound
-    reset: tuple[int, ...]  # () or (index, term): before the batches are written, empty the log to continue after index
+    hard_state: TermAndVote | None  # if it has changed
+    runs: tuple[EncodedRun, ...]
+    responses: tuple[OutboundBody, ...]
+    reset: LogPosition | None  # before the runs are written, empty the log to continue after this entry
     level: int = LEVEL_1  # the feature level after this write
 
 
@@ -333,17 +379,17 @@ class Appended(NamedTuple):
 class ReadLog(NamedTuple):
     """consensus -> log_writer: read about `max_bytes` of entries. Response: LogRead. Retried after a restart."""
 
-    reader: str  # the peer that lags behind, or "" for the applier
+    peer: str | None  # the follower that lags behind, or None for the applier
     first_index: int
     max_bytes: int
 
 
 class LogRead(NamedTuple):
-    """log_writer -> consensus: the entries that ReadLog asked for; no batches if the log does not have them."""
+    """log_writer -> consensus: the entries that ReadLog asked for; no runs if the log does not have them."""
 
-    reader: str
+    peer: str | None
     first_index: int
-    batches: tuple[tuple[int, int, int, bytes, bool], ...]  # as in Append; the first may begin earlier
+    runs: tuple[EncodedRun, ...]  # the first may begin earlier
     damage: str = ""  # why the entries could not be read
 
 
@@ -360,7 +406,7 @@ class SaveClusterId(NamedTuple):
     cluster_id: int
 
 
-class DiskFull(NamedTuple):
+class DiskFullChanged(NamedTuple):
     """log_writer -> consensus: the disk has become full, or has space again.
 
     While it is full, the node acknowledges no entries: log_writer retries its pending writes, and consensus gives up
@@ -398,7 +444,7 @@ class Applied(NamedTuple):
 
     last_applied: int
     time_ms: int  # the log's clock at that entry
-    answers: int  # the number of Recover and RestoreSnapshot messages that this answers
+    responds_to: int  # how many Recover and RestoreSnapshot messages
     trimmable: int = 0  # entries up to this index are older than the last `snapshot.keep` commands before a snapshot
     lease_ends_ms: int = 0  # the log time of the next lease expiry, when the leader must append an entry; or 0
     snapshot_index: int = 0  # of the snapshot that is being taken, or 0; a change is reported at once
@@ -656,10 +702,18 @@ class LinkedPeers(NamedTuple):
     peers: tuple[str, ...]
 
 
+class Timestamp(NamedTuple):
+    """When a sampled write passed a point of `profiling.stages`."""
+
+    token: int
+    point: int
+    at_us: int
+
+
 class Timestamps(NamedTuple):
     """consensus, applier -> frontend: timing samples for `profiling.stages`. Sent only with `profile: N`."""
 
-    stamps: tuple[tuple[int, int, int], ...]  # (token, point, microseconds)
+    stamps: tuple[Timestamp, ...]
     log_writes_us: tuple[int, ...]
 
 
@@ -667,21 +721,15 @@ class Timestamps(NamedTuple):
 
 
 class Outbound(NamedTuple):
-    """consensus, log_writer -> transport: send these (peer, store id, encoded message) tuples.
+    """consensus, log_writer -> transport: send these messages. Raft treats a loss as packet loss."""
 
-    Store id 0 addresses the peer's data directory in the active configuration. Raft treats a loss as packet loss.
-    """
-
-    messages: tuple[tuple[str, int, bytes], ...]
+    messages: tuple[OutboundBody, ...]
 
 
 class Inbound(NamedTuple):
-    """transport -> consensus: frames received from peers. Raft treats a loss as packet loss.
+    """transport -> consensus: frames received from peers. Raft treats a loss as packet loss."""
 
-    Each frame is (peer, its store id, the store id that it expects of this node or 0, encoded messages).
-    """
-
-    frames: tuple[tuple[str, int, int, tuple[bytes, ...]], ...]
+    frames: tuple[tuple[str, int, int, tuple[bytes, ...]], ...]  # the fields of InboundFrame
     levels: tuple[tuple[str, int], ...] = ()  # newly announced (peer, feature level); LEVEL_1 until then
 
 
@@ -695,7 +743,7 @@ class Identity(NamedTuple):
     cluster_id: int  # 0 if not known yet
     store_id: int
     waiting: bool  # as in IAm
-    peers: dict[str, tuple[str, int]]  # id -> (address, store id or 0)
+    peers: dict[str, Peer]  # by node id
     provisional_id: int = 0  # of a restored cluster; it is also `cluster_id` until the final one is committed
     damaged_store_id: int = 0  # during a repair: the store that peers still address
 
@@ -850,8 +898,7 @@ class ReloadRequest(NamedTuple):
 class Reconfigure(NamedTuple):
     """supervisor -> consensus, authenticator: the reloaded settings. It is repeated to each later incarnation."""
 
-    quota_bytes: int
-    is_default_quota: bool
+    quota: Quota
 
 
 class HandOver(NamedTuple):
@@ -862,24 +909,27 @@ class HandedOver(NamedTuple):
     """consensus -> supervisor: this node is not the leader, so it can stop. If lost, it stops after 1 s anyway."""
 
 
-PEER_MESSAGES = (
-    RequestVote, VoteResponse, AppendEntries, AppendResponse, Heartbeat, HeartbeatResponse, TimeoutNow,
-    InstallSnapshot, InstallSnapshotResponse, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
-    SpeedNotice, MoveNotice, RepairRequest, RepairApproved,
+PeerMessage = (
+    RequestVote | VoteResponse | AppendEntries | AppendResponse | Heartbeat | HeartbeatResponse | TimeoutNow
+    | InstallSnapshot | InstallSnapshotResponse | Removed | WhoAreYou | IAm | StallNotice | QuotaNotice | CommitNotice
+    | SpeedNotice | MoveNotice | RepairRequest | RepairApproved
 )  # fmt: skip
+PEER_MESSAGES = get_args(PeerMessage)  # the position of each is its tag on the wire
 
 # Responses count only if they come from a member.
 PEER_RESPONSES = (VoteResponse, AppendResponse, HeartbeatResponse, InstallSnapshotResponse)
 # These are addressed to the requester's store id, even if the configuration lists a different one.
 ADDRESSED_TO_REQUESTER = (*PEER_RESPONSES, Removed)
 
-BUS_MESSAGES = (
-    Recover, Recovered, Append, Appended, ReadLog, LogRead, CompactLog, SaveClusterId, DiskFull, Apply, ReadAt, Applied,
-    RestoreSnapshot, WriteSnapshot, SnapshotWritten, SnapshotSaved, SnapshotFailed, ReadSnapshot, SnapshotRead,
-    TakeSnapshot, Propose, Read, ReadInTerm, Watch, TermRequest, ChangeMembers, Endpoints, TransferLeadership,
-    Responses, StatusRequest, StatusResponse, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound,
-    Arm, Tick, StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied,
-    StopRequest, HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeResponse, HostBusy,
-    Stalled, Credit, LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample, Damaged,
-    LogDamaged, NeedSnapshot, MarkDamaged, ReplaceStore, StoreChanged, ReloadRequest, Reconfigure,
+BusMessage = (
+    Recover | Recovered | Append | Appended | ReadLog | LogRead | CompactLog | SaveClusterId | DiskFullChanged | Apply
+    | ReadAt | Applied | RestoreSnapshot | WriteSnapshot | SnapshotWritten | SnapshotSaved | SnapshotFailed
+    | ReadSnapshot | SnapshotRead | TakeSnapshot | Propose | Read | ReadInTerm | Watch | TermRequest | ChangeMembers
+    | Endpoints | TransferLeadership | Responses | StatusRequest | StatusResponse | KillRequest | SetFaults | Outbound
+    | Inbound | Identity | FindNode | NodeFound | Arm | Tick | StartActor | ActorStarted | ActorDied | ActorRestarted
+    | KillActor | StopHost | HostStopped | HostDied | StopRequest | HandOver | HandedOver | AccessListUpdate
+    | StallRequest | StallHost | Probe | ProbeResponse | HostBusy | Stalled | Credit | LinkedPeers | Timestamps
+    | CancelReads | MeasureVolume | VolumeMeasured | CpuSample | Damaged | LogDamaged | NeedSnapshot | MarkDamaged
+    | ReplaceStore | StoreChanged | ReloadRequest | Reconfigure
 )  # fmt: skip
+BUS_MESSAGES = get_args(BusMessage)

@@ -62,7 +62,7 @@ def handled(monkeypatch):
         def __getitem__(self, kind):
             def handle(sender, message):
                 frame = last.pop(f"inproc://n1/{self.actor}", None)
-                calls.append((self.actor, threading.get_ident(), bool(frame) and unpack_bus(frame)[3] == message))
+                calls.append((self.actor, threading.get_ident(), bool(frame) and unpack_bus(frame).message == message))
                 dict.__getitem__(self, kind)(sender, message)
 
             return handle

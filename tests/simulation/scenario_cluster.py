@@ -81,8 +81,8 @@ class Scene(Cluster):
         self.record_commit(node)
         for read_index, _, contexts in output.reads_ready:
             self.record(f"{node.id}: confirms read {', '.join(contexts)} at index {read_index}")
-        if output.reads_refused:
-            self.record(f"{node.id}: refuses read {', '.join(output.reads_refused)}")
+        if output.reads_rejected:
+            self.record(f"{node.id}: refuses read {', '.join(output.reads_rejected)}")
         if output.write and is_shown(output.write) and (node.disk.stalled or not self.settling):
             self.record(f"{node.id}: to disk: {format_write(output.write)}")
         super().carry_out(node, output)

@@ -4,7 +4,8 @@ from collections import deque
 from random import Random
 
 from zraft.bus.actor import ActorKilled
-from zraft.bus.delivery import Incarnation
+from zraft.bus.delivery import Envelope, Incarnation
+from zraft.bus.encoding import pack_bus, unpack_bus
 
 
 class Clock:
@@ -160,10 +161,15 @@ def killed_at_each_point(begin, act):
     raise AssertionError("the action did not finish within 100 kill points")
 
 
+def encoded(message):
+    """Return a message as its receiver gets it, so that a test may write the records in it as plain tuples."""
+    return unpack_bus(pack_bus("", 0, 0, message)).message
+
+
 def deliver(actor, sender, message):
     """Give an actor one message from the current incarnation of `sender`, without ending the batch."""
     context = actor.context
-    context.deliver(actor, (sender, context.neighbours.get(sender, 0), context.incarnation, message))
+    context.deliver(actor, Envelope(sender, context.neighbours.get(sender, 0), context.incarnation, message))
 
 
 def run_batch(actor, *messages):

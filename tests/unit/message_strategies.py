@@ -1,7 +1,7 @@
 """Hypothesis strategies for the messages of `zraft.messages`, made from their field types."""
 
-from types import UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from hypothesis import strategies as st
 
@@ -12,6 +12,7 @@ TEXTS = st.text(st.characters(exclude_categories=("Cs",)), max_size=12)  # a sin
 
 _SIMPLE = {
     int: NUMBERS,
+    NoneType: st.none(),
     bool: st.booleans(),
     str: TEXTS,
     bytes: st.binary(max_size=12),
@@ -26,6 +27,8 @@ def of_type(hint):
         return _SIMPLE[hint]
     if hint is Entry:
         return ENTRIES
+    if hasattr(hint, "_fields"):
+        return of_class(hint)
     parts = get_args(hint)
     if get_origin(hint) is dict:
         return st.dictionaries(of_type(parts[0]), of_type(parts[1]), max_size=3)
@@ -33,7 +36,7 @@ def of_type(hint):
         return st.lists(of_type(parts[0]), max_size=3).map(tuple)
     if get_origin(hint) is tuple:
         return st.tuples(*map(of_type, parts))
-    if get_origin(hint) is UnionType:
+    if get_origin(hint) in (UnionType, Union):
         return st.one_of(*map(of_type, get_args(hint)))
     raise NotImplementedError(f"no strategy for {hint}")
 

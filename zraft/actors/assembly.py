@@ -17,7 +17,7 @@ from zraft.actors.monitor.actor import Monitor
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.actors.transport import Transport
 from zraft.bus.actor import ActorSpec, Context
-from zraft.messages import FaultRequest
+from zraft.messages import FaultRequest, Quota
 from zraft.protocol.status import ProcessStatus
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import SnapshotStore, WriteAheadLog
@@ -50,6 +50,7 @@ class NodeParts(NamedTuple):
     addresses: Mapping[str, Address]
     """Overrides for the addresses in the log, for use with proxies."""
     settings: Settings
+    quota: Quota
     snapshot_policy: SnapshotPolicy
     open_log: Callable[[DiskHook], WriteAheadLog]
     """Opens the log for each log_writer incarnation. Its argument is a hook to call around every disk operation."""
@@ -104,12 +105,12 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
     """Return the actors of a node, in the order in which they start."""
     node, classes = parts.node, parts.classes
 
-    def make_consensus(context: Any) -> Consensus:
+    def make_consensus(context: Context) -> Consensus:
         return classes.consensus(
-            context, node, parts.initial_membership, parts.addresses, parts.settings, parts.unix_us
+            context, node, parts.initial_membership, parts.addresses, parts.settings, parts.quota, parts.unix_us
         )
 
-    def make_frontend(context: Any) -> Frontend:
+    def make_frontend(context: Context) -> Frontend:
         has_auth = parts.keys is not None
         return classes.frontend(
             context, node, names, parts.parse_fault, parts.process_status, has_auth, parts.buffer_bytes

@@ -41,7 +41,7 @@ class Authenticator(Actor):
         self.port: ZapPort = context.ports["zap"]
         self.refusals = RejectionLog(log)
         self.refused = 0
-        self.handlers[Reconfigure] = self.on_reconfigure
+        self.handle(Reconfigure, self.on_reconfigure)
 
     def on_start(self) -> None:
         self.send_access_list()

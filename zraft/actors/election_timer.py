@@ -48,7 +48,7 @@ class ElectionTimer(Actor):
         super().__init__(context)
         self.interval_ms = self.tick_due_ms = 0
         self.probe = CpuProbe(context, sample_ms, cpu_ms)
-        self.handlers[Arm] = self.on_arm
+        self.handle(Arm, self.on_arm)
 
     def on_arm(self, sender: str, message: Arm) -> None:
         """Start sending Ticks, or change their interval."""

@@ -13,7 +13,7 @@ actor records that, and replaces the store once the cluster has approved.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -25,21 +25,24 @@ from zraft.messages import (
     Appended,
     CompactLog,
     Damaged,
-    DiskFull,
+    DiskFullChanged,
+    EncodedRun,
     LogDamaged,
+    LogPosition,
     LogRead,
     MarkDamaged,
     Outbound,
+    OutboundBody,
     ReadLog,
     Recover,
     Recovered,
     ReplaceStore,
     SaveClusterId,
     StoreChanged,
+    TermAndVote,
 )
 from zraft.protocol.status import LogWriterStatus
-from zraft.storage import Batch, BatchFields, CorruptLog, HardState, WriteAheadLog
-from zraft.storage import DiskFull as NoSpace
+from zraft.storage import Batch, CorruptLog, DiskFull, HardState, WriteAheadLog
 from zraft.storage.marker import COPY_NAME
 from zraft.storage.repairs import DamagedStore, Repairs
 from zraft.storage.scrub import Scrubber
@@ -76,11 +79,9 @@ class LogWriter(Actor):
         self.writes = 0
         self.write_times = Latencies()
         self.compact_through = 0  # segments up to this index are covered by a snapshot and await removal
-        self.handlers |= {
-            Recover: self.on_recover,
-            MarkDamaged: self.on_mark_damaged,
-            ReplaceStore: self.on_replace_store,
-        }
+        self.handle(Recover, self.on_recover)
+        self.handle(MarkDamaged, self.on_mark_damaged)
+        self.handle(ReplaceStore, self.on_replace_store)
 
     def log_handlers(self) -> dict[type, Callable[[str, Any], None]]:
         """Return the handlers of the messages that need an open log."""
@@ -109,7 +110,7 @@ class LogWriter(Actor):
         """Open the log. The files that a repair has set aside may occupy the space that the new store needs."""
         try:
             return self.open_log()
-        except NoSpace:
+        except DiskFull:
             if self.repairs is None or not self.repairs.make_room():
                 raise
         log.warning("the disk is full: removed the files that the last repair set aside")
@@ -132,16 +133,13 @@ class LogWriter(Actor):
 
     def recovered(self) -> Recovered:
         log, marker = self.log, self.log.marker
-        hard_state = log.hard_state or HardState(0, None)
         return Recovered(
-            hard_state.term,
-            hard_state.voted_for or "",
-            log.hard_state is None,
-            log.base,
+            None if log.hard_state is None else TermAndVote(*log.hard_state),
+            LogPosition(*log.base),
             log.last_index,
             tuple(log.term_runs()),
-            tuple(log.marked()),
-            tuple(self.read_tail()),
+            _as_runs(log.marked()),
+            _as_runs(self.read_tail()),
             log.cluster_id,
             log.store_id,
             is_replacement=marker is not None and bool(marker.repaired_at),
@@ -150,7 +148,7 @@ class LogWriter(Actor):
 
     def read_tail(self) -> list[Batch]:
         """Return the last batches of the log, about TAIL_BYTES of them."""
-        first, last = self.log.base[0] + 1, self.log.last_index
+        first, last = self.log.first_index, self.log.last_index
         distance = TAIL_ENTRIES
         while last >= first:
             batches = self.log.read(max(first, last - distance), TAIL_BYTES)
@@ -187,9 +185,9 @@ class LogWriter(Actor):
         If the disk is full they stay in the queue, and are tried again later.
         """
         size = count = sequence = level = 0
-        latest: tuple[Any, ...] = ()
-        batches: list[BatchFields] = []
-        responses: list[tuple[str, int, bytes]] = []
+        latest: TermAndVote | None = None
+        batches: list[Batch] = []
+        responses: list[OutboundBody] = []
         for append in self.pending:
             if size >= MAX_WRITE_BYTES or (append.reset and count):  # a reset must start its own write
                 break
@@ -197,21 +195,19 @@ class LogWriter(Actor):
             sequence = append.sequence
             level = max(level, append.level)
             latest = append.hard_state or latest
-            batches += append.batches
             responses += append.responses
-            for batch in append.batches:
-                size += len(batch[3])
-        hard_state = HardState(latest[0], latest[1] or None) if latest else None
-        reset = self.pending[0].reset
+            for run in append.runs:
+                batches.append(Batch(*run))
+                size += len(run.entries)
         began_ms = self.context.now_ms()
         try:
-            self.log.append(batches, hard_state, (reset[0], reset[1]) if reset else None, level)
-        except NoSpace as error:
+            self.log.append(batches, None if latest is None else HardState(*latest), self.pending[0].reset, level)
+        except DiskFull as error:
             self.retry_ms = self.context.now_ms() + RETRY_FULL_DISK_MS
             if not self.full:
                 self.full = True
                 log.error("%s; this node cannot acknowledge writes or lead while the disk is full", error)
-                self.context.send("consensus", DiskFull(True))
+                self.context.send("consensus", DiskFullChanged(True))
             return
         self.writes += 1
         took_ms = self.context.now_ms() - began_ms
@@ -222,7 +218,7 @@ class LogWriter(Actor):
         self.context.send("consensus", Appended(sequence, took_ms * TIMED_BYTES // max(size, TIMED_BYTES)))
         if self.full:
             self.full = False
-            self.context.send("consensus", DiskFull(False))
+            self.context.send("consensus", DiskFullChanged(False))
 
     def on_wakeup(self, now_ms: int) -> None:
         """Allow a retry after a full disk. `end_batch` then resumes writing and compaction. Then scrub."""
@@ -235,11 +231,11 @@ class LogWriter(Actor):
             self.check_files()
 
     def on_read_log(self, sender: str, message: ReadLog) -> None:
-        reader, first_index, max_bytes = message
+        peer, first_index, max_bytes = message
         try:
-            self.context.send(sender, LogRead(reader, first_index, tuple(self.log.read(first_index, max_bytes))))
+            self.context.send(sender, LogRead(peer, first_index, _as_runs(self.log.read(first_index, max_bytes))))
         except CorruptLog as error:
-            self.context.send(sender, LogRead(reader, first_index, (), str(error)))
+            self.context.send(sender, LogRead(peer, first_index, (), str(error)))
 
     def on_compact_log(self, sender: str, message: CompactLog) -> None:
         """Schedule log compaction, which `end_batch` performs when there is nothing to write."""
@@ -247,7 +243,7 @@ class LogWriter(Actor):
 
     def on_save_cluster_id(self, sender: str, message: SaveClusterId) -> None:
         """Persist the cluster ID. This happens once per data directory."""
-        with suppress(NoSpace):  # the ID is also in the log, and consensus resends it on its next start
+        with suppress(DiskFull):  # the ID is also in the log, and consensus resends it on its next start
             self.log.set_cluster_id(message.cluster_id)
 
     # --- damage
@@ -283,7 +279,7 @@ class LogWriter(Actor):
             self.log.close()
             self.pending.clear()
         if self.damaged is None or message.is_lost:
-            self.give_up_log(*message)
+            self.give_up_log(message.reason, message.is_lost)
         self.context.send(sender, StoreChanged())
 
     def on_replace_store(self, sender: str, message: ReplaceStore) -> None:
@@ -315,7 +311,12 @@ class LogWriter(Actor):
         }
 
 
+def _as_runs(batches: Iterable[Batch]) -> tuple[EncodedRun, ...]:
+    """A run is stored as one batch, which is marked if it has a CONFIG entry."""
+    return tuple(map(EncodedRun._make, batches))
+
+
 def _as_message(damaged: DamagedStore) -> Damaged:
     marker, cluster_id, last_marked, why_manual = damaged
-    configs = () if last_marked is None else (last_marked,)
+    configs = () if last_marked is None else _as_runs([last_marked])
     return Damaged(marker.reason, why_manual, cluster_id, marker.store_id, marker.new_store_id, configs)

@@ -49,12 +49,10 @@ class SnapshotWriter(Actor):
         self.damage_count = 0  # how many of the store's `damaged` have been reported
         self.failures = 0
         self.error = ""  # why the latest snapshot could not be saved
-        self.handlers |= {
-            MeasureVolume: lambda _, message: self.report_volume(),
-            Recover: self.on_recover,
-            WriteSnapshot: self.on_write_snapshot,
-            ReadSnapshot: self.on_read_snapshot,
-        }
+        self.handle(MeasureVolume, lambda _, message: self.report_volume())
+        self.handle(Recover, self.on_recover)
+        self.handle(WriteSnapshot, self.on_write_snapshot)
+        self.handle(ReadSnapshot, self.on_read_snapshot)
 
     def on_start(self) -> None:
         self.store = self.open_store()

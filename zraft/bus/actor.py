@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from random import Random
-from typing import Any, ClassVar, NamedTuple, Protocol
+from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar
 
-from zraft.messages import StatusRequest, StatusResponse
+from zraft.messages import BusMessage, StatusRequest, StatusResponse
+
+M = TypeVar("M", bound=BusMessage)
 
 
 class ActorKilled(BaseException):
@@ -32,7 +34,7 @@ class Context(Protocol):
     rng: Random
     ports: Mapping[str, Any]
 
-    def send(self, to: str, message: Any) -> None:
+    def send(self, to: str, message: BusMessage) -> None:
         """Queue a message for another actor. Never blocks. This is a kill point."""
 
     def kill_point(self) -> None:
@@ -52,7 +54,7 @@ class Actor:
     """The base class of actors. It dispatches messages by type through `handlers`.
 
     A factory creates each incarnation from a Context. After `on_start`, the actor handles batches of messages
-    (`handlers`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
+    (`handle`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
     combined message per destination. An exception ends the incarnation, and the supervisor starts the next one.
     """
 
@@ -62,6 +64,10 @@ class Actor:
         self.context = context
         self.wakeup_ms: int | None = None  # monotonic; on_wakeup is called then, or a little later
         self.handlers: dict[type, Callable[[str, Any], None]] = {StatusRequest: self._on_status_request}
+
+    def handle(self, kind: type[M], handler: Callable[[str, M], None]) -> None:
+        """Call `handler` with the sender and each message of this type."""
+        self.handlers[kind] = handler
 
     def on_start(self) -> None:
         """Called once, before the first message. The actor may send messages from this point on."""
@@ -115,5 +121,5 @@ class ActorSpec(NamedTuple):
     """
 
     name: str
-    factory: Callable[[Any], Actor]
+    factory: Callable[[Context], Actor]
     ports: Mapping[str, Any] = {}

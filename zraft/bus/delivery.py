@@ -10,14 +10,11 @@ Real nodes, the simulator and the unit tests all run this code.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import NamedTuple
 
 from zraft.bus.actor import Actor, ActorKilled
 from zraft.errors import DataDamaged, DataLost, NodeMustStop, StorageError
-from zraft.messages import ActorDied, ActorRestarted
-
-Envelope = tuple[str, int, int, Any]
-"""(sender, sender's incarnation, receiver's incarnation as known to the sender, message)"""
+from zraft.messages import ActorDied, ActorRestarted, BusMessage
 
 MAX_BATCH = 256
 """The maximum number of messages or frames that an actor handles before sending its output."""
@@ -27,6 +24,18 @@ MAX_BACKLOG = 4096
 
 FATAL_ERRORS: tuple[type[Exception], ...] = (NodeMustStop, StorageError, OSError)
 """Errors that stop the node, because restarting the actor would not fix them."""
+
+
+class Envelope(NamedTuple):
+    sender: str
+    incarnation: int
+    to_incarnation: int  # the receiver's, as the sender knew it
+    message: BusMessage
+
+
+def control_envelope(sender: str, message: BusMessage) -> Envelope:
+    """Wrap a message between hosts, the supervisor and the program. They never restart, so both incarnations are 1."""
+    return Envelope(sender, 1, 1, message)
 
 
 class Incarnation:
@@ -54,28 +63,25 @@ class Incarnation:
     def kill(self, kill_points: int) -> None:
         self.kill_points_left = kill_points
 
-    def send(self, to: str, message: Any) -> None:
+    def send(self, to: str, message: BusMessage) -> None:
         """Queue a message for the incarnation of `to` that this actor knows. This is a kill point."""
-        if self.kill_points_left is not None:
-            self.kill_point()
-        self.push(to, (self.name, self.incarnation, self.neighbours.get(to, 0), message))
+        self.kill_point()
+        self.push(to, Envelope(self.name, self.incarnation, self.neighbours.get(to, 0), message))
 
     def deliver(self, actor: Actor, envelope: Envelope) -> None:
         """Give a message to `actor`, unless it is from, or to, an older incarnation."""
         sender, incarnation, to_incarnation, message = envelope
-        if self.kill_points_left is not None:
-            self.kill_point()
+        self.kill_point()
         known = self.neighbours.get(sender, 0)
         if to_incarnation != self.incarnation or incarnation < known:
             self.dropped += 1
             return
-        kind = type(message)
-        if kind is ActorRestarted:
+        if type(message) is ActorRestarted:
             self._learn_incarnation(actor, message.actor, message.incarnation)
             return
         if incarnation > known:
             self._learn_incarnation(actor, sender, incarnation)
-        actor.handlers[kind](sender, message)
+        actor.handlers[type(message)](sender, message)
 
     def _learn_incarnation(self, actor: Actor, name: str, incarnation: int) -> None:
         """Record another actor's new incarnation, reported by the supervisor or seen in a message from that actor."""

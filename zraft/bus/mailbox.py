@@ -96,7 +96,8 @@ class Mailbox:
         """Return the next message, or None if the mailbox is empty."""
         while is_readable(self.socket):
             frame = self.socket.recv(NOBLOCK)
-            sender, _, _, message = envelope = unpack_bus(frame)
+            envelope = unpack_bus(frame)
+            sender, message = envelope.sender, envelope.message
             if type(message) is Credit:
                 self._outbox.on_credit(sender, message)
                 continue

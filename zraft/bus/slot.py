@@ -17,7 +17,7 @@ from zraft.bus.delivery import FATAL_ERRORS, MAX_BATCH, Incarnation
 from zraft.bus.mailbox import Mailbox, Outbox
 from zraft.bus.poller import Poller, is_readable
 from zraft.bus.port import Port
-from zraft.messages import ActorDied, ActorStarted, StartActor
+from zraft.messages import ActorDied, ActorStarted, BusMessage, StartActor
 
 MAX_BATCH_SECONDS = 0.01
 """A batch ends after this time even if more messages wait, because an actor sends its output at the end of a batch."""
@@ -35,7 +35,7 @@ class SlotHost(Protocol):
     outbox: Outbox
     poller: Poller
 
-    def tell_supervisor(self, message: Any) -> None: ...
+    def tell_supervisor(self, message: BusMessage) -> None: ...
     def on_death(self, death: ActorDied) -> None: ...
     def report_progress(self) -> None: ...
 

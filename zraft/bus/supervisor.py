@@ -118,23 +118,21 @@ class Supervisor(Actor):
         self.hosts_running = list(dict.fromkeys(self.host_of.values()))
         self._stopping = ""  # "", "hand over", "stop hosts"
         self._status = 0
-        self.handlers |= {
-            ActorStarted: self.on_started,
-            ActorDied: self.on_died,
-            ReplaceStore: self.on_replace_store,
-            StoreChanged: self.on_store_changed,
-            KillRequest: self.on_kill_request,
-            StallRequest: self.on_stall_request,
-            LinkedPeers: self.on_linked_peers,
-            ProbeResponse: self.watchdog.on_probe_response,
-            HostBusy: self.watchdog.on_busy,
-            SetFaults: self.on_set_faults,
-            StopRequest: self.on_stop_request,
-            ReloadRequest: self.on_reload_request,
-            HandedOver: self.on_handed_over,
-            HostStopped: self.on_host_stopped,
-            HostDied: self.on_host_died,
-        }
+        self.handle(ActorStarted, self.on_started)
+        self.handle(ActorDied, self.on_died)
+        self.handle(ReplaceStore, self.on_replace_store)
+        self.handle(StoreChanged, self.on_store_changed)
+        self.handle(KillRequest, self.on_kill_request)
+        self.handle(StallRequest, self.on_stall_request)
+        self.handle(LinkedPeers, self.on_linked_peers)
+        self.handle(ProbeResponse, self.watchdog.on_probe_response)
+        self.handle(HostBusy, self.watchdog.on_busy)
+        self.handle(SetFaults, self.on_set_faults)
+        self.handle(StopRequest, self.on_stop_request)
+        self.handle(ReloadRequest, self.on_reload_request)
+        self.handle(HandedOver, self.on_handed_over)
+        self.handle(HostStopped, self.on_host_stopped)
+        self.handle(HostDied, self.on_host_died)
 
     def on_start(self) -> None:
         """Start the first actor. Each of the others starts once its predecessor is up."""

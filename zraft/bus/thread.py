@@ -12,12 +12,14 @@ from typing import Any
 import zmq
 
 from zraft.bus.actor import ActorSpec, earliest
+from zraft.bus.delivery import control_envelope
 from zraft.bus.mailbox import Mailbox, Outbox
 from zraft.bus.poller import Poller
 from zraft.bus.slot import Slot, monotonic_ms
 from zraft.bus.watchdog import PROBE_INTERVAL_MS
 from zraft.messages import (
     ActorDied,
+    BusMessage,
     HostBusy,
     HostStopped,
     KillActor,
@@ -70,9 +72,9 @@ class Host:
 
     def _read_control(self) -> None:
         while (envelope := self._control.receive()) is not None:
-            self._handle_control(envelope[3])
+            self._handle_control(envelope.message)
 
-    def _handle_control(self, message: Any) -> None:
+    def _handle_control(self, message: BusMessage) -> None:
         if self.stopped:
             return
         if type(message) is Probe:
@@ -101,18 +103,17 @@ class Host:
             envelope = self._control.receive()
             if envelope is None:
                 self._control.wait(seconds)
-            elif type(envelope[3]) is StallHost:
-                until_ms = envelope[3].until_ms
+            elif type(envelope.message) is StallHost:
+                until_ms = envelope.message.until_ms
             else:
-                deferred.append(envelope[3])
+                deferred.append(envelope.message)
         for message in deferred:
             self._handle_control(message)
 
     # --- to the supervisor
 
-    def tell_supervisor(self, message: Any) -> None:
-        """Send a message to the supervisor. Hosts and the supervisor never restart, so both incarnations are 1."""
-        self.outbox.send("supervisor", (self.name, 1, 1, message))
+    def tell_supervisor(self, message: BusMessage) -> None:
+        self.outbox.send("supervisor", control_envelope(self.name, message))
 
     def report_progress(self) -> None:
         """See `Context.report_progress`."""

@@ -10,7 +10,7 @@ import select
 import sys
 import time
 from datetime import datetime
-from typing import TextIO
+from typing import TYPE_CHECKING, TextIO
 
 from zraft.system.journal import is_journal, with_priority
 
@@ -94,7 +94,13 @@ class RepeatFilter(logging.Filter):
         return True
 
 
-class NonBlockingHandler(logging.StreamHandler):
+if TYPE_CHECKING:  # Python 3.10 cannot subscript it
+    _StreamHandler = logging.StreamHandler[TextIO]
+else:
+    _StreamHandler = logging.StreamHandler
+
+
+class NonBlockingHandler(_StreamHandler):
     """Drops records while nobody reads the stream. A blocked write would stall every actor, and the supervisor too.
 
     O_NONBLOCK is not an option, because it would also affect the other processes that share the pipe or terminal.

@@ -25,7 +25,8 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import ActorClasses, NodeParts, actor_specs
 from zraft.actors.links import are_linked
 from zraft.auth.node import NodeAuth
-from zraft.bus.actor import ActorSpec
+from zraft.bus.actor import ActorSpec, Context
+from zraft.bus.delivery import control_envelope
 from zraft.bus.mailbox import Outbox
 from zraft.bus.supervisor import FAULT_MAILBOXES, Supervisor
 from zraft.bus.thread import Host
@@ -227,19 +228,13 @@ class NodeRuntime:
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
         devices = Devices(self.context, config, ports.peers)
         self.faults = devices.faults
-        quota = quota_of(config)
         parts = NodeParts(
             node=config.node,
             own=own,
             initial_membership=Membership(0, {} if config.join else members),
             addresses=members,
-            settings=Settings(
-                config.election_timeout_ms,
-                config.heartbeat_ms,
-                config.snapshot_keep,
-                quota_bytes=quota,
-                is_default_quota=not config.quota_bytes,
-            ),
+            settings=Settings(config.election_timeout_ms, config.heartbeat_ms, config.snapshot_keep),
+            quota=quota_of(config),
             snapshot_policy=SnapshotPolicy(config.snapshot_entries, config.snapshot_bytes, config.snapshot_keep),
             history_bytes=config.history_bytes,
             open_log=Opener(partial(open_log, config), devices.log_disk),
@@ -275,7 +270,7 @@ class NodeRuntime:
             parts = parts._replace(http={"http": ports.http})
         return {spec.name: spec for spec in actor_specs(parts)}
 
-    def _make_supervisor(self, context: Any) -> Supervisor:
+    def _make_supervisor(self, context: Context) -> Supervisor:
         host_of = {name: host.name for host in self.hosts for name in host.slots}
         stall_ms = max(MIN_STALL_MS, 10 * self.config.election_timeout_ms[1])
         self.supervisor = Supervisor(
@@ -305,7 +300,7 @@ class NodeRuntime:
         """Run until the node stops. Return 0 after a requested stop, or 1 after a failure (see `stop_reason`)."""
         for host in self.hosts:
             self.start_thread(host.name)
-        self.main.outbox.send("main", ("main", 1, 1, StartActor("supervisor", 1, {})))
+        self.main.outbox.send("main", control_envelope("main", StartActor("supervisor", 1, {})))
         self.main.run()
         threads = self.threads.values()
         for thread in threads:
@@ -324,12 +319,12 @@ class NodeRuntime:
     def stop(self, reason: str) -> None:
         """Ask the node to stop cleanly. Call this only in the main thread."""
         if not self.main.stopped:
-            self._signal_outbox.send("supervisor", ("program", 1, 1, StopRequest(reason)))
+            self._signal_outbox.send("supervisor", control_envelope("program", StopRequest(reason)))
 
     def reload(self) -> None:
         """Ask the node to reread its configuration. Call this only in the main thread."""
         if not self.main.stopped:
-            self._signal_outbox.send("supervisor", ("program", 1, 1, ReloadRequest()))
+            self._signal_outbox.send("supervisor", control_envelope("program", ReloadRequest()))
 
 
 def run(

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import fields, replace
 
 from zraft.errors import ConfigError
-from zraft.messages import Reconfigure
+from zraft.messages import Quota, Reconfigure
 from zraft.node.config import Config
 from zraft.node.logs import configure_logging
 from zraft.system.memory import default_quota_bytes, memory_warning, usable_memory_bytes
@@ -40,7 +40,7 @@ class Reloader:
         self._config = config
         self._read = read
         self._log_level = log_level
-        self._message = _message_for(config)
+        self._message = Reconfigure(quota_of(config))
 
     def __call__(self) -> Reconfigure:
         """Reload. After an invalid file the message has the old settings, so that the access list still reloads."""
@@ -51,11 +51,11 @@ class Reloader:
             return self._message
         old = self._config
         config = self._config = replace(old, **{name: getattr(wanted, name) for name in RELOADABLE})
-        self._message = _message_for(config)
+        self._message = Reconfigure(quota_of(config))
         level = self._log_level or config.log_level
         # The outcome is logged at any level, because the operator has just asked for it.
         configure_logging(config.node, "info", config.log == "json", replace=True)
-        quota = config.quota_bytes or f"by default (at most {self._message.quota_bytes})"
+        quota = config.quota_bytes or f"by default (at most {self._message.quota.size_bytes})"
         log.info("reloaded %s: log_level %s, quota_bytes %s", config.source, level, quota)
         if level != config.log_level != old.log_level:
             log.warning("`log_level` has no effect, because the node was started with the level %s", level)
@@ -67,13 +67,10 @@ class Reloader:
         return self._message
 
 
-def quota_of(config: Config) -> int:
+def quota_of(config: Config) -> Quota:
     """Return the node's storage quota. The default follows the current memory limit; the volume may lower it."""
-    return config.quota_bytes or default_quota_bytes(usable_memory_bytes(), config.history_bytes)
-
-
-def _message_for(config: Config) -> Reconfigure:
-    return Reconfigure(quota_of(config), not config.quota_bytes)
+    size_bytes = config.quota_bytes or default_quota_bytes(usable_memory_bytes(), config.history_bytes)
+    return Quota(size_bytes, is_default=not config.quota_bytes)
 
 
 def _differences(running: Config, wanted: Config) -> list[str]:

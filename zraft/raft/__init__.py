@@ -4,13 +4,14 @@
 paper (Ongaro and Ousterhout 2014) and Ongaro's dissertation.
 """
 
-from zraft.raft.interface import NOTHING, Durable, Output, Role, SavedSnapshot, Settings, Write
+from zraft.raft.interface import NOTHING, Annotator, Durable, Output, Role, SavedSnapshot, Settings, Write
 from zraft.raft.membership import Address, Membership
 from zraft.raft.raft import Raft
 
 __all__ = [
     "NOTHING",
     "Address",
+    "Annotator",
     "Durable",
     "Membership",
     "Output",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from zraft.messages import Entry
+from zraft.messages import Entry, ReadLog
 from zraft.raft.interface import Output
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog, first_run
 
@@ -43,7 +43,7 @@ class ApplyQueue:
             if first < self._log.tail_first:
                 if not self.is_reading:
                     self.is_reading = True
-                    output.log_reads.append(("", first, MAX_APPLY_BYTES))
+                    output.log_reads.append(ReadLog(None, first, MAX_APPLY_BYTES))
                 return
             # `slice` returns the same tuple that was sent to the peers, so it is encoded only once.
             self._deliver_run(first_run(self._log.slice(first, last), MAX_APPLY_BYTES), output)

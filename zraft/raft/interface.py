@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple
 
-from zraft.messages import Entry, InstallSnapshot
+from zraft.messages import Entry, InstallSnapshot, LogPosition, PeerMessage, ReadLog, ReadSnapshot, TermAndVote
 from zraft.protocol.enums import direct_members
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.raft.log import RaftLog
@@ -31,8 +31,6 @@ class Settings(NamedTuple):
     snapshot_keep: int = 5_000  # how many entries before a snapshot stay in the log, for followers that lag
     level: int = HIGHEST_LEVEL  # the highest feature level that this node supports
     bootstrap_level: int = HIGHEST_LEVEL  # caps a new cluster's level, to simulate upgraded clusters
-    quota_bytes: int = 0  # how much this node can store; 0 means no limit
-    is_default_quota: bool = False  # whether the size of the volume may lower `quota_bytes`
     sample_ms: int = 1_000  # how often a node samples its speed (`slowness`); only the simulator changes it
 
     @property
@@ -49,6 +47,21 @@ class Settings(NamedTuple):
     def log_retention_ms(self) -> int:
         """How long the log is retained for an unresponsive follower. It is long enough to cover a restart."""
         return 10 * self.election_timeout_ms[1]
+
+
+class Annotator:
+    """Lets the caller keep data of its own in the configuration. Raft replicates it, but never acts on it."""
+
+    def annotate(self, membership: Membership, now_ms: int) -> Membership:
+        """Return what a leader appends instead of this new configuration. The members must stay the same."""
+        return membership
+
+    def is_outdated(self, membership: Membership, now_ms: int) -> bool:
+        """Whether a leader should append the active configuration again, to update its annotations."""
+        return False
+
+    def on_config(self, old: Membership, new: Membership) -> None:
+        """Called when a newly appended configuration becomes active."""
 
 
 class SavedSnapshot(NamedTuple):
@@ -79,11 +92,19 @@ class Write(NamedTuple):
     """Changes to persist as one unit. Writes must be performed in `sequence` order."""
 
     sequence: int
-    hard_state: tuple[int, str | None] | None  # the term and the vote, if they changed
+    hard_state: TermAndVote | None  # if it has changed
     runs: list[tuple[int, tuple[Entry, ...]]]  # (first index, entries of one term); they replace what is there
-    responses: list[tuple[str, Any]]  # (peer, message) to send when this write and all before it are durable
-    reset: tuple[int, int] | None = None  # (index, term): discard the log and restart it after this entry first
+    responses: list[tuple[str, PeerMessage]]  # (peer, message) to send when this write and all before it are durable
+    reset: LogPosition | None = None  # discard the log and restart it after this entry first
     level: int = LEVEL_1  # the feature level after this write
+
+
+class ReadyReads(NamedTuple):
+    """Reads that may be served once `read_index` is applied."""
+
+    read_index: int
+    time_ms: int  # the log time
+    contexts: list[Any]
 
 
 @dataclass(slots=True)
@@ -91,12 +112,12 @@ class Output:
     """The actions that the caller must perform after a batch of inputs, in the order documented in `raft`."""
 
     write: Write | None = None
-    messages: list[tuple[str, Any]] = field(default_factory=list)  # (peer, message) to send at once
+    messages: list[tuple[str, PeerMessage]] = field(default_factory=list)  # (peer, message) to send at once
     apply: list[tuple[int, tuple[Entry, ...]]] = field(default_factory=list)  # (first index, committed entries)
-    reads_ready: list[tuple[int, int, list[Any]]] = field(default_factory=list)  # (index, log time, contexts)
-    reads_refused: list[Any] = field(default_factory=list)  # the contexts of reads that this node cannot answer
-    log_reads: list[tuple[str, int, int]] = field(default_factory=list)  # (peer or "" for the applier, first, bytes)
-    snapshot_reads: list[tuple[str, int, int, int]] = field(default_factory=list)  # (peer, index, offset, bytes)
+    reads_ready: list[ReadyReads] = field(default_factory=list)
+    reads_rejected: list[Any] = field(default_factory=list)  # the contexts of reads that this node cannot serve
+    log_reads: list[ReadLog] = field(default_factory=list)
+    snapshot_reads: list[ReadSnapshot] = field(default_factory=list)  # `reader` is a follower
     snapshot_chunks: list[tuple[str, InstallSnapshot]] = field(default_factory=list)  # (leader, chunk) to store
     restore: int = 0  # the index of the snapshot that the state machine must load; 0: none
     compact: int = 0  # the last entry that the disk may remove from the log; 0: none
@@ -105,7 +126,7 @@ class Output:
     def is_empty(self) -> bool:
         """Whether there is nothing to do."""
         return not (
-            self.messages or self.apply or self.write or self.reads_ready or self.notes or self.reads_refused
+            self.messages or self.apply or self.write or self.reads_ready or self.notes or self.reads_rejected
             or self.log_reads or self.snapshot_reads or self.snapshot_chunks or self.restore or self.compact
         )  # fmt: skip
 

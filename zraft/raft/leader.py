@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from zraft.messages import AppendResponse, Entry, EntryKind, HeartbeatResponse, InstallSnapshotResponse, TimeoutNow
 from zraft.protocol.levels import LEVEL_1
 from zraft.raft import replication, snapshots
+from zraft.raft.interface import ReadyReads
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 from zraft.raft.preferred_quorum import PreferredQuorum
@@ -153,7 +154,7 @@ class Leader:
         """Release the reads that a quorum has confirmed, and start the next round."""
         reads = self.read_index.take_confirmed(self.node.membership)
         if reads:
-            self.node.output.reads_ready.append((self.read_index.index, self.log_now_ms, reads))
+            self.node.output.reads_ready.append(ReadyReads(self.read_index.index, self.log_now_ms, reads))
             self.begin_read_round()
 
     # --- time

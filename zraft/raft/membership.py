@@ -53,7 +53,7 @@ class Membership(NamedTuple):
     """The id that `restore` derived from the backup and the members; 0 if the cluster was not restored."""
 
     quotas: Mapping[str, int] = {}
-    """The storage quota of each member that has announced one, from feature level 3 on (see `quotas`)."""
+    """The storage quota of each member that has announced one, from feature level 3 on (an `Annotator`'s)."""
 
     base_revision: int = 0
     """From feature level 4 on: the revision from which this history counts instead of `epoch`, or 0 (see `bootstrap`).

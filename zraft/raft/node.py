@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from random import Random
-from typing import Any
 
 from zraft.errors import DataDamaged, NodeMustStop
-from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice, SpeedNotice
-from zraft.protocol.levels import LEVEL_1, LEVEL_3
+from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, LogPosition, PeerMessage, SpeedNotice, TermAndVote
+from zraft.protocol.levels import LEVEL_1
 from zraft.raft.applying import ApplyQueue
-from zraft.raft.interface import Durable, Output, Role, Settings, Write
+from zraft.raft.interface import Annotator, Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
-from zraft.raft.quotas import Quotas
 from zraft.raft.slowness import Slowness
-from zraft.volume import Volume
 
+UNLIMITED_BYTES = 1 << 62
 MAX_SNAPSHOT_WAIT_MS = 3_000
 """How long one snapshot may hold up new entries. Waiting longer would let leases expire, or never end if it hangs."""
 
@@ -23,11 +21,20 @@ MAX_SNAPSHOT_WAIT_MS = 3_000
 class RaftState:
     """The role-independent state of a node. Times are monotonic milliseconds, as of the last tick."""
 
-    def __init__(self, node_id: str, membership: Membership, durable: Durable, settings: Settings, rng: Random) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        membership: Membership,
+        durable: Durable,
+        settings: Settings,
+        rng: Random,
+        annotator: Annotator | None = None,
+    ) -> None:
         """`membership` is the initial configuration, which applies until the log has a CONFIG entry."""
         self.id = node_id
         self.settings = settings
         self.rng = rng
+        self.annotator = annotator or Annotator()
         self.now_ms = 0  # The time of the last tick, or 0 before the first.
         self.unix_us = 0  # The wall clock at the last tick. Only cluster bootstrap uses it.
         self.output = Output()  # Accumulates until the caller takes it.
@@ -55,10 +62,10 @@ class RaftState:
         # initial one, at index 0. The last is the active one, whether it is committed or not (dissertation 4.1).
         self.configs: list[tuple[int, Membership]] = [(0, membership)]
         self.levels: dict[str, int] = {}  # The highest feature level that each peer has announced.
-        self.quotas = Quotas(self.id, settings.quota_bytes)
         self.slowness = Slowness()
-        self.volume = Volume()  # The file system of the data directory.
-        self._snapshot_wait = (0, 0)  # The last snapshot that held up new entries, and when it began to.
+        self.interval_bytes = UNLIMITED_BYTES  # How much the log may grow between two snapshots, and during one.
+        self.retained_bytes = UNLIMITED_BYTES  # How much of the log may be retained for followers.
+        self._blocking_snapshot = self._blocked_ms = 0  # The last snapshot that held up new entries, and since when.
         # The store ids seen in peers' requests, where they differ from the active configuration.
         self.unknown_stores: dict[str, int] = {}
         self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
@@ -73,7 +80,9 @@ class RaftState:
         self.oldest_write_ms: int | None = None  # When the disk last made progress, or None if it is idle.
         self.disk_full = False
         self.log_writer_known = True  # False while the log writer restarts; writes are held back until then.
-        self._responses: list[tuple[str, Any]] = []  # (peer, message) to send once all pending changes are durable.
+        self._responses: list[
+            tuple[str, PeerMessage]
+        ] = []  # (peer, message) to send once all pending changes are durable.
 
         self.check_snapshot()
         if self.snapshot.index:
@@ -134,24 +143,9 @@ class RaftState:
         """The highest feature level that all members have announced to this node."""
         return min(map(self.level_of, (self.id, *self.membership.members)))
 
-    def announce_quota(self, peer: str) -> None:
-        """Tell a peer this node's quota, unless the configuration has it."""
-        quota_bytes = self.quotas.own_in(self.membership)
-        if self.membership.quotas.get(self.id, 0) == quota_bytes or self.level_of(peer) < LEVEL_3:
-            return
-        if self.quotas.is_notice_due(peer, self.now_ms):
-            self.output.messages.append((peer, QuotaNotice(quota_bytes)))
-
-    def change_quota(self, quota_bytes: int, is_default: bool) -> None:
-        """Replace this node's quota. It reaches the configuration in the same way as after a restart."""
-        self.settings = self.settings._replace(quota_bytes=quota_bytes, is_default_quota=is_default)
-        self.quotas.set_own(quota_bytes)
-        if is_default:
-            self.quotas.limit_to(self.volume.quota_bytes)
-
-    def on_quota_notice(self, peer: str, notice: QuotaNotice, store_id: int) -> None:
-        if peer in self.membership.members and self.membership.is_store(peer, store_id):
-            self.quotas.on_notice(peer, notice, self.now_ms)
+    def on_levels(self, levels: Iterable[tuple[str, int]]) -> None:
+        """Record the feature levels that peers have announced."""
+        self.levels.update(levels)
 
     def on_speed_notice(self, peer: str, notice: SpeedNotice, store_id: int) -> None:
         if peer in self.membership.members and self.membership.is_store(peer, store_id):
@@ -159,7 +153,7 @@ class RaftState:
 
     def adopt_config(self, index: int, membership: Membership) -> None:
         """Activate a newly appended configuration. Raises NodeMustStop if its feature level is unsupported."""
-        self.quotas.on_config(self.membership, membership)
+        self.annotator.on_config(self.membership, membership)
         if membership.level > self.settings.level:
             raise NodeMustStop(
                 f"{self.id}: the cluster uses feature level {membership.level} since entry {index}, but this version "
@@ -190,12 +184,12 @@ class RaftState:
 
         If the log lacks the snapshot's last entry, reset it to continue after the snapshot (paper, figure 13).
         """
-        index, term, config, _, _ = self.snapshot
+        index, term = self.snapshot.index, self.snapshot.term
         if not self.log.has(index, term):
             self.log.reset(index, term)
             self.configs = []
         later = [(at, members) for at, members in self.configs if at > index]
-        self.configs = [(index, Membership.decode(config)), *later]
+        self.configs = [(index, Membership.decode(self.snapshot.config)), *later]
 
     # --- term, vote and time
 
@@ -208,7 +202,7 @@ class RaftState:
     def arm_election(self) -> None:
         """Begin a new randomized election timeout (paper 5.2)."""
         min_ms, max_ms = self.settings.election_timeout_ms
-        # A follower runs this for every message from its leader, and `randint` costs three more calls.
+        # `randint` would consume other random bits, which would change the course of every recorded simulator seed.
         self.election_deadline_ms = self.now_ms + min_ms + int(self.rng.random() * (max_ms - min_ms + 1))
 
     def is_sticky(self) -> bool:
@@ -234,21 +228,27 @@ class RaftState:
         """Whether the current term and vote are on this node's disk."""
         return not self.hard_state_changed and self.hard_state_sequence <= self.durable_sequence
 
-    def send(self, peer: str, message: Any) -> None:
+    def send(self, peer: str, message: PeerMessage) -> None:
         """Send a message as soon as the current term and vote are durable (durable-before-said)."""
         if self.hard_state_durable:
             self.output.messages.append((peer, message))
         else:
             self._responses.append((peer, message))
 
-    def send_when_durable(self, peer: str, message: Any) -> None:
+    def notify(self, peer: str, notice: PeerMessage) -> None:
+        """Send a message that has no term, and so need not wait for the disk."""
+        self.output.messages.append((peer, notice))
+
+    def send_when_durable(self, peer: str, message: PeerMessage) -> None:
         """Send a message once all pending changes, including entries, are durable (durable-before-said)."""
         self._responses.append((peer, message))
 
     def drop_responses_to(self, peer: str) -> None:
         """Discard unsent replies to a peer."""
         for messages in (self.output.messages, self._responses):
-            messages[:] = [each for each in messages if each[0] != peer or type(each[1]) not in ADDRESSED_TO_REQUESTER]
+            messages[:] = [
+                (to, each) for to, each in messages if to != peer or type(each) not in ADDRESSED_TO_REQUESTER
+            ]
 
     def take_write(self) -> Write | None:
         """Return the next write, if any: the term and vote, new entries, and the replies that depend on them."""
@@ -265,7 +265,7 @@ class RaftState:
                 entries = log.slice(first, log.last_index_of_term(entries[0].term))
             runs.append((first, entries))
             first += len(entries)
-        reset = (log.base_index, log.term(log.base_index)) if log.reset_unsent else None
+        reset = LogPosition(log.base_index, log.term(log.base_index)) if log.reset_unsent else None
         if not runs and not self.hard_state_changed and reset is None and self.durable_sequence == self.sequence:
             self.output.messages += self._responses  # no write is pending
             self._responses = []
@@ -273,7 +273,7 @@ class RaftState:
         self.sequence += 1
         hard_state = None
         if self.hard_state_changed:
-            hard_state = (self.current_term, self.voted_for)
+            hard_state = TermAndVote(self.current_term, self.voted_for)
             self.hard_state_sequence = self.sequence
             self.hard_state_changed = False
         if runs:
@@ -284,26 +284,23 @@ class RaftState:
         responses, self._responses = self._responses, []
         return Write(self.sequence, hard_state, runs, responses, reset, self.membership.level)
 
-    def on_volume_measured(self, size_bytes: int) -> None:
-        """Adopt the size of the volume, and the default quota that follows from it."""
-        self.volume = self.volume.grown_to(size_bytes)
-        if self.settings.is_default_quota:
-            self.quotas.limit_to(self.volume.quota_bytes)
+    def limit_log(self, interval_bytes: int, retained_bytes: int) -> None:
+        self.interval_bytes, self.retained_bytes = interval_bytes, retained_bytes
 
     def must_wait_for_snapshot(self) -> bool:
-        """Whether new entries must wait, because the log has outgrown its share of the volume during a snapshot.
+        """Whether new entries must wait, because the log has outgrown `interval_bytes` during a snapshot.
 
         Only a finished snapshot allows compaction, and writes can be much faster than a snapshot.
         """
         index = self.applying.snapshot_index
         if not index:
             return False
-        allowed_bytes = max(self.volume.interval_bytes, self.snapshot.size // 2)
+        allowed_bytes = max(self.interval_bytes, self.snapshot.size // 2)
         if self.log.index_before(self.log.last_index, allowed_bytes) <= index:
             return False
-        if self._snapshot_wait[0] != index:
-            self._snapshot_wait = index, self.now_ms
-        return self.now_ms - self._snapshot_wait[1] < MAX_SNAPSHOT_WAIT_MS
+        if self._blocking_snapshot != index:
+            self._blocking_snapshot, self._blocked_ms = index, self.now_ms
+        return self.now_ms - self._blocked_ms < MAX_SNAPSHOT_WAIT_MS
 
     def disk_stalled(self) -> bool:
         """Whether the disk is full, or has completed no write for too long (no-leader-without-disk)."""

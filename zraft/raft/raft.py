@@ -18,7 +18,7 @@ Inputs only change state in memory. After each batch, the caller processes the o
 4. Have the state machine load the snapshot `restore`, if any, and apply the entries in `apply`. Report its progress
    to `on_applied`.
 5. Serve each read in `reads_ready` once the state machine has applied its index. Redirect the reads in
-   `reads_refused` to the leader.
+   `reads_rejected` to the leader.
 
 A node has one role at a time:
 
@@ -45,6 +45,7 @@ from zraft.messages import (
     VACANT,
     AppendEntries,
     AppendResponse,
+    Entry,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
@@ -113,7 +114,10 @@ class Raft(RaftState):
             self.become_follower(self.current_term, None, silence)
         else:
             self.leader.tick()
-            reconfiguration.record_quotas(self.leader)
+            reconfiguration.update_annotations(self.leader)
+
+    def set_wall_clock(self, unix_us: int) -> None:
+        self.unix_us = unix_us
 
     def shift_deadlines(self, missed_ms: int) -> None:
         """Postpone all deadlines by the duration of a process pause."""
@@ -133,12 +137,19 @@ class Raft(RaftState):
             self.leader.transfer_if_slow()
         elif self.leader_id is not None and self.is_voter and self.level_of(self.leader_id) >= LEVEL_4:
             # An older leader would log the message as malformed.
-            self.output.messages.append((self.leader_id, self.slowness.notice()))
+            self.notify(self.leader_id, self.slowness.notice())
 
     # --- roles
 
     def is_fit_to_lead(self) -> bool:
         return self.applying.is_ready and not self.is_stalled and not self.disk_stalled()
+
+    def allow_bootstrap(self, is_allowed: bool) -> None:
+        self.may_bootstrap = is_allowed
+
+    def close(self) -> None:
+        """Drop the role, which refers back to this object and would keep the tail of the log in memory."""
+        self.leader = self.election = None
 
     def on_stalled(self, parts: Sequence[str]) -> None:
         """Record which parts of the node are stalled. If any are, leave leadership to another voter, if one exists.
@@ -213,7 +224,7 @@ class Raft(RaftState):
         leader = self.leader = Leader(self)
         self.slowness.on_elected()
         if self.log.last_index == 0 or self.membership.is_provisional:
-            initial = self.quotas.recorded_in(bootstrap.first_config(self, won.votes), self.now_ms)
+            initial = self.annotator.annotate(bootstrap.first_config(self, won.votes), self.now_ms)
             self.adopt_config(leader.append(EntryKind.CONFIG, [initial.encode()]), initial)
         else:
             leader.append(EntryKind.NOOP, [b""])
@@ -229,7 +240,7 @@ class Raft(RaftState):
             self.note(f"following {leader_id} in term {self.current_term}")
         if self.leader is not None:
             reads = self.leader.read_index
-            self.output.reads_refused += reads.confirming + reads.waiting
+            self.output.reads_rejected += reads.confirming + reads.waiting
         self.role = Role.FOLLOWER
         self.leader_id = leader_id
         self.election = self.leader = None
@@ -316,7 +327,7 @@ class Raft(RaftState):
         return True
 
     def step_older_term(self, sender: str, message: Any) -> None:
-        """Response to a stale leader or candidate with the current term. Ignore other stale messages."""
+        """Respond to a stale leader or candidate with the current term. Ignore other stale messages."""
         kind = type(message)
         if kind is AppendEntries:
             refusal = AppendResponse(self.current_term, False, message.prev_log_index, 0, self.log.last_index + 1)
@@ -327,6 +338,9 @@ class Raft(RaftState):
             self.send(sender, InstallSnapshotResponse(self.current_term, message.last_included_index, 0))
         elif kind is RequestVote:
             self.send(sender, VoteResponse(self.current_term, False, False))
+
+    def on_leader_commit(self, index: int) -> None:
+        self.leader_commit = max(self.leader_commit, index)
 
     def on_timeout_now(self, sender: str) -> None:
         """Campaign at the leader's request (dissertation 3.10). If this node is not ready, the leader retries.
@@ -366,7 +380,7 @@ class Raft(RaftState):
         return leader.append(EntryKind.COMMAND, commands, since_tick_ms)
 
     def read(self, contexts: Sequence[Any]) -> bool:
-        """Queue reads, which later appear in `reads_ready` or `reads_refused`. Return False if not the leader."""
+        """Queue reads, which later appear in `reads_ready` or `reads_rejected`. Return False if not the leader."""
         if self.leader is None:
             return False
         self.leader.read_index.add(contexts)
@@ -453,12 +467,12 @@ class Raft(RaftState):
             for progress in self.leader.progress.values():
                 progress.reading = False
 
-    def on_log_read(self, reader: str, first: int, entries: Sequence[Any]) -> None:
+    def on_log_read(self, peer: str | None, first: int, entries: Sequence[Entry]) -> None:
         """Handle the result of a request in `Output.log_reads`."""
-        if not reader:
+        if peer is None:
             self.applying.on_log_read(first, entries, self.commit_index, self.output)
-        elif self.leader is not None and reader in self.leader.progress:
-            replication.on_log_read(self, reader, self.leader.progress[reader], first, entries)
+        elif self.leader is not None and peer in self.leader.progress:
+            replication.on_log_read(self, peer, self.leader.progress[peer], first, entries)
 
     def on_snapshot_read(self, peer: str, index: int, offset: int, data: bytes, size: int) -> None:
         """Handle a chunk requested in `Output.snapshot_reads`. `size` is the file's size, or 0 if it was deleted."""
@@ -494,11 +508,12 @@ class Raft(RaftState):
         """Suspend the delivery of entries while the state machine restarts."""
         self.applying.on_lost(self.now_ms, self.output)
 
-    def on_applier_restarted(self, applied: int, time_ms: int) -> None:
+    def on_applier_restarted(self, applied: int, time_ms: int, lease_ends_ms: int = 0) -> None:
         """Resume the delivery of entries after `applied`, whose log time is `time_ms`.
 
         If the next entry is compacted, the state machine loads the newest snapshot first.
         """
+        self.applying.lease_ends_ms = lease_ends_ms
         if applied > self.log.last_index:
             raise DataLost(
                 f"the disk has lost durable entries: {applied} entries were applied, but the log ends at "

@@ -85,7 +85,7 @@ def caught_up_learners(leader: Leader) -> set[str]:
 
 def append_config(leader: Leader, membership: Membership) -> int:
     """Append a configuration, which is active from then on. Returns its index."""
-    membership = leader.node.quotas.recorded_in(membership, leader.node.now_ms)
+    membership = leader.node.annotator.annotate(membership, leader.node.now_ms)
     membership = membership.succeeding(leader.node.membership)
     leader.set_members(membership)
     index = leader.append(EntryKind.CONFIG, [membership.encode()])
@@ -94,12 +94,11 @@ def append_config(leader: Leader, membership: Membership) -> int:
     return index
 
 
-def record_quotas(leader: Leader) -> None:
-    """Append a configuration if a voter's quota has changed. That of a learner is recorded when it is promoted."""
+def update_annotations(leader: Leader) -> None:
+    """Append the active configuration again if its annotations are outdated."""
     node, membership = leader.node, leader.node.membership
-    latest = node.quotas.recorded_in(membership, node.now_ms).quotas
-    has_changed = any(latest.get(voter) != membership.quotas.get(voter) for voter in membership.voters)
-    if has_changed and node.is_voter and not membership.outgoing and not why_no_change(leader):
+    is_outdated = node.annotator.is_outdated(membership, node.now_ms)
+    if is_outdated and node.is_voter and not membership.outgoing and not why_no_change(leader):
         append_config(leader, membership)
 
 

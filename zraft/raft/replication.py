@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.messages import AppendEntries, AppendResponse, Entry, Heartbeat, InstallSnapshot
+from zraft.messages import AppendEntries, AppendResponse, Entry, Heartbeat, InstallSnapshot, ReadLog, ReadSnapshot
 from zraft.raft.log import ENTRY_OVERHEAD_BYTES, MAX_RUN_BYTES, first_run
 from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
@@ -21,13 +21,13 @@ def send_missing(node: RaftState, peer: str, progress: Progress) -> None:
                 return
         elif first > log.base_index:
             progress.reading = True
-            node.output.log_reads.append((peer, first, progress.flow.portion(MAX_RUN_BYTES)))
+            node.output.log_reads.append(ReadLog(peer, first, progress.flow.portion(MAX_RUN_BYTES)))
         else:
             node.note(f"{peer} needs entry {first}, which is compacted: sending a snapshot")
             begin_snapshot(node, progress)
     if progress.state is ProgressState.SNAPSHOT:
         while (chunk := progress.next_chunk(node.now_ms)) is not None:
-            node.output.snapshot_reads.append((peer, progress.snapshot_index, *chunk))
+            node.output.snapshot_reads.append(ReadSnapshot(peer, progress.snapshot_index, *chunk))
 
 
 def send_entries(node: RaftState, peer: str, progress: Progress, entries: tuple[Entry, ...]) -> None:
@@ -107,8 +107,7 @@ def on_log_read(node: RaftState, peer: str, progress: Progress, first: int, entr
 
 def begin_snapshot(node: RaftState, progress: Progress) -> None:
     """Send the newest snapshot from its beginning."""
-    index, term, _, size, _ = node.snapshot
-    progress.begin_snapshot(index, term, size, node.now_ms)
+    progress.begin_snapshot(node.snapshot.index, node.snapshot.term, node.snapshot.size, node.now_ms)
 
 
 def on_snapshot_read(

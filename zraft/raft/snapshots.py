@@ -57,9 +57,9 @@ def compact(node: RaftState, followers: Iterable[Progress], away_ms: int) -> Non
         return  # the state machine may restart from an earlier index
     index, log = node.snapshot.index, node.log
     kept_entries = max(index - node.settings.snapshot_keep, node.applying.compactable_index)
-    kept = max(kept_entries, log.index_before(index, min(MAX_KEPT_BYTES, node.volume.interval_bytes)))
+    kept = max(kept_entries, log.index_before(index, min(MAX_KEPT_BYTES, node.interval_bytes)))
     held = max(index - MAX_HELD_ENTRIES, log.index_before(index, MAX_HELD_BYTES))
-    held = max(held, log.index_before(log.last_index, node.volume.retained_bytes))
+    held = max(held, log.index_before(log.last_index, node.retained_bytes))
     through = min(node.snapshot.older_index, kept, node.applying.applied_index)
     for progress in followers:
         if node.now_ms - progress.last_contact_ms <= away_ms:

@@ -176,6 +176,7 @@ class SimCluster:
                 initial_membership=Membership(0, {}) if machine.joins else shared.initial_membership,
                 addresses={name: own} if machine.joins else shared.initial_membership.voters,
                 settings=shared.settings,
+                quota=shared.quota,
                 snapshot_policy=EagerPolicy(self.options.snapshot_entries),
                 open_log=opener.open_log,
                 open_snapshots=opener.open_snapshots,

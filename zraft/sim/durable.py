@@ -10,17 +10,23 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import NamedTuple
 
-from zraft.messages import Entry
+from zraft.messages import Entry, LogPosition
 from zraft.protocol.levels import LEVEL_1
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
-from zraft.storage import BatchFields, HardState, SnapshotInfo, SnapshotStore, WriteAheadLog
+from zraft.storage import Batch, HardState, SnapshotInfo, SnapshotStore, WriteAheadLog
 from zraft.storage.snapshots.store import Kind
 
-# The records of an append: a HardState, a batch as (first index, count, term), or a log reset as (index,).
-Items = list[Any]
+
+class LogState(NamedTuple):
+    terms: list[int]
+    hard_state: HardState
+
+
+Items = list[HardState | LogPosition | Batch | LogState]
+"""The records of an append, where a LogPosition is a reset; or a whole log that was recovered but not yet synced."""
 
 
 class DiskModel:
@@ -43,7 +49,7 @@ class DiskModel:
         self.is_damaged = self.has_harmless_damage = False
         # In-doubt appends, as (completion time or None, records).
         self._doubts: list[tuple[int | None, Items]] = []
-        self._found: tuple[list[int], HardState] | None = None
+        self._found: LogState | None = None
         self._found_us = 0
         self._snapshot_doubts: list[tuple[int, int]] = []  # snapshots: (when it completes, index)
 
@@ -61,7 +67,9 @@ class DiskModel:
         if self._snapshot_doubts:
             done = [index for done_us, index in self._snapshot_doubts if done_us <= now_us]
             self.snapshot_index = max(self.snapshot_index, *done, 0)
-            self._snapshot_doubts = [doubt for doubt in self._snapshot_doubts if doubt[1] > self.snapshot_index]
+            self._snapshot_doubts = [
+                (at_us, index) for at_us, index in self._snapshot_doubts if index > self.snapshot_index
+            ]
 
     @property
     def has_any_damage(self) -> bool:
@@ -83,14 +91,15 @@ class DiskModel:
 
     def _take(self, items: Items) -> None:
         for item in items:
-            if type(item) is HardState:
+            if isinstance(item, HardState):
                 self.hard_state = item
-            elif len(item) == 1:
-                self.terms = self.prefix(item[0])
+            elif isinstance(item, LogPosition):
+                self.terms = self.prefix(item.index)
+            elif isinstance(item, Batch):
+                del self.terms[item.first_index - 1 :]
+                self.terms += [item.term] * item.count
             else:
-                first, count, term = item
-                del self.terms[first - 1 :]
-                self.terms += [term] * count
+                self.terms, self.hard_state = item
 
     def begin(self, now_us: int, items: Items) -> None:
         """Record the start of an append."""
@@ -110,18 +119,15 @@ class DiskModel:
             self._found = None
         self._snapshot_doubts = [(NEVER_US, index) for _, index in self._snapshot_doubts]
 
-    def possible(self) -> list[tuple[list[int], HardState]]:
+    def possible(self) -> list[LogState]:
         """Return every log state that recovery could legitimately find now."""
-        states = [(self.terms, self.hard_state)]
+        states = [LogState(self.terms, self.hard_state)]
         for _, items in self._doubts:
-            if items and type(items[0]) is tuple and type(items[0][0]) is list:
-                states.append(items[0])
-                continue
             attempt = DiskModel(self.committed)
             attempt.terms, attempt.hard_state = list(self.terms), self.hard_state
             for item in items:
                 attempt._take([item])
-                states.append((list(attempt.terms), attempt.hard_state))
+                states.append(LogState(list(attempt.terms), attempt.hard_state))
         return states
 
     def on_found(self, terms: list[int], hard_state: HardState, now_us: int, done_us: int) -> bool:
@@ -129,7 +135,7 @@ class DiskModel:
         self.settle(now_us)
         if (terms, hard_state) not in self.possible():
             return False
-        self._found, self._found_us = (terms, hard_state), done_us
+        self._found, self._found_us = LogState(terms, hard_state), done_us
         return True
 
     # --- snapshots
@@ -171,14 +177,14 @@ class WatchedLog(WriteAheadLog):
 
     def append(
         self,
-        batches: Sequence[BatchFields],
+        batches: Sequence[Batch],
         hard_state: HardState | None,
         reset: tuple[int, int] | None = None,
         level: int = LEVEL_1,
     ) -> None:
         items: Items = [] if hard_state is None else [hard_state]
-        items += [] if reset is None else [(reset[0],)]
-        items += [batch[:3] for batch in batches]
+        items += [] if reset is None else [LogPosition(*reset)]
+        items += batches
         self.disk_model.begin(self.sim_disk.now_us, items)
         super().append(batches, hard_state, reset, level)
         self.disk_model.complete(self.sim_disk.now_us)

@@ -11,17 +11,17 @@ import traceback
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from heapq import heappush
 from typing import Any, Protocol
 
 from zraft.actors.frontend.actor import Frontend
-from zraft.bus.actor import Actor, ActorKilled, ActorSpec
-from zraft.bus.delivery import MAX_BATCH, Envelope
+from zraft.bus.actor import Actor, ActorKilled, ActorSpec, Context
+from zraft.bus.delivery import MAX_BATCH, Envelope, control_envelope
 from zraft.bus.supervisor import Supervisor
 from zraft.client.core.outbox import split_request_id
 from zraft.messages import (
     ActorDied,
     ActorStarted,
+    BusMessage,
     HostDied,
     HostStopped,
     KillActor,
@@ -70,14 +70,12 @@ class SimProcess:
         self.alive = True
         self.paused_until_us = 0
         self.broken_hosts: set[str] = set()
-        self._deferred_control: list[tuple[SimSlot, Any]] = []  # for hosts that are busy or paused
+        self._deferred_control: list[tuple[SimSlot, BusMessage]] = []  # for hosts that are busy or paused
         self._shared = shared
         self._observer = observer
         self._reads = ReadChecker(machine.name)
         self._trace = shared.trace
         self._rng = shared.actor_rng
-        self._random = self._rng.random
-        self._run_slot = self._run  # cache the bound method for the hot path
         self._delay_us = shared.options.actor_delay_us
         self.slots: dict[str, SimSlot] = {}
         for spec in specs:
@@ -87,7 +85,7 @@ class SimProcess:
         self._hosts = {host: name for name, host in host_of.items()}
         names = list(self.slots)
 
-        def make_supervisor(context: Any) -> Actor:
+        def make_supervisor(context: Context) -> Actor:
             return Supervisor(context, names, host_of, self.start_thread)
 
         self.slots["supervisor"] = SimSlot(machine.name, ActorSpec("supervisor", make_supervisor), None, False)
@@ -115,19 +113,19 @@ class SimProcess:
         """Deliver a message to an actor, to a host, or to the main thread."""
         slot = self.slots.get(to)
         if slot is not None:
-            queue = slot.mailbox.get(envelope[0])
+            queue = slot.mailbox.get(envelope.sender)
             if queue is None:
-                slot.mailbox[envelope[0]] = queue = deque()
+                slot.mailbox[envelope.sender] = queue = deque()
             queue.append(envelope)
             slot.latest = queue
             slot.waiting += 1
             self.wake(slot)
-        elif to == "main" and type(envelope[3]) is Probe:
-            self.deliver("supervisor", ("main", 1, 1, ProbeResponse({}, {})))
+        elif to == "main" and type(envelope.message) is Probe:
+            self.deliver("supervisor", control_envelope("main", ProbeResponse({}, {})))
         elif to == "main":
             self.scheduler.at(self.scheduler.now_us, self._on_ended, None)
         else:
-            control = (self.slots[self._hosts[to]], envelope[3])
+            control = (self.slots[self._hosts[to]], envelope.message)
             self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, control)
 
     def _deliver_late(self, outbox: list[tuple[str, Envelope]]) -> None:
@@ -135,9 +133,9 @@ class SimProcess:
             for to, envelope in outbox:
                 self.deliver(to, envelope)
 
-    def notify_supervisor(self, slot: SimSlot, message: Any) -> None:
+    def notify_supervisor(self, slot: SimSlot, message: BusMessage) -> None:
         """Send a message to the supervisor, as the host of this actor does."""
-        envelope = (f"host of {slot.name}", 1, 1, message)
+        envelope = control_envelope(f"host of {slot.name}", message)
         if slot.outbox is not None:
             slot.outbox.append(("supervisor", envelope))
         else:
@@ -147,11 +145,7 @@ class SimProcess:
 
     def wake(self, slot: SimSlot) -> None:
         """Schedule an actor that has pending work to run after a random delay."""
-        scheduler = self.scheduler
-        time_us = scheduler.now_us + 10 + int(self._random() * self._delay_us)
-        if time_us < slot.next_run_us:
-            slot.next_run_us = time_us
-            heappush(scheduler.queue, (time_us, next(scheduler.numbers), self._run_slot, slot))
+        self._run_at(slot, self.scheduler.now_us + 10 + int(self._rng.random() * self._delay_us))
 
     def _run_at(self, slot: SimSlot, time_us: int) -> None:
         if time_us < slot.next_run_us:
@@ -239,13 +233,12 @@ class SimProcess:
     def _read_port(self, slot: SimSlot, actor: Actor, port: SimPort) -> None:
         context = slot.context
         assert context is not None
-        if context.kill_points_left is not None:
-            context.kill_point()
+        context.kill_point()
         actor.receive_frames(slot.port_name, port.drain(MAX_BATCH))
 
     # --- actor lifecycle
 
-    def _on_control(self, control: tuple[SimSlot, Any]) -> None:
+    def _on_control(self, control: tuple[SimSlot, BusMessage]) -> None:
         slot, message = control
         if not self.alive:
             return
@@ -299,7 +292,7 @@ class SimProcess:
 
     def ask_kill(self, name: str, kill_points: int) -> None:
         """Ask an actor's host to kill it, as the supervisor does on a KillRequest."""
-        self.deliver(f"host of {name}", ("supervisor", 1, 1, KillActor(name, kill_points)))
+        self.deliver(f"host of {name}", control_envelope("supervisor", KillActor(name, kill_points)))
 
     def kill(self, name: str, kill_points: int) -> None:
         """Kill an actor after `kill_points` more kill points, or immediately if that is 0."""
@@ -346,7 +339,7 @@ class SimProcess:
 
     def stop(self, reason: str) -> None:
         """Ask for a clean stop, as a signal does."""
-        self.deliver("supervisor", ("main", 1, 1, StopRequest(reason)))
+        self.deliver("supervisor", control_envelope("main", StopRequest(reason)))
 
     def _on_ended(self, _argument: None) -> None:
         if self.alive:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 
+from zraft.messages import Quota
 from zraft.raft import Address, Membership, Settings
 from zraft.sim.invariants import Invariants
 from zraft.sim.options import Options
@@ -38,8 +39,8 @@ class Shared:
             options.heartbeat_ms,
             options.snapshot_keep,
             bootstrap_level=options.bootstrap_level,
-            quota_bytes=options.quota_bytes,
             sample_ms=options.sample_ms,
         )
+        self.quota = Quota(options.quota_bytes)
         self.invariants = Invariants(self.initial_membership, self.counts)
         self.answers = ConditionalReadChecker()

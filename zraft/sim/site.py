@@ -170,6 +170,7 @@ class Site:
             initial_membership=Membership(0, {}) if machine.joins else shared.initial_membership,
             addresses=shared.initial_membership.voters,
             settings=shared.settings,
+            quota=shared.quota,
             snapshot_policy=EagerPolicy(shared.options.snapshot_entries),
             open_log=partial(
                 reopen,

@@ -60,7 +60,7 @@ class SimContext(Incarnation):
         start: StartActor,
         seed: str,
         deliver_to: Callable[[str, Envelope], None],
-        watch_reads: Callable[[Any], None],
+        watch_reads: Callable[[Read | ReadInTerm | ReadAt], None],
         now_ms: Callable[[], int],
     ) -> None:
         super().__init__(slot.name, start.incarnation, dict(start.neighbours), self._push)
@@ -73,9 +73,8 @@ class SimContext(Incarnation):
         self._slots = slots
 
     def _push(self, to: str, envelope: Envelope) -> None:
-        message = envelope[3]
-        kind = type(message)
-        if kind is Read or kind is ReadInTerm or kind is ReadAt:
+        message = envelope.message
+        if type(message) is Read or type(message) is ReadInTerm or type(message) is ReadAt:
             self._watch_reads(message)
         outbox = self._slot.outbox
         if outbox is None:

@@ -17,7 +17,7 @@ from zraft.storage.errors import (
     WrongCluster,
     WrongNode,
 )
-from zraft.storage.log.format import MAX_PAYLOAD_BYTES, Batch, BatchFields, HardState
+from zraft.storage.log.format import MAX_PAYLOAD_BYTES, Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.snapshots.format import MAX_CHUNK_BYTES, SnapshotEncoder, SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import SnapshotInfo, SnapshotStore

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.unit.fake_bus import Clock, FakeContext, deliver
+from tests.unit.fake_bus import Clock, FakeContext, deliver, encoded
 from zraft.actors.consensus.actor import Consensus
 from zraft.messages import (
     Append,
@@ -17,6 +17,7 @@ from zraft.messages import (
     Inbound,
     Outbound,
     Propose,
+    Quota,
     Recover,
     Recovered,
     Responses,
@@ -32,7 +33,7 @@ from zraft.raft import Address, Membership, Role, Settings
 OK, NOT_LEADER, BUSY, UNKNOWN, REFUSED = (
     int(ResponseStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN", "REFUSED")
 )
-FRESH = Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77)
+FRESH = Recovered(None, (0, 0), 0, (), (), (), 0, 77)
 NO_SNAPSHOT = SnapshotSaved("", 0, 0, b"", 0, 0)
 
 
@@ -58,7 +59,13 @@ class Scene:
         self.context = FakeContext("consensus", clock=self.clock)
         initial_membership = members(size)
         self.actor = Consensus(
-            self.context, "n1", Membership(0, initial_membership), initial_membership, settings or Settings(), lambda: 0
+            self.context,
+            "n1",
+            Membership(0, initial_membership),
+            initial_membership,
+            settings or Settings(),
+            Quota(),
+            lambda: 0,
         )
         self.actor.on_start()
         assert self.taken() == [(name, Recover()) for name in ("log_writer", "snapshot_writer", "applier")]
@@ -75,7 +82,7 @@ class Scene:
 
     def say(self, sender, *messages):
         for message in messages:
-            deliver(self.actor, sender, message)
+            deliver(self.actor, sender, encoded(message))
         self.actor.end_batch()
 
     def peers_say(self, *messages):
@@ -170,4 +177,4 @@ def stored(last, term=4, voted_for="n1", cluster_id=9):
     config = Entry(3, 0, EntryKind.CONFIG, Membership(9, members(3)).encode())
     entries = [config] + [Entry(3, 0, EntryKind.COMMAND, b"%d" % index) for index in range(2, last + 1)]
     batch = (1, last, 3, pack_entries(entries), True)
-    return Recovered(term, voted_for, False, (0, 0), last, ((1, 3),), (batch,), (batch,), cluster_id, 77)
+    return Recovered((term, voted_for), (0, 0), last, ((1, 3),), (batch,), (batch,), cluster_id, 77)

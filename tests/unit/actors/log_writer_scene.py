@@ -2,7 +2,7 @@
 
 import errno
 
-from tests.unit.fake_bus import Clock, FakeContext, run_batch
+from tests.unit.fake_bus import Clock, FakeContext, encoded, run_batch
 from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.log_writer import LogWriter
 from zraft.messages import Append, Recover
@@ -32,7 +32,7 @@ class Scene:
         self.actor.on_start()
 
     def say(self, *messages):
-        run_batch(self.actor, *(("consensus", message) for message in messages))
+        run_batch(self.actor, *(("consensus", encoded(message)) for message in messages))
         return self.context.taken()
 
     def wake(self):
@@ -56,7 +56,9 @@ def append(sequence, first=0, term=1, count=1, **fields):
     """Return an Append with a batch that starts at index `first`, or without entries if `first` is 0."""
     marked = fields.get("marked", False)
     batches = ((first, count, term, b"entries %d of term %d" % (first, term), marked),) if first else ()
-    return Append(sequence, fields.get("hard_state", ()), batches, fields.get("responses", ()), fields.get("reset", ()))
+    return encoded(
+        Append(sequence, fields.get("hard_state"), batches, fields.get("responses", ()), fields.get("reset"))
+    )
 
 
 FULL = OSError(errno.ENOSPC, "no space")

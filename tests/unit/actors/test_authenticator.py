@@ -8,7 +8,7 @@ from zraft.actors.authenticator import RELOAD_INTERVAL_MS, Authenticator
 from zraft.auth import directory as keys
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
-from zraft.messages import AccessListUpdate, Reconfigure
+from zraft.messages import AccessListUpdate, Quota, Reconfigure
 from zraft.ports.zap import ZapRequest
 from zraft.protocol.kinds import Role
 
@@ -70,7 +70,7 @@ def test_an_access_list_change_takes_effect_within_two_seconds(scene):
 def test_a_reload_applies_the_access_list_at_once(scene):
     scene.sent_lists()
     keys.add(scene.directory, "web", Role.READ)
-    deliver(scene.actor, "supervisor", Reconfigure(1 << 30, False))
+    deliver(scene.actor, "supervisor", Reconfigure(Quota(1 << 30, False)))
     assert scene.sent_lists() == [[NODE, "admin", "web"]]
 
 

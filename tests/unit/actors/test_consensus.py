@@ -22,7 +22,7 @@ from zraft.messages import (
     AppendResponse,
     Applied,
     Arm,
-    DiskFull,
+    DiskFullChanged,
     Endpoints,
     Entry,
     EntryKind,
@@ -62,7 +62,7 @@ def test_consensus_is_inactive_until_both_writers_have_responded():
     scene = Scene(recovered=None)
     scene.peers_say(("n2", RequestVote(5, 0, 0, False, False)))
     scene.tick(10_000)
-    scene.say("log_writer", Appended(1), LogRead("n2", 1, ()), DiskFull(True))
+    scene.say("log_writer", Appended(1), LogRead("n2", 1, ()), DiskFullChanged(True))
     scene.say("frontend", propose(1), Read(((2, b"q"),)), TransferLeadership(3, "n2"))
     assert scene.taken() == [
         ("frontend", Responses(((1, NOT_LEADER, b""), (2, NOT_LEADER, b""), (3, NOT_LEADER, b""))))
@@ -111,7 +111,7 @@ def test_a_leader_appends_an_entry_at_the_reported_lease_expiry(scene):
     assert scene.raft.log.last_index == last + 1
 
 
-@pytest.mark.parametrize(("voted_for", "granted"), [("", True), ("n2", False)])
+@pytest.mark.parametrize(("voted_for", "granted"), [(None, True), ("n2", False)])
 def test_a_recovered_vote_prevents_a_second_vote_in_the_same_term(voted_for, granted):
     scene = Scene(recovered=stored(5, voted_for=voted_for))
     scene.taken()
@@ -129,11 +129,11 @@ def test_lost_writes_are_resent_once_a_restarted_log_writer_has_recovered(scene)
     scene.say("frontend", propose(2))
     assert scene.context.taken_for("log_writer") == [Recover()]
     head = (1, 1, 1, pack_entries([scene.raft.log.slice(1, 1)[0]]), True)
-    scene.say("log_writer", Recovered(1, "n1", False, (0, 0), 1, ((1, 1),), (head,), (head,), 0, 77))
+    scene.say("log_writer", Recovered((1, "n1"), (0, 0), 1, ((1, 1),), (head,), (head,), 0, 77))
     [write] = scene.writes()
     assert write.sequence > lost.sequence
     assert write.hard_state == (1, "n1")
-    assert [(first, count) for first, count, *_ in write.batches] == [(2, 2)]
+    assert [(first, count) for first, count, *_ in write.runs] == [(2, 2)]
     assert scene.raft.log.durable_index == 1
     scene.say("log_writer", Appended(write.sequence))
     assert scene.raft.log.durable_index == 3
@@ -235,10 +235,10 @@ def test_the_vote_goes_with_the_write_that_makes_it_durable():
 
 def test_a_leader_with_a_full_disk_steps_down(scene):
     scene.say("frontend", propose(1))
-    scene.say("log_writer", DiskFull(True))
+    scene.say("log_writer", DiskFullChanged(True))
     assert scene.raft.role is Role.FOLLOWER
     assert scene.responses() == [(1, UNKNOWN, b"")]
-    scene.say("log_writer", DiskFull(False))
+    scene.say("log_writer", DiskFullChanged(False))
     assert not scene.raft.disk_full
 
 
@@ -260,12 +260,12 @@ def test_entries_not_in_memory_are_read_from_disk_for_the_applier():
     entries = [Entry(3, 0, EntryKind.CONFIG, Membership(9, members(3)).encode())]
     entries += [Entry(3, 0, EntryKind.COMMAND, b"%d" % index) for index in range(2, 6)]
     head, tail = (1, 4, 3, pack_entries(entries[:4]), True), (5, 1, 3, pack_entries(entries[4:]), False)
-    scene = Scene(recovered=Recovered(4, "", False, (0, 0), 5, ((1, 3),), (head,), (tail,), 9, 77), applied=2)
+    scene = Scene(recovered=Recovered((4, None), (0, 0), 5, ((1, 3),), (head,), (tail,), 9, 77), applied=2)
     scene.tick()
     scene.peers_say(("n2", AppendEntries(5, 5, 3, 5, ())))
     reads = [message for message in scene.context.taken_for("log_writer") if type(message) is ReadLog]
-    assert [(read.reader, read.first_index) for read in reads] == [("", 3)]
-    scene.say("log_writer", LogRead("", 3, (head,)))
+    assert [(read.peer, read.first_index) for read in reads] == [(None, 3)]
+    scene.say("log_writer", LogRead(None, 3, (head,)))
     assert [(apply.first_index, unpack_entries(apply.entries)) for apply in scene.apply()] == [
         (3, entries[2:4]),
         (5, entries[4:]),

@@ -33,7 +33,7 @@ def scene():
 def test_a_batch_of_proposals_shares_one_write_and_one_message(scene):
     scene.say("frontend", propose(10, 11), propose(12))
     [write] = scene.writes()
-    [(first, count, term, blob, marked)] = write.batches
+    [(first, count, term, blob, marked)] = write.runs
     assert (first, count, term, marked) == (2, 3, 1, False)
     assert [entry.data for entry in unpack_entries(blob)] == [b"command 10", b"command 11", b"command 12"]
     sent = scene.to_peers()
@@ -97,7 +97,7 @@ def test_a_raised_feature_level_is_included_in_the_log_write(scene):
     scene.say("transport", Inbound((), (("n2", 2), ("n3", 2))))
     scene.say("frontend", propose(2), later)
     [write] = scene.writes()
-    [(_, count, _, blob, marked)] = write.batches
+    [(_, count, _, blob, marked)] = write.runs
     assert (write.level, count, marked) == (2, 3, True)
     kinds = [entry.kind for entry in unpack_entries(blob)]
     assert kinds == [EntryKind.COMMAND, EntryKind.CONFIG, EntryKind.COMMAND]

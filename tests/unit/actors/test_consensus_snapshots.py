@@ -46,7 +46,7 @@ def log(base, last, term=4):
         run = [Entry(3, 0, EntryKind.COMMAND, b"%d" % index) for index in range(base + 1, last + 1)]
         tail = ((base + 1, len(run), 3, pack_entries(run), False),)
     runs = ((base + 1, 3),) if tail else ()
-    return Recovered(term, "", False, (base, 3), last, runs, (), tail, 9, 77)
+    return Recovered((term, None), (base, 3), last, runs, (), tail, 9, 77)
 
 
 # --- recovery
@@ -116,7 +116,7 @@ def test_a_superseded_applier_response_releases_no_entries():
     for answers in (
         [applied_response(100), applied_response(100)],
         [applied_response(5), applied_response(100)],
-        [applied_response(100)._replace(answers=2)],
+        [applied_response(100)._replace(responds_to=2)],
     ):
         scene = follower()
         scene.restarted("applier")
@@ -211,10 +211,10 @@ def test_a_lost_log_reset_is_resent_to_a_restarted_log_writer(scene):
     scene.restarted("log_writer")
     scene.say("log_writer", stored(5, term=5))
     [write] = scene.writes()
-    assert (write.reset, write.hard_state) == ((100, 3), (5, ""))
+    assert (write.reset, write.hard_state) == ((100, 3), (5, None))
     scene.restarted("log_writer")
     scene.say("log_writer", log(100, 100, term=5))
-    assert [write.reset for write in scene.writes()] == [()], "a durable reset is not repeated"
+    assert [write.reset for write in scene.writes()] == [None], "a durable reset is not repeated"
 
 
 # ---- a snapshot for a follower -------------------------------------------------------------------------------------

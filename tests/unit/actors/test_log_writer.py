@@ -13,7 +13,18 @@ from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS, TAIL_ENTRIES
 from zraft.bus.delivery import FATAL_ERRORS
 from zraft.errors import StorageError
-from zraft.messages import Append, Appended, DiskFull, LogRead, Outbound, ReadLog, Recover, Recovered, SaveClusterId
+from zraft.messages import (
+    Append,
+    Appended,
+    DiskFullChanged,
+    EncodedRun,
+    LogRead,
+    Outbound,
+    ReadLog,
+    Recover,
+    Recovered,
+    SaveClusterId,
+)
 from zraft.storage import WriteAheadLog
 
 
@@ -23,23 +34,23 @@ def scene():
 
 
 def test_an_empty_store_is_reported_as_fresh():
-    assert Scene().recover() == Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77)
+    assert Scene().recover() == Recovered(None, (0, 0), 0, (), (), (), 0, 77)
 
 
 def test_what_was_appended_is_recovered(scene):
     scene.say(append(1, 1, hard_state=(3, "n2"), marked=True), append(2, 2, term=3, count=2))
     scene.restart(2)
     answer = scene.recover()
-    assert (answer.term, answer.voted_for, answer.fresh, answer.last_index) == (3, "n2", False, 3)
+    assert (answer.hard_state, answer.last_index) == ((3, "n2"), 3)
     assert answer.term_runs == ((1, 1), (2, 3))
     assert answer.configs == ((1, 1, 1, b"entries 1 of term 1", True),)
     assert answer.tail == ((1, 1, 1, b"entries 1 of term 1", True), (2, 2, 3, b"entries 2 of term 3", False))
 
 
-def test_an_absent_vote_is_recovered_as_an_empty_string(scene):
-    scene.say(append(1, hard_state=(3, "")))
+def test_an_absent_vote_is_recovered_as_none(scene):
+    scene.say(append(1, hard_state=(3, None)))
     answer = scene.recover()
-    assert (answer.term, answer.voted_for, answer.fresh) == (3, "", False)
+    assert answer.hard_state == (3, None)
 
 
 def test_a_batch_of_appends_is_one_write_and_one_answer(scene):
@@ -83,16 +94,16 @@ def test_remaining_appends_wait_if_the_disk_fills_between_writes(monkeypatch):
             raise FULL
 
     scene.disk.before = before
-    assert scene.say() == [("consensus", Appended(1)), ("consensus", DiskFull(True))]
+    assert scene.say() == [("consensus", Appended(1)), ("consensus", DiskFullChanged(True))]
     scene.disk.heal()
-    assert scene.wake() == [("consensus", Appended(2)), ("consensus", DiskFull(False))]
+    assert scene.wake() == [("consensus", Appended(2)), ("consensus", DiskFullChanged(False))]
     assert scene.recover().last_index == 2
 
 
 def test_the_latest_hard_state_of_a_batch_is_written(scene):
-    scene.say(append(1, hard_state=(2, "n2")), append(2, hard_state=(3, "")), append(3, 1, term=3))
+    scene.say(append(1, hard_state=(2, "n2")), append(2, hard_state=(3, None)), append(3, 1, term=3))
     answer = scene.recover()
-    assert (answer.term, answer.voted_for) == (3, "")
+    assert answer.hard_state == (3, None)
 
 
 def test_responses_without_entries_are_sent_in_order(scene):
@@ -120,14 +131,14 @@ def test_the_fence_discards_appends_of_a_previous_consensus(scene):
     deliver(scene.actor, "consensus", append(1, 1, hard_state=(9, "n3"), responses=(("n3", 0, b"vote of term 9"),)))
     scene.actor.on_neighbour_restarted("consensus")
     sent = scene.say(Recover())
-    assert sent == [("consensus", Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77))]
+    assert sent == [("consensus", Recovered(None, (0, 0), 0, (), (), (), 0, 77))]
     assert scene.say(append(1, 1, hard_state=(1, "n1"))) == [("consensus", Appended(1))]
-    assert scene.recover().term == 1
+    assert scene.recover().hard_state.term == 1
 
 
 def test_the_fence_discards_appends_blocked_by_a_full_disk(scene):
     scene.disk.fail("write", FULL)
-    assert scene.say(append(1, 1, responses=(("n3", 0, b"vote"),))) == [("consensus", DiskFull(True))]
+    assert scene.say(append(1, 1, responses=(("n3", 0, b"vote"),))) == [("consensus", DiskFullChanged(True))]
     scene.actor.on_neighbour_restarted("consensus")
     scene.disk.heal()
     assert [type(message) for _, message in scene.say(Recover())] == [Recovered]
@@ -148,7 +159,7 @@ def test_recover_keeps_appends_of_the_current_consensus(scene):
 
 def test_writes_to_a_full_disk_are_retried(scene):
     scene.disk.fail("write", FULL)
-    assert scene.say(append(1, 1, responses=(("n2", 0, b"reply"),))) == [("consensus", DiskFull(True))]
+    assert scene.say(append(1, 1, responses=(("n2", 0, b"reply"),))) == [("consensus", DiskFullChanged(True))]
     assert scene.actor.wakeup_ms == scene.clock.now_ms + RETRY_FULL_DISK_MS
     assert scene.actor.status()["disk_full"]
     assert scene.say(append(2, 2)) == [], "new messages do not trigger a retry"
@@ -157,12 +168,12 @@ def test_writes_to_a_full_disk_are_retried(scene):
     assert scene.wake() == [
         ("transport", Outbound((("n2", 0, b"reply"),))),
         ("consensus", Appended(2)),
-        ("consensus", DiskFull(False)),
+        ("consensus", DiskFullChanged(False)),
     ]
     assert scene.is_idle()
     assert scene.recover().last_index == 2
     scene.disk.fail("write", FULL)
-    assert scene.say(append(3, 3)) == [("consensus", DiskFull(True))], "a second occurrence is reported again"
+    assert scene.say(append(3, 3)) == [("consensus", DiskFullChanged(True))], "a second occurrence is reported again"
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
@@ -195,7 +206,7 @@ def test_log_reads_return_entries_to_the_requester(scene):
     scene.say(append(1, 1, count=3), append(2, 4))
     batches = ((1, 3, 1, b"entries 1 of term 1", False), (4, 1, 1, b"entries 4 of term 1", False))
     assert scene.say(ReadLog("n3", 2, 1000)) == [("consensus", LogRead("n3", 2, batches))]
-    assert scene.say(ReadLog("", 4, 1)) == [("consensus", LogRead("", 4, batches[1:]))]
+    assert scene.say(ReadLog(None, 4, 1)) == [("consensus", LogRead(None, 4, batches[1:]))]
     assert scene.say(ReadLog("n3", 5, 1000)) == [("consensus", LogRead("n3", 5, ()))]
 
 
@@ -215,7 +226,9 @@ def test_the_tail_ends_with_the_last_entry_however_long_the_log_is(scene):
 @pytest.mark.slow
 def test_the_tail_of_large_entries_is_bounded(scene):
     for index in range(1, 30):
-        deliver(scene.actor, "consensus", Append(index, (), ((index, 1, 1, bytes(1_000_000), False),), (), ()))
+        deliver(
+            scene.actor, "consensus", Append(index, None, (EncodedRun(index, 1, 1, bytes(1_000_000), False),), (), None)
+        )
     scene.say()
     answer = scene.recover()
     assert answer.tail[-1][0] == 29

@@ -7,13 +7,13 @@ from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS
 from zraft.errors import StorageError
-from zraft.messages import Append, Appended, CompactLog, DiskFull, LogRead, Outbound, ReadLog
+from zraft.messages import Append, Appended, CompactLog, DiskFullChanged, LogRead, Outbound, ReadLog
 
 PAYLOAD = bytes(20_000)  # two of them fill a segment
 
 
 def large(index, sequence=0, responses=()):
-    return Append(sequence or index, (), ((index, 1, 1, PAYLOAD, False),), responses, ())
+    return Append(sequence or index, None, ((index, 1, 1, PAYLOAD, False),), responses, None)
 
 
 def grown(last=20):
@@ -55,7 +55,7 @@ def test_a_reset_is_ordered_with_the_surrounding_appends():
             scene.restart(2)
         answer = scene.recover()
         assert (answer.base, answer.last_index, answer.term_runs) == ((100, 4), 102, ((101, 5),))
-        assert (answer.term, answer.voted_for, answer.configs) == (5, "n3", ())
+        assert (*answer.hard_state, answer.configs) == (5, "n3", ())
         assert answer.tail == ((101, 2, 5, b"entries 101 of term 5", False),)
 
 
@@ -71,10 +71,10 @@ def test_a_full_disk_blocks_a_reset_and_later_appends():
     scene = Scene()
     scene.say(append(1, 1, count=3))
     scene.disk.fail("write", FULL)
-    assert scene.say(append(2, reset=(100, 4)), append(3, 101, term=5)) == [("consensus", DiskFull(True))]
+    assert scene.say(append(2, reset=(100, 4)), append(3, 101, term=5)) == [("consensus", DiskFullChanged(True))]
     assert scene.recover().base == (0, 0)
     scene.disk.heal()
-    assert scene.wake() == [("consensus", Appended(3)), ("consensus", DiskFull(False))]
+    assert scene.wake() == [("consensus", Appended(3)), ("consensus", DiskFullChanged(False))]
     assert (scene.recover().base, scene.recover().last_index) == ((100, 4), 101)
 
 
@@ -143,7 +143,7 @@ def test_compaction_does_not_delay_appends(scene):
 
 def test_compaction_runs_while_a_full_disk_delays_writes(scene):
     scene.disk.fail("write", FULL)
-    assert scene.say(CompactLog(15), append(21, 21)) == [("consensus", DiskFull(True))]
+    assert scene.say(CompactLog(15), append(21, 21)) == [("consensus", DiskFullChanged(True))]
     began_ms = scene.clock.now_ms
     before = base(scene)
     while scene.actor.wakeup_ms == 0:
@@ -154,7 +154,7 @@ def test_compaction_runs_while_a_full_disk_delays_writes(scene):
     assert base(scene) > before
     assert scene.actor.wakeup_ms == began_ms + RETRY_FULL_DISK_MS
     scene.disk.heal()
-    assert scene.wake() == [("consensus", Appended(21)), ("consensus", DiskFull(False))]
+    assert scene.wake() == [("consensus", Appended(21)), ("consensus", DiskFullChanged(False))]
     assert scene.is_idle()
 
 
@@ -169,7 +169,7 @@ def test_a_consensus_restart_cancels_pending_compaction(scene):
     assert scene.is_idle()
     first = answer.base[0] + 1
     [(_, read)] = scene.say(ReadLog("n3", first, 1))
-    assert read.batches[0][0] == first
+    assert read.runs[0][0] == first
 
 
 def test_the_highest_compaction_index_wins(scene):
@@ -190,7 +190,7 @@ def test_a_kill_during_compaction_leaves_no_gap():
         assert scene.say(append(1, 21)) == [("consensus", Appended(1))]
         for first in range(answer.base[0] + 1, 21):
             [(_, read)] = scene.say(ReadLog("n3", first, 1))
-            assert read.batches[0][0] == first
+            assert read.runs[0][0] == first
     assert len(bases) > 4
 
 
@@ -203,7 +203,7 @@ def test_a_segment_that_cannot_be_removed_stops_the_node(scene):
 def test_config_entries_are_recovered_from_a_compacted_log():
     scene = grown(10)
     config = (11, 1, 1, b"members", True)
-    scene.say(Append(11, (), (config,), (), ()), *(large(index) for index in range(12, 31)))
+    scene.say(Append(11, None, (config,), (), None), *(large(index) for index in range(12, 31)))
     assert scene.recover().configs == (config,)
     compact(scene, 10)
     scene.restart(2)

@@ -9,7 +9,7 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.client import requests
 from zraft.diagnosis import diagnose
 from zraft.errors import QuotaExceeded
-from zraft.messages import Reconfigure
+from zraft.messages import Quota, Reconfigure
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
 from zraft.sim.availability import raft_of
 from zraft.sim.options import Options
@@ -32,7 +32,7 @@ class Volumes(Scene):
         )  # fmt: skip
         super().__init__(1, options)
         shared = self.cluster.shared
-        shared.settings = shared.settings._replace(is_default_quota=is_default_quota)
+        shared.quota = shared.quota._replace(is_default=is_default_quota)
         for machine in self.machines.values():
             machine.disk.capacity_bytes = size_bytes
         self.cluster.begin()
@@ -101,8 +101,8 @@ def test_a_configured_quota_and_an_unknown_size_change_nothing(monkeypatch, sett
 def test_a_reload_switches_between_a_configured_quota_and_that_of_the_volume(monkeypatch):
     scene = Volumes(monkeypatch, nodes=1)
     for message, expected in (
-        (Reconfigure(50 * MIB, False), 50 * MIB),
-        (Reconfigure(MEMORY_QUOTA_BYTES, True), QUOTA_BYTES),
+        (Reconfigure(Quota(50 * MIB, False)), 50 * MIB),
+        (Reconfigure(Quota(MEMORY_QUOTA_BYTES, True)), QUOTA_BYTES),
     ):
         deliver(actor(scene.pick("leader"), "consensus"), "supervisor", message)
         scene.run_for(700)  # longer than the interval at which the volume is measured

@@ -44,7 +44,7 @@ class HostBench:
     def told(self):
         """Return the next message to the supervisor."""
         assert self.pulls["supervisor"].poll(WAIT_MS), "the supervisor is told nothing"
-        return unpack_bus(self.pulls["supervisor"].recv())[3]
+        return unpack_bus(self.pulls["supervisor"].recv()).message
 
     def heard(self):
         """Return the next envelope addressed to the test, which acts as another actor."""

@@ -68,7 +68,7 @@ def test_bus_round_trip(cls, data):
     message = data.draw(of_class(cls))
     envelope = unpack_bus(pack_bus("consensus", 3, 7, message))
     assert envelope == ("consensus", 3, 7, message)
-    assert type(envelope[3]) is cls
+    assert repr(envelope.message) == repr(message), "nested records keep their types too"
 
 
 @pytest.mark.parametrize("cls", PEER_MESSAGES, ids=lambda cls: cls.__name__)

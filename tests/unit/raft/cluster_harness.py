@@ -152,7 +152,7 @@ class Cluster:
         node.applying.extend(output.apply)
         for read_index, _, contexts in output.reads_ready:
             node.answers += [(read_index, context) for context in contexts]
-        node.refused += output.reads_refused
+        node.refused += output.reads_rejected
         node.disk.queue.extend(LogRead(*read) for read in output.log_reads)
         node.disk.files.extend(StoreChunk(*piece) for piece in output.snapshot_chunks)
         node.disk.files.extend(ReadChunk(*read) for read in output.snapshot_reads)

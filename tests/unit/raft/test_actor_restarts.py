@@ -19,21 +19,21 @@ def follower():
     raft = Raft("n1", MEMBERS, Durable(1, None, RaftLog([(1, 1)], 10, ENTRIES[7:]), False), Settings(), Random(1))
     raft.tick(1)
     raft.step("n2", Heartbeat(1, 10, 0))
-    assert raft.take_output().log_reads == [("", 1, MAX_APPLY_BYTES)]
+    assert raft.take_output().log_reads == [(None, 1, MAX_APPLY_BYTES)]
     return raft
 
 
 @pytest.mark.slow
 def test_entries_read_for_a_dead_applier_are_not_delivered_to_its_successor():
     raft = follower()
-    raft.on_log_read("", 1, ENTRIES[:7])
+    raft.on_log_read(None, 1, ENTRIES[:7])
     raft.on_applier_lost()  # in the same batch
     assert raft.take_output().apply == []
-    raft.on_log_read("", 1, ENTRIES[:7])
+    raft.on_log_read(None, 1, ENTRIES[:7])
     assert raft.take_output().apply == [], "it has not reported its position yet"
     raft.on_applier_restarted(0, 0)
-    assert raft.take_output().log_reads == [("", 1, MAX_APPLY_BYTES)]
-    raft.on_log_read("", 1, ENTRIES[:7])
+    assert raft.take_output().log_reads == [(None, 1, MAX_APPLY_BYTES)]
+    raft.on_log_read(None, 1, ENTRIES[:7])
     assert [(first, len(run)) for first, run in raft.take_output().apply] == [(1, 7), (8, 3)]
 
 
@@ -54,8 +54,8 @@ def test_entries_read_from_disk_are_applied_in_runs_that_fit_a_message():
     raft = Raft("n1", MEMBERS, Durable(1, None, RaftLog([(1, 1)], count, small[-5:]), False), Settings(), Random(1))
     raft.tick(1)
     raft.step("n2", Heartbeat(1, count, 0))
-    assert raft.take_output().log_reads == [("", 1, MAX_APPLY_BYTES)]
-    raft.on_log_read("", 1, small[:-5])
+    assert raft.take_output().log_reads == [(None, 1, MAX_APPLY_BYTES)]
+    raft.on_log_read(None, 1, small[:-5])
     runs = raft.take_output().apply
     assert max(len(run) for _, run in runs) <= MAX_ARRAY
     assert [first for first, _ in runs] == [1 + sum(len(run) for _, run in runs[:place]) for place in range(len(runs))]

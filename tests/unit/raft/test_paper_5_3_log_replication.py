@@ -55,7 +55,7 @@ def test_entries_read_from_disk_are_applied_only_up_to_the_commit_index(cluster,
     cluster.settle()
     node.applied = node.applied[:1]
     cluster.input(node, lambda raft: raft.on_applier_restarted(1, 0))
-    cluster.input(node, lambda raft: raft.on_log_read("", 2, node.disk.entries[1:]))
+    cluster.input(node, lambda raft: raft.on_log_read(None, 2, node.disk.entries[1:]))
     assert [(first, list(run)) for first, run in node.applying] == [(2, committed)]
 
 

@@ -167,7 +167,7 @@ def test_long_replay_logs_its_progress():
 def test_entries_wait_for_a_snapshot_that_the_log_has_outgrown_but_not_for_long(has_ended):
     cluster = elected_cluster(1)
     node = cluster["n1"]
-    node.raft.on_volume_measured(32 * MIB)
+    node.raft.limit_log(2 * MIB, 4 * MIB)
     node.raft.on_applied(1, snapshot_index=1)
     assert cluster.propose(node, bytes(MIB)) and cluster.propose(node, bytes(3 * MIB))
     assert not cluster.propose(node, b"waits")

@@ -88,21 +88,19 @@ class Applier(Actor):
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
         self.announced_snapshot = 0  # the snapshot in progress that was last reported to consensus, or 0
-        self.handlers |= {
-            Recover: self.on_recover,
-            Apply: self.on_apply,
-            ReadAt: self.on_read_at,
-            Watch: self.on_watch,
-            CancelReads: self.on_cancel_reads,
-            RestoreSnapshot: self.on_restore_snapshot,
-            SnapshotRead: self.on_snapshot_read,
-            SnapshotWritten: lambda _, message: self.taker.on_written(message),
-            SnapshotSaved: lambda _, message: self.taker.on_saved(message),
-            SnapshotFailed: lambda _, message: self.taker.on_failed(message, self.machine),
-            VolumeMeasured: lambda _, message: self.taker.on_volume_measured(message, self.machine),
-            NeedSnapshot: lambda _, message: self.taker.on_needed(message),
-            TakeSnapshot: lambda _, message: self.taker.request(message),
-        }
+        self.handle(Recover, self.on_recover)
+        self.handle(Apply, self.on_apply)
+        self.handle(ReadAt, self.on_read_at)
+        self.handle(Watch, self.on_watch)
+        self.handle(CancelReads, self.on_cancel_reads)
+        self.handle(RestoreSnapshot, self.on_restore_snapshot)
+        self.handle(SnapshotRead, self.on_snapshot_read)
+        self.handle(SnapshotWritten, lambda _, message: self.taker.on_written(message))
+        self.handle(SnapshotSaved, lambda _, message: self.taker.on_saved(message))
+        self.handle(SnapshotFailed, lambda _, message: self.taker.on_failed(message, self.machine))
+        self.handle(VolumeMeasured, lambda _, message: self.taker.on_volume_measured(message, self.machine))
+        self.handle(NeedSnapshot, lambda _, message: self.taker.on_needed(message))
+        self.handle(TakeSnapshot, lambda _, message: self.taker.request(message))
 
     def on_start(self) -> None:
         """Load the newest snapshot, if there is one."""

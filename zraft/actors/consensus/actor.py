@@ -11,15 +11,15 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any
 
 from zraft.actors.consensus.addresses import AddressBook, Announcer
-from zraft.actors.consensus.applier_progress import ApplierProgress
+from zraft.actors.consensus.applier_progress import BARRIER, ApplierProgress
 from zraft.actors.consensus.catch_up import CatchUp
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, ResponseBuffer, Transfers, Watchers
+from zraft.actors.consensus.quotas import Quotas
 from zraft.actors.consensus.reachability import Reachability
-from zraft.actors.consensus.recovery import durable_from, log_from, unpack_batches
+from zraft.actors.consensus.recovery import durable_from, log_from, unpack_runs
 from zraft.actors.consensus.repair import Repair, known_members
 from zraft.actors.consensus.restore_guard import RestoreGuard
 from zraft.actors.consensus.round_trips import RoundTrips
@@ -39,7 +39,8 @@ from zraft.messages import (
     CompactLog,
     CpuSample,
     Damaged,
-    DiskFull,
+    DiskFullChanged,
+    EncodedRun,
     Entry,
     EntryKind,
     HandOver,
@@ -51,13 +52,14 @@ from zraft.messages import (
     NeedSnapshot,
     NodeFound,
     Outbound,
+    OutboundBody,
+    PeerMessage,
     Propose,
+    Quota,
     QuotaNotice,
     Read,
     ReadAt,
     ReadInTerm,
-    ReadLog,
-    ReadSnapshot,
     Reconfigure,
     Recover,
     Recovered,
@@ -85,13 +87,13 @@ from zraft.protocol.wire.peers import EntriesCache, unpack_peer
 from zraft.protocol.wire.values import WireError
 from zraft.raft import NOTHING, Address, Membership, Output, Raft, SavedSnapshot, Settings, Write
 from zraft.raft.change import ChangeRejected
+from zraft.volume import Volume
 
 log = logging.getLogger(__name__)
 
 VOLUME_SAMPLES = 5  # the volume is measured with every fifth CpuSample, because it may be enlarged at any time
 
 _NOTICES = {StallNotice, MoveNotice, CommitNotice, QuotaNotice, SpeedNotice, RepairRequest, RepairApproved}
-_CONFIG = int(EntryKind.CONFIG)
 _kind = itemgetter(Entry._fields.index("kind"))
 
 
@@ -100,9 +102,10 @@ class Consensus(Actor):
 
     Args:
         node: This node's ID.
-        founding: The bootstrap membership, used until the log contains one.
+        initial_membership: The bootstrap membership, used until the log contains one.
         overrides: Addresses that replace those in the log.
         settings: The settings of the Raft core.
+        quota: This node's storage quota.
         unix_us: Returns the wall clock time in microseconds.
     """
 
@@ -115,6 +118,7 @@ class Consensus(Actor):
         initial_membership: Membership,
         overrides: Mapping[str, Address],
         settings: Settings,
+        quota: Quota,
         unix_us: Callable[[], int],
     ) -> None:
         super().__init__(context)
@@ -126,7 +130,7 @@ class Consensus(Actor):
         self.repair: Repair | None = None
         self.recovered: Recovered | Damaged | None = None
         self.snapshot: SavedSnapshot | None = None
-        self.volume_bytes = 0  # as last measured
+        self.quotas = Quotas(node, quota)
         self.last_tick: Tick | None = None
         self.tick_ms = 0  # the interval last sent to election_timer
         self.cache = EntriesCache()
@@ -147,38 +151,38 @@ class Consensus(Actor):
         self.stalls = Stalls(context)
         self.restore_guard = RestoreGuard(context, self.addresses)
         self.catch_up = CatchUp()
-        self.handlers |= {
-            Recovered: self.on_recovered,
-            Damaged: self.on_damaged,
-            LogDamaged: self.on_log_damaged,
-            Applied: lambda _, message: self.applier.on_applied(message, self.raft),
-            Appended: self.on_appended,
-            LogRead: self.on_log_read,
-            SnapshotSaved: self.on_snapshot_saved,
-            SnapshotWritten: self.on_snapshot_written,
-            SnapshotRead: self.on_snapshot_read,
-            SnapshotFailed: self.on_snapshot_failed,
-            VolumeMeasured: self.on_volume_measured,
-            DiskFull: self.on_disk_full,
-            Inbound: self.on_inbound,
-            Propose: self.on_propose,
-            Read: self.on_read,
-            ReadInTerm: self.on_read_in_term,
-            TermRequest: self.on_term_request,
-            Watch: lambda _, message: self.watchers.add(self.raft, message),
-            ChangeMembers: lambda _, message: self.changes.request(self.raft, message),
-            NodeFound: self.on_node_found,
-            TransferLeadership: lambda _, message: self.transfers.begin(self.raft, *message),
-            Stalled: lambda _, message: self.stalls.on_stalled(self.raft, message),
-            Tick: self.on_tick,
-            Reconfigure: self.on_reconfigure,
-            CpuSample: self.on_cpu_sample,
-            HandOver: lambda _, message: self.hand_over.begin(self.raft),
-        }
+        self.handle(Recovered, self.on_recovered)
+        self.handle(Damaged, self.on_damaged)
+        self.handle(LogDamaged, self.on_log_damaged)
+        self.handle(Applied, lambda _, message: self.applier.on_applied(message, self.raft))
+        self.handle(Appended, self.on_appended)
+        self.handle(LogRead, self.on_log_read)
+        self.handle(SnapshotSaved, self.on_snapshot_saved)
+        self.handle(SnapshotWritten, self.on_snapshot_written)
+        self.handle(SnapshotRead, self.on_snapshot_read)
+        self.handle(SnapshotFailed, self.on_snapshot_failed)
+        self.handle(VolumeMeasured, self.on_volume_measured)
+        self.handle(DiskFullChanged, self.on_disk_full)
+        self.handle(Inbound, self.on_inbound)
+        self.handle(Propose, self.on_propose)
+        self.handle(Read, self.on_read)
+        self.handle(ReadInTerm, self.on_read_in_term)
+        self.handle(TermRequest, self.on_term_request)
+        self.handle(Watch, lambda _, message: self.watchers.add(self.raft, message))
+        self.handle(ChangeMembers, lambda _, message: self.changes.request(self.raft, message))
+        self.handle(NodeFound, self.on_node_found)
+        self.handle(
+            TransferLeadership, lambda _, message: self.transfers.begin(self.raft, message.token, message.target)
+        )
+        self.handle(Stalled, lambda _, message: self.stalls.on_stalled(self.raft, message))
+        self.handle(Tick, self.on_tick)
+        self.handle(Reconfigure, lambda _, message: self.quotas.configure(message.quota, self.quotas.volume))
+        self.handle(CpuSample, self.on_cpu_sample)
+        self.handle(HandOver, lambda _, message: self.hand_over.begin(self.raft))
 
     def on_death(self) -> None:
         if self.raft is not None:
-            self.raft.leader = self.raft.election = None  # they refer back to it, and it holds the tail of the log
+            self.raft.close()
         super().on_death()
 
     # --- starting
@@ -198,7 +202,7 @@ class Consensus(Actor):
             self.maybe_begin()
             return
         self.raft.on_log_writer_restarted(log_from(message))
-        if message.base[0] > self.raft.log.base_index:
+        if message.base.index > self.raft.log.base_index:
             raise RestartActor("the start of the log was lost")
 
     def on_damaged(self, sender: str, message: Damaged) -> None:
@@ -208,7 +212,7 @@ class Consensus(Actor):
         self.maybe_begin()
 
     def on_snapshot_saved(self, sender: str, message: SnapshotSaved) -> None:
-        saved = SavedSnapshot._make(message[1:-1])  # all but the free space, which only the applier needs
+        saved = SavedSnapshot(message.index, message.term, message.config, message.size, message.older_index)
         if self.raft is None:
             self.snapshot = saved
             self.maybe_begin()
@@ -231,8 +235,10 @@ class Consensus(Actor):
             self.initial_membership = self.announcer.initial_membership = Membership(0, {})
         self.announcer.store_id, self.announcer.cluster_id = recovered.store_id, recovered.cluster_id
         durable = durable_from(recovered, snapshot)
-        raft = self.raft = Raft(self.node, self.initial_membership, durable, self.settings, self.context.rng)
-        raft.on_volume_measured(self.volume_bytes)
+        raft = self.raft = Raft(
+            self.node, self.initial_membership, durable, self.settings, self.context.rng, self.quotas
+        )
+        raft.limit_log(self.quotas.volume.interval_bytes, self.quotas.volume.retained_bytes)
         self.recovered = self.snapshot = None
         last = raft.log.last_index
         text = "starting in term %d with a snapshot of the first %d entries and %d in the log, up to entry %d"
@@ -279,15 +285,15 @@ class Consensus(Actor):
             if self.repair is not None:
                 self.repair.on_inbound(message)
             return
-        self.raft.levels |= message.levels
+        self.raft.on_levels(message.levels)
         if self.raft.leader is None and not self.context.has_credit("log_writer"):
             return  # treated as packet loss, because any message could cause another log write
         if self.raft.leader_id is None:
-            self.reachability.on_frames(self.raft, message.frames)
+            self.reachability.on_inbound(self.raft, message)
         if self.round_trips.waiting:
-            self.round_trips.on_frames(message.frames)
+            self.round_trips.on_inbound(message)
         for peer, store_id, meant_for, bodies in message.frames:
-            self.raft.announce_quota(peer)
+            self.quotas.announce(self.raft, peer)
             for body in bodies:
                 try:
                     decoded = unpack_peer(body)
@@ -300,7 +306,7 @@ class Consensus(Actor):
                 else:
                     self.raft.step(peer, decoded, store_id, meant_for)
 
-    def on_notice(self, raft: Raft, peer: str, store_id: int, notice: Any) -> None:
+    def on_notice(self, raft: Raft, peer: str, store_id: int, notice: PeerMessage) -> None:
         """Handle a peer message that has no term. RepairApproved is late here, because that repair is complete."""
         match notice:
             case StallNotice():
@@ -309,8 +315,8 @@ class Consensus(Actor):
                 self.announcer.on_move_notice(raft, peer, store_id, notice)
             case CommitNotice():
                 self.catch_up.on_notice(raft, peer, notice)
-            case QuotaNotice():
-                raft.on_quota_notice(peer, notice, store_id)
+            case QuotaNotice() if peer in raft.membership.members and raft.membership.is_store(peer, store_id):
+                self.quotas.on_notice(peer, notice, raft.now_ms)
             case SpeedNotice():
                 raft.on_speed_notice(peer, notice, store_id)
             case RepairRequest():
@@ -324,47 +330,43 @@ class Consensus(Actor):
 
     def on_cpu_sample(self, sender: str, message: CpuSample) -> None:
         if self.raft is not None:
-            self.raft.on_cpu_sample(*message)
+            self.raft.on_cpu_sample(message.wait_ms, message.busy_percent)
             if self.raft.slowness.count % VOLUME_SAMPLES == 1 and self.context.has_credit("snapshot_writer"):
                 self.context.send("snapshot_writer", MeasureVolume())
 
     def on_volume_measured(self, sender: str, message: VolumeMeasured) -> None:
-        self.volume_bytes = message.size_bytes
+        known = Volume() if self.raft is None else self.quotas.volume
+        volume = known.grown_to(message.size_bytes)
+        self.quotas.configure(self.quotas.own, volume)
         if self.raft is not None:
-            self.raft.on_volume_measured(message.size_bytes)
-
-    def on_reconfigure(self, sender: str, message: Reconfigure) -> None:
-        quota_bytes, is_default = message
-        self.settings = self.settings._replace(quota_bytes=quota_bytes, is_default_quota=is_default)
-        if self.raft is not None:
-            self.raft.change_quota(quota_bytes, is_default)
+            self.raft.limit_log(volume.interval_bytes, volume.retained_bytes)
 
     def on_appended(self, sender: str, message: Appended) -> None:
         if self.raft is not None:
             self.raft.on_appended(message.sequence)
             self.raft.slowness.on_write(message.took_ms)
 
-    def on_disk_full(self, sender: str, message: DiskFull) -> None:
+    def on_disk_full(self, sender: str, message: DiskFullChanged) -> None:
         if self.raft is not None:
             self.raft.on_disk_full(message.full)
 
     def on_log_read(self, sender: str, message: LogRead) -> None:
-        if message.damage and not message.reader:
+        if message.damage and message.peer is None:
             raise DataDamaged(message.damage)  # the state machine needs these entries
         if self.raft is not None and not message.damage:
-            entries = unpack_batches(message.batches, message.first_index)
-            self.raft.on_log_read(message.reader, message.first_index, entries)
+            entries = unpack_runs(message.runs, message.first_index)
+            self.raft.on_log_read(message.peer, message.first_index, entries)
 
     def on_log_damaged(self, sender: str, message: LogDamaged) -> None:
         if self.raft is not None and (index := self.raft.on_log_damaged(message.through)):
             self.context.send("applier", NeedSnapshot(index))
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
-        """Forward a snapshot chunk for a follower. An empty `reader` marks the barrier read of `ApplierProgress`."""
-        if self.raft is not None and not message.reader:
+        """Forward a snapshot chunk for a follower, or complete the barrier read of `ApplierProgress`."""
+        if self.raft is not None and message.reader == BARRIER:
             self.applier.deliver(self.raft)
         elif self.raft is not None:
-            self.raft.on_snapshot_read(*message[:-1])
+            self.raft.on_snapshot_read(message.reader, message.index, message.offset, message.data, message.size)
 
     def on_snapshot_written(self, sender: str, message: SnapshotWritten) -> None:
         if self.raft is not None:
@@ -425,7 +427,7 @@ class Consensus(Actor):
         if raft is not None:
             tick, self.last_tick = self.last_tick, None
             if tick is not None:
-                raft.unix_us = self.unix_us()
+                raft.set_wall_clock(self.unix_us())
                 raft.tick(tick.now_ms)
                 if not self.restore_guard.is_blocking(raft):  # the peers ignore this node, but are reachable
                     self.reachability.check(raft)
@@ -456,14 +458,16 @@ class Consensus(Actor):
         if output.messages and self.context.has_credit("transport"):
             self.context.send("transport", Outbound(self.packed(output.messages)))
         for wanted in output.log_reads:
-            self.context.send("log_writer", ReadLog._make(wanted))
+            self.context.send("log_writer", wanted)
         for leader, chunk in output.snapshot_chunks:
-            _, index, term, offset, size, data = chunk
-            write = WriteSnapshot(leader, index, term, offset, data, offset + len(data) >= size)
+            index, term = chunk.last_included_index, chunk.last_included_term
+            write = WriteSnapshot(
+                leader, index, term, chunk.offset, chunk.data, chunk.offset + len(chunk.data) >= chunk.size
+            )
             if self.context.has_credit("snapshot_writer"):
                 self.context.send("snapshot_writer", write)
         for chunk_read in output.snapshot_reads:
-            self.context.send("snapshot_writer", ReadSnapshot._make(chunk_read))
+            self.context.send("snapshot_writer", chunk_read)
         if output.compact:
             self.context.send("log_writer", CompactLog(output.compact))
         if output.restore:
@@ -472,20 +476,22 @@ class Consensus(Actor):
             self.send_apply(first, entries)
         for read_index, time_ms, reads in output.reads_ready:
             self.context.send("applier", ReadAt(read_index, tuple(reads), b"", time_ms))
-        if output.reads_refused:
-            self.answers.refuse(self.raft, [token for token, _ in output.reads_refused])
+        if output.reads_rejected:
+            self.answers.refuse(self.raft, [token for token, _ in output.reads_rejected])
 
-    def packed(self, messages: Iterable[tuple[str, Any]]) -> tuple[tuple[str, int, bytes], ...]:
+    def packed(self, messages: Iterable[tuple[str, PeerMessage]]) -> tuple[OutboundBody, ...]:
         """Encode messages to peers, as in `messages.Outbound`."""
         return self.cache.pack_outbound(messages, {} if self.raft is None else self.raft.unknown_stores)
 
     def send_write(self, write: Write) -> None:
         """Send a write to log_writer. Entries are encoded once, for the disk and for all peers."""
-        sequence, state, runs, waiting, reset, level = write
-        batches = [(at, len(run), run[0].term, self.cache.pack(run), _CONFIG in map(_kind, run)) for at, run in runs]
-        responses = self.packed(waiting) if waiting else ()
-        hard_state = (state[0], state[1] or "") if state else ()
-        self.context.send("log_writer", Append(sequence, hard_state, tuple(batches), responses, reset or (), level))
+        runs = [
+            EncodedRun(first, len(run), run[0].term, self.cache.pack(run), EntryKind.CONFIG in map(_kind, run))
+            for first, run in write.runs
+        ]
+        responses = self.packed(write.responses) if write.responses else ()
+        append = Append(write.sequence, write.hard_state, tuple(runs), responses, write.reset, write.level)
+        self.context.send("log_writer", append)
 
     def send_apply(self, first: int, entries: Sequence[Entry]) -> None:
         """Send committed entries to the applier, along with the tokens of the requests that are waiting for them."""
@@ -502,4 +508,13 @@ class Consensus(Actor):
             "round_trips": self.round_trips.report(),
         }
         own |= self.catch_up.report(self.raft) | self.restore_guard.report(self.raft)
-        return report_of(self.raft, self.announcer.cluster_id, self.announcer.store_id, self.addresses.of) | own
+        return (
+            report_of(
+                self.raft,
+                self.announcer.cluster_id,
+                self.announcer.store_id,
+                self.addresses.of,
+                self.quotas.volume_bytes,
+            )
+            | own
+        )

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Mapping
 
 from zraft.bus.actor import Context
-from zraft.messages import Endpoints, Identity, MoveNotice, SaveClusterId
+from zraft.messages import Endpoints, Identity, MoveNotice, Peer, SaveClusterId
 from zraft.raft import Address, Membership, Raft
 
 NOTICE_INTERVAL_MS = 250
@@ -64,7 +64,7 @@ class AddressBook:
         notice = MoveNotice(own.client, own.peer, "\n".join(sorted(former)))
         for peer in membership.members:
             if peer != raft.id and (leader is None or leader.progress[peer].match_index < raft.config_index):
-                raft.output.messages.append((peer, notice))
+                raft.notify(peer, notice)
 
     def on_notice(self, membership: Membership, peer: str, store_id: int, notice: MoveNotice) -> bool:
         """Record where a member says it is, and return whether that changes its address."""
@@ -80,10 +80,10 @@ class AddressBook:
             return ""
         return self.of(raft.membership, raft.leader_id).client
 
-    def of_peers(self, raft: Raft) -> dict[str, tuple[str, int]]:
-        """Return the peers of every configuration that may still take effect, in the format of `messages.Identity`."""
+    def of_peers(self, raft: Raft) -> dict[str, Peer]:
+        """Return the peers of every configuration that may still take effect."""
         return {
-            node: (self.of(config, node).peer, config.stores.get(node, 0))
+            node: Peer(self.of(config, node).peer, config.stores.get(node, 0))
             for config in raft.configs_in_doubt()
             for node in config.members
             if node != raft.id

@@ -6,6 +6,9 @@ from zraft.bus.actor import Context
 from zraft.messages import Applied, ReadSnapshot, Recover, RestoreSnapshot
 from zraft.raft import Raft
 
+BARRIER = ""
+"""The `reader` of a snapshot read that is for no follower (see `check_response`)."""
+
 
 class ApplierProgress:
     """Queries the applier's last applied index after either actor restarts or a snapshot replaces the state.
@@ -33,8 +36,8 @@ class ApplierProgress:
 
     def on_applied(self, message: Applied, raft: Raft | None) -> None:
         """Handle a response or an unsolicited progress report from the applier."""
-        self.unanswered -= message.answers
-        if not message.answers:
+        self.unanswered -= message.responds_to
+        if not message.responds_to:
             if raft is not None and self.is_known:
                 raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms, message.snapshot_index)
         elif not self.unanswered:
@@ -49,7 +52,7 @@ class ApplierProgress:
         read from snapshot_writer serves as a barrier: its response arrives after any such message.
         """
         if self.answer is not None and self.answer.last_applied > raft.commit_index:
-            self.context.send("snapshot_writer", ReadSnapshot("", 0, 0, 1))
+            self.context.send("snapshot_writer", ReadSnapshot(BARRIER, 0, 0, 1))
         else:
             self.deliver(raft)
 
@@ -58,5 +61,4 @@ class ApplierProgress:
         answer, self.answer = self.answer, None
         if answer is not None:
             self.is_known = True
-            raft.applying.lease_ends_ms = answer.lease_ends_ms
-            raft.on_applier_restarted(answer.last_applied, answer.time_ms)
+            raft.on_applier_restarted(answer.last_applied, answer.time_ms, answer.lease_ends_ms)

@@ -68,7 +68,7 @@ class CatchUp:
 
     def on_notice(self, raft: Raft, peer: str, notice: CommitNotice) -> None:
         if peer == raft.leader_id:
-            raft.leader_commit = max(raft.leader_commit, notice.commit_index)
+            raft.on_leader_commit(notice.commit_index)
             self._lag_at_leader_ms = notice.lag_ms
             self._own.add(raft.leader_commit, raft.now_ms)
             self._judge(raft)
@@ -127,7 +127,7 @@ class CatchUp:
     def _send_notices(self, raft: Raft) -> None:
         for peer, backlog in self._peers.items():
             if _has_notices(raft, peer):
-                raft.output.messages.append((peer, CommitNotice(raft.commit_index, backlog.lag_ms(raft.now_ms))))
+                raft.notify(peer, CommitNotice(raft.commit_index, backlog.lag_ms(raft.now_ms)))
 
 
 def _has_notices(raft: Raft, peer: str) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 
 from zraft.actors.consensus.addresses import AddressBook
 from zraft.bus.actor import Context
-from zraft.messages import HandedOver, Responses, Watch
+from zraft.messages import HandedOver, ResponseRow, Responses, Watch
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.raft import Raft
 
@@ -22,7 +22,7 @@ class ResponseBuffer:
     def __init__(self, context: Context, addresses: AddressBook) -> None:
         self.context = context
         self.addresses = addresses
-        self.responses: list[tuple[int, int, bytes]] = []
+        self.responses: list[ResponseRow] = []
 
     def add(self, status: ResponseStatus, tokens: Iterable[int], body: bytes = b"") -> None:
         """Queue the same response for each of these requests."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import Any
 
+from zraft.messages import Inbound
 from zraft.raft import Membership, Raft, Role
 from zraft.raft.leader import Leader
 
@@ -33,10 +33,10 @@ class Reachability:
         self.last_leader: tuple[str, int] | None = None  # the last leader, and its term
         self.leader_changes = 0
 
-    def on_frames(self, raft: Raft, frames: Iterable[Sequence[Any]]) -> None:
-        """Record the senders of these frames. Without a leader, nothing else tracks which peers are reachable."""
-        for frame in frames:
-            self.heard_ms[frame[0]] = raft.now_ms
+    def on_inbound(self, raft: Raft, message: Inbound) -> None:
+        """Record the senders of its frames. Without a leader, nothing else tracks which peers are reachable."""
+        for peer, _, _, _ in message.frames:
+            self.heard_ms[peer] = raft.now_ms
 
     def check(self, raft: Raft) -> None:
         """Check the members, if `CHECK_INTERVAL_MS` have passed."""

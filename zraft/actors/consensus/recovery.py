@@ -4,45 +4,42 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from zraft.messages import Entry, EntryKind, Recovered
+from zraft.messages import EncodedRun, Entry, EntryKind, Recovered
 from zraft.protocol.wire.peers import unpack_entries
 from zraft.raft import Durable, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
 
-Batches = Sequence[tuple[int, int, int, bytes, bool]]
-_CONFIG = int(EntryKind.CONFIG)
 
-
-def unpack_batches(batches: Batches, first_index: int) -> list[Entry]:
-    """Return the valid entries of consecutive batches, from `first_index` on."""
+def unpack_runs(runs: Sequence[EncodedRun], first_index: int) -> list[Entry]:
+    """Return the valid entries of consecutive runs, from `first_index` on."""
     entries: list[Entry] = []
-    for first, count, _, payload, _ in batches:
-        entries += unpack_entries(payload)[max(0, first_index - first) : count]
+    for run in runs:
+        entries += unpack_entries(run.entries)[max(0, first_index - run.first_index) : run.count]
     return entries
 
 
 def log_from(recovered: Recovered) -> RaftLog:
     """Return the log as it is on the disk."""
-    base_index, base_term = recovered.base
-    tail = unpack_batches(recovered.tail, base_index + 1)
-    return RaftLog(recovered.term_runs, recovered.last_index, tail, (base_index, base_term))
+    tail = unpack_runs(recovered.tail, recovered.base.index + 1)
+    return RaftLog(recovered.term_runs, recovered.last_index, tail, recovered.base)
 
 
-def configs_from(batches: Batches) -> Iterator[tuple[int, Membership]]:
-    """Return (index, members) of the CONFIG entries in these batches."""
-    for first, count, _, payload, _ in batches:
-        for index, entry in enumerate(unpack_entries(payload)[:count], first):
-            if entry.kind == _CONFIG:
+def configs_from(runs: Sequence[EncodedRun]) -> Iterator[tuple[int, Membership]]:
+    """Return (index, members) of the CONFIG entries in these runs."""
+    for run in runs:
+        for index, entry in enumerate(unpack_entries(run.entries)[: run.count], run.first_index):
+            if entry.kind == EntryKind.CONFIG:
                 yield index, Membership.decode(entry.data)
 
 
 def durable_from(recovered: Recovered, snapshot: SavedSnapshot) -> Durable:
     """Return the durable state. The applied index is left unset because only the applier knows it."""
+    term, voted_for = recovered.hard_state or (0, None)
     return Durable(
-        recovered.term,
-        recovered.voted_for or None,
+        term,
+        voted_for,
         log_from(recovered),
-        recovered.fresh,
+        recovered.hard_state is None,
         None,
         snapshot,
         tuple(configs_from(recovered.configs)),

@@ -13,7 +13,18 @@ from zraft.actors.consensus.addresses import AddressBook
 from zraft.actors.consensus.recovery import configs_from
 from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop
-from zraft.messages import Arm, Damaged, Identity, Inbound, Outbound, RepairApproved, RepairRequest, ReplaceStore
+from zraft.messages import (
+    Arm,
+    Damaged,
+    Identity,
+    Inbound,
+    Outbound,
+    OutboundBody,
+    Peer,
+    RepairApproved,
+    RepairRequest,
+    ReplaceStore,
+)
 from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.protocol.status import ConsensusStatus
 from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
@@ -63,7 +74,7 @@ class Repair:
         members, damaged = self.members, self.damaged
         others = [node for node in members.members if node != self.node]
         # The lost entries may have moved a member. Without its store id, transport also uses the address in its frames.
-        peers = {node: (self.book.of(members, node).peer, 0) for node in others}
+        peers = {node: Peer(self.book.of(members, node).peer, 0) for node in others}
         identity = Identity(damaged.cluster_id, damaged.new_store_id, True, peers, 0, damaged.store_id)
         self.context.send("transport", identity)
 
@@ -81,7 +92,9 @@ class Repair:
                         self.leader, self.heard_ms, leaders[peer] = peer, self.context.now_ms(), store_id
                         self.expected_store_id = meant_for
         request = pack_peer(RepairRequest(self.damaged.store_id, not self.damaged.why_manual), EntriesCache())
-        requests = tuple((peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer))
+        requests = tuple(
+            OutboundBody(peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer)
+        )
         if requests and self.context.has_credit("transport"):
             self.context.send("transport", Outbound(requests))
 

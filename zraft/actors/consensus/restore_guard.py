@@ -47,8 +47,8 @@ class RestoreGuard:
         if not _is_waiting(raft) or raft.now_ms - self.probed_ms < _interval_ms(raft):
             return
         self.probed_ms = raft.now_ms
-        for address, _ in self.addresses.of_peers(raft).values():
-            self.context.send("transport", FindNode(address))
+        for peer in self.addresses.of_peers(raft).values():
+            self.context.send("transport", FindNode(peer.address))
         self.rounds += 1
         self.blocked_rounds = self.blocked_rounds + 1 if self.blockers else 0
         if self.blocked_rounds == _patience(raft):  # not at once, because that cluster may be about to admit this node
@@ -65,7 +65,7 @@ class RestoreGuard:
 
     def _decide(self, raft: Raft) -> None:
         has_looked = self.rounds >= _patience(raft) or all(peer in self.clusters for peer in raft.peers)
-        raft.may_bootstrap = has_looked and not self.blockers
+        raft.allow_bootstrap(has_looked and not self.blockers)
 
     def _warn(self) -> None:
         for peer in self.blockers:

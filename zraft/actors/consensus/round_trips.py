@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Callable
 
 from zraft.bus.latencies import Latencies
-from zraft.messages import HeartbeatResponse
+from zraft.messages import HeartbeatResponse, Inbound
 from zraft.protocol.status import LatencyHistogram
 from zraft.protocol.wire.peers import EntriesCache, pack_peer
 from zraft.raft import Raft
@@ -38,9 +37,9 @@ class RoundTrips:
             self.expected_response = pack_peer(HeartbeatResponse(raft.current_term, self.round), cache)
             self.waiting = set() if leader.read_index.confirming else set(leader.progress)
 
-    def on_frames(self, frames: Iterable[Sequence[Any]]) -> None:
-        """Record the round-trip time of each heartbeat response in these frames."""
-        for peer, _, _, bodies in frames:
+    def on_inbound(self, message: Inbound) -> None:
+        """Record the round-trip time of each heartbeat response in this message."""
+        for peer, _, _, bodies in message.frames:
             if peer in self.waiting and self.expected_response in bodies:
                 self.waiting.remove(peer)
                 self.times[peer].add(self.now_ms() - self.sent_ms)

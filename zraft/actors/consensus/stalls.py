@@ -27,7 +27,7 @@ class Stalls:
         raft.on_stalled([name for name in message.actors if name in NEEDED_TO_LEAD])
         for peer in raft.peers:
             if raft.level_of(peer) >= NOTICE_LEVEL:
-                raft.output.messages.append((peer, StallNotice(" ".join(message.actors))))
+                raft.notify(peer, StallNotice(" ".join(message.actors)))
 
     def on_notice(self, raft: Raft, peer: str, notice: StallNotice) -> None:
         if peer in raft.peers:

@@ -52,7 +52,9 @@ def change_report(membership: Membership) -> MembershipChangeStatus | None:
     return {"target": list(membership.target or membership.voters), "joint": bool(membership.outgoing)}
 
 
-def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) -> ConsensusStatus:
+def report_of(
+    raft: Raft, cluster_id: int, store_id: int, address: AddressOf, volume_quota_bytes: int
+) -> ConsensusStatus:
     """Return the role, term, log indices and members. `address` resolves a member's address."""
     return {
         "role": role_of(raft),
@@ -73,7 +75,7 @@ def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) ->
         "feature_level": raft.membership.level,
         # Only the leader hears from every member.
         "available_feature_level": None if raft.leader is None else _available_level(raft),
-        "volume_quota_bytes": raft.quotas.volume_bytes or None,
+        "volume_quota_bytes": volume_quota_bytes or None,
         "disk_wait_ms": raft.slowness.disk.at_least_ms or None,
         "cpu_wait_ms": raft.slowness.cpu.at_least_ms or None,
         "slow_leader_transfers": raft.slowness.transfers,

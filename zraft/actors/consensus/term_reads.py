@@ -8,7 +8,7 @@ a quorum with the leader, no newer leader had been elected, because any two quor
 
 from __future__ import annotations
 
-from zraft.messages import ReadAt
+from zraft.messages import ReadAt, RequestRow
 from zraft.protocol.wire.clients import Condition, TermReport, pack_condition, pack_term_report
 from zraft.raft import Membership, Raft
 
@@ -26,7 +26,7 @@ class Conditions:
         self._cluster_and_term = (0, 0)
         self._packed = b""
 
-    def read_at(self, raft: Raft | None, cluster_id: int, reads: tuple[tuple[int, bytes], ...]) -> ReadAt | None:
+    def read_at(self, raft: Raft | None, cluster_id: int, reads: tuple[RequestRow, ...]) -> ReadAt | None:
         """Return the message that makes the applier serve these reads conditionally at the current commit index.
 
         Return None if this node is not the leader, or if no single voter with a known store ID can confirm its term

@@ -67,7 +67,8 @@ class Monitor(Actor):
         self.asked: set[int] = set()  # the connections whose request is complete
         self.pending: list[HttpRequest] = []  # waiting for the next status query
         self.next_query_ms = 0
-        self.handlers |= {StatusResponse: self.statuses.on_status_response, Stalled: self.statuses.on_stalled}
+        self.handle(StatusResponse, self.statuses.on_status_response)
+        self.handle(Stalled, self.statuses.on_stalled)
 
     def on_start(self) -> None:
         """Close the previous incarnation's connections, which would never get a response."""

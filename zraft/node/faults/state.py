@@ -210,7 +210,8 @@ class Faults:
     def refresh(self) -> None:
         """Apply the forwarded changes. A device calls this before each operation, so a confirmed fault is active."""
         while (envelope := self._receive()) is not None:
-            self._apply(envelope[3].faults)
+            if type(envelope.message) is SetFaults:
+                self._apply(envelope.message.faults)
 
     def _apply(self, faults: Mapping[str, Any]) -> None:
         if "links" in faults:

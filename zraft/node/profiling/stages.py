@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from zraft.messages import Timestamps
+from zraft.messages import Timestamp, Timestamps
 from zraft.node.profiling.histogram import Histogram
 
 MAX_OPEN = 4096
@@ -40,7 +40,7 @@ class Stopwatch:
     def __init__(self, every: int, now_us: Callable[[], int]) -> None:
         self.every = every
         self.now_us = now_us
-        self.stamps: list[tuple[int, int, int]] = []
+        self.stamps: list[Timestamp] = []
         self.log_writes_us: list[int] = []
 
     def mark(self, point: int, tokens: Iterable[int], at_us: int | None = None) -> list[int]:
@@ -48,7 +48,7 @@ class Stopwatch:
         sampled = [token for token in tokens if not token % self.every]
         if sampled:
             at_us = self.now_us() if at_us is None else at_us
-            self.stamps += [(token, point, at_us) for token in sampled]
+            self.stamps += [Timestamp(token, point, at_us) for token in sampled]
         return sampled
 
     def take(self) -> Timestamps:

@@ -9,12 +9,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, get_type_hints
 
-from zraft.messages import ADDRESSED_TO_REQUESTER, PEER_MESSAGES, AppendEntries, Entry, InstallSnapshot
+from zraft.messages import (
+    ADDRESSED_TO_REQUESTER,
+    PEER_MESSAGES,
+    AppendEntries,
+    Entry,
+    InstallSnapshot,
+    OutboundBody,
+    PeerMessage,
+)
 from zraft.protocol.levels import LEVEL_1
-from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError, new_tuple, pack_value, unpack_value, unpackb
 
 PEER_VERSION = 2  # version 1 has no batches, and only state format 1
 _VERSION_BYTE = bytes([PEER_VERSION])
+
+EntryRow = tuple[int, int, int, bytes]
+"""The fields of an Entry as msgpack decodes them. The applier saves building a record for every command."""
 
 
 def is_from_node(frame: bytes) -> bool:
@@ -24,7 +35,7 @@ def is_from_node(frame: bytes) -> bool:
 
 def pack_entries(entries: Sequence[Entry]) -> bytes:
     """Encode a run of consecutive entries. It is sent, stored and applied in this form."""
-    return Packer().pack(entries)
+    return pack_value(entries)
 
 
 def unpack_entries(blob: bytes) -> list[Entry]:
@@ -32,9 +43,9 @@ def unpack_entries(blob: bytes) -> list[Entry]:
     return [new_tuple(Entry, fields) for fields in unpack_rows(blob)]
 
 
-def unpack_rows(blob: bytes) -> Sequence[tuple[int, int, int, bytes]]:
+def unpack_rows(blob: bytes) -> Sequence[EntryRow]:
     """Decode a run of entries as plain tuples of their fields. Raises WireError."""
-    rows: Sequence[tuple[int, int, int, bytes]] = unpack_value(blob)
+    rows: Sequence[EntryRow] = unpack_value(blob)
     try:
         if set(map(len, rows)) <= _ENTRY_LENGTHS:
             return rows
@@ -83,7 +94,7 @@ class EntriesCache:
     def __init__(self) -> None:
         self._last: tuple[Sequence[Entry], bytes] = ((), _NO_ENTRIES)
         self._before: tuple[Sequence[Entry], bytes] = self._last
-        self._append: tuple[Any, ...] = ()  # the header fields of the last AppendEntries
+        self._append: Sequence[object] = ()  # the header fields of the last AppendEntries
         self._appended: Sequence[Entry] = ()  # its entries
         self._body = b""  # its encoding
 
@@ -96,39 +107,32 @@ class EntriesCache:
         return self._last[1]
 
     def pack_outbound(
-        self, messages: Iterable[tuple[str, Any]], unknown_stores: Mapping[str, int]
-    ) -> tuple[tuple[str, int, bytes], ...]:
+        self, messages: Iterable[tuple[str, PeerMessage]], unknown_stores: Mapping[str, int]
+    ) -> tuple[OutboundBody, ...]:
         """Encode messages for `messages.Outbound`.
 
         Responses to a peer in `unknown_stores` are addressed to that store id instead of the one in the configuration.
         """
-        if not unknown_stores:
-            return tuple([(peer, 0, pack_peer(message, self)) for peer, message in messages])
-        return tuple(
-            [
-                (
-                    peer,
-                    unknown_stores.get(peer, 0) if type(message) in ADDRESSED_TO_REQUESTER else 0,
-                    pack_peer(message, self),
-                )
-                for peer, message in messages
-            ]
-        )
+        bodies = []
+        for peer, message in messages:
+            store_id = unknown_stores[peer] if peer in unknown_stores and type(message) in ADDRESSED_TO_REQUESTER else 0
+            bodies.append(OutboundBody(peer, store_id, pack_peer(message, self)))
+        return tuple(bodies)
 
     def pack_append(self, message: AppendEntries) -> bytes:
         """Encode a message, as `pack_peer` does. Followers that keep up are sent equal messages."""
-        fields, entries = message[:4], message[4]
+        *fields, entries = message
         if entries is not self._appended or fields != self._append:
             self._append, self._appended = fields, entries
-            self._body = Packer().pack((_APPEND_ENTRIES, *fields, self.pack(entries)))
+            self._body = pack_value((_APPEND_ENTRIES, *fields, self.pack(entries)))
         return self._body
 
 
-def pack_peer(message: Any, cache: EntriesCache) -> bytes:
+def pack_peer(message: PeerMessage, cache: EntriesCache) -> bytes:
     """Encode one of `messages.PEER_MESSAGES` as [tag, *fields]. Entries are a nested encoded run."""
     if type(message) is AppendEntries:
         return cache.pack_append(message)
-    return Packer().pack((_PEER_TAGS[type(message)], *message))
+    return pack_value((_PEER_TAGS[type(message)], *message))
 
 
 def is_bulky(body: bytes) -> bool:
@@ -136,7 +140,7 @@ def is_bulky(body: bytes) -> bool:
     return body[1:2] in _BULKY  # the tag, after the length of the array
 
 
-def unpack_peer(body: bytes) -> Any:
+def unpack_peer(body: bytes) -> PeerMessage:
     """Decode and check a message between nodes. Raises WireError."""
     fields = unpack_value(body)
     if type(fields) is not tuple or not fields or type(fields[0]) is not int or not 0 <= fields[0] < len(_PEER_TYPES):
@@ -150,10 +154,12 @@ def unpack_peer(body: bytes) -> Any:
         if fields[position] < 0:
             raise WireError(f"{PEER_MESSAGES[tag].__name__} with a negative number")
     if tag == _APPEND_ENTRIES:
-        entries = tuple(unpack_entries(fields[4]))
+        *header, blob = fields
+        entries = tuple(unpack_entries(blob))
         _check_entries(entries)
-        return new_tuple(AppendEntries, (*fields[:4], entries))
-    return new_tuple(PEER_MESSAGES[tag], fields)
+        fields = (*header, entries)
+    message: PeerMessage = new_tuple(PEER_MESSAGES[tag], fields)
+    return message
 
 
 class PeerFrame(NamedTuple):
@@ -189,7 +195,7 @@ _FRAME_TYPES = (int, int, str, int, str, str, int, tuple)
 def pack_peer_frame(frame: PeerFrame) -> bytes:
     """Encode a frame as [version, cluster id, sender, its store id, its address, receiver, its store id, [body, ...],
     level], and with `part` if that is not empty."""
-    return Packer().pack((PEER_VERSION, *(frame if frame.part else frame[:-1])))
+    return pack_value((PEER_VERSION, *(frame if frame.part else frame[:-1])))
 
 
 def unpack_peer_frame(frame: bytes) -> PeerFrame:
@@ -207,12 +213,13 @@ def unpack_peer_frame(frame: bytes) -> PeerFrame:
     fields = fields[: len(_FRAME_TYPES)]  # as in unpack_peer
     if type(level) is not int or (*map(type, fields),) != _FRAME_TYPES:
         raise WireError("a peer frame with invalid fields")
-    for body in fields[7]:
+    unpacked = new_tuple(PeerFrame, (*fields[1:], level, part))
+    for body in unpacked.bodies:
         if type(body) is not bytes:
             raise WireError("a peer frame with invalid fields")
     if part:
-        _check_part(part, fields[7])
-    return new_tuple(PeerFrame, (*fields[1:], level, part))
+        _check_part(part, unpacked.bodies)
+    return unpacked
 
 
 def _check_part(part: Any, bodies: tuple[bytes, ...]) -> None:
@@ -223,9 +230,9 @@ def _check_part(part: Any, bodies: tuple[bytes, ...]) -> None:
 
 def peek_bodies(frame: bytes) -> tuple[bytes, ...]:
     """Return the bodies of a locally encoded frame without validation, for the simulator and the chaos tools."""
-    fields = unpackb(frame, use_list=False)
-    bodies: tuple[bytes, ...] = fields[7] if len(fields) <= len(_FRAME_TYPES) + 1 else ()  # skip fragments
-    return bodies
+    _, *fields = unpackb(frame, use_list=False)
+    unpacked = PeerFrame(*fields)
+    return () if unpacked.part else unpacked.bodies
 
 
 def peek_peer(body: bytes) -> Any:

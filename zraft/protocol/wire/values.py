@@ -16,11 +16,16 @@ UNCOUNTED_BYTES = 256 * 1024  # smaller values cannot do harm, and counting woul
 
 Packer = msgpack.Packer  # not thread-safe, so callers create one per value
 unpackb = msgpack.unpackb
-new_tuple = tuple.__new__  # faster than NamedTuple._make, but does not check the number of fields
+new_tuple = tuple.__new__  # for decoders: faster than NamedTuple._make, but does not check the number of fields
 
 
 class WireError(ZraftError):
     """A frame is malformed."""
+
+
+def pack_value(value: object) -> bytes:
+    packed: bytes = Packer().pack(value)
+    return packed
 
 
 def _element_counter() -> Callable[[tuple[Any, ...]], tuple[Any, ...]]:

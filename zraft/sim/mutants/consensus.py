@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from zraft.actors.applier.actor import Applier
@@ -15,6 +16,7 @@ from zraft.protocol.wire.parts import Part, PartReceiver
 from zraft.raft import follower, identity, membership, replication
 from zraft.raft.applying import ApplyQueue
 from zraft.raft.election import Election
+from zraft.raft.interface import ReadyReads
 from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog
 from zraft.raft.membership import Membership
@@ -53,7 +55,7 @@ def _read_without_round(original: Any, self: Leader) -> None:
     """Serves reads from the leader's local state without confirming leadership."""
     reads = self.read_index
     if reads.waiting and self.knows_commit_index:
-        self.node.output.reads_ready.append((self.node.commit_index, self.log_now_ms, reads.waiting))
+        self.node.output.reads_ready.append(ReadyReads(self.node.commit_index, self.log_now_ms, reads.waiting))
         reads.waiting = []
 
 
@@ -307,7 +309,9 @@ def _slot_of(actor: Any) -> object:
 
 @mutant("skips-a-command", "state-and-index-move-together")
 @instead_of(StateMachine, "apply")
-def _skips_a_command(original: Any, self: StateMachine, index: int, time_ms: int, data: bytes) -> bytes:
+def _skips_a_command(
+    original: Callable[..., bytes], self: StateMachine, index: int, time_ms: int, data: bytes
+) -> bytes:
     """Moves the applied index past a command that it did not apply."""
     if index % 50 == 0:
         self.skip(index, time_ms)

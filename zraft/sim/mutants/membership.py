@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from zraft.actors.consensus.join_check import JoinCheck
@@ -83,7 +84,7 @@ def _members_when_committed(patch: Any) -> None:
 
 @mutant("without-joint", "majorities-of-voters")
 @instead_of(reconfiguration, "append_config")
-def _without_joint(original: Any, leader: Leader, membership: Membership) -> int:
+def _without_joint(original: Callable[..., int], leader: Leader, membership: Membership) -> int:
     """Switches to the new voters directly, without joint consensus."""
     return original(leader, membership._replace(outgoing={}, target=()) if membership.outgoing else membership)
 

@@ -104,10 +104,6 @@ class Batch(NamedTuple):
     marked: bool = False
 
 
-BatchFields = tuple[int, int, int, bytes, bool]
-"""A `Batch` as a plain tuple, which the write methods also accept."""
-
-
 @direct_members
 class Kind(IntEnum):
     BATCH = 1
@@ -257,7 +253,7 @@ class Encoder:
         self._attempt = attempt
         self._identity = identity
 
-    def add_batch(self, batch: BatchFields, level: int = LEVEL_1) -> None:
+    def add_batch(self, batch: Batch, level: int = LEVEL_1) -> None:
         first_index, count, term, payload, marked = batch
         length = BATCH_BODY_BYTES + len(payload)
         flags = (_MARKED if marked else 0) | (_LEVEL_FLAGS[level] if level > LEVEL_1 else 0)

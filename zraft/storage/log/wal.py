@@ -21,7 +21,6 @@ from zraft.storage.log.format import (
     CHECKPOINT_START,
     DATA_START,
     Batch,
-    BatchFields,
     Checkpoint,
     Encoder,
     HardState,
@@ -179,7 +178,7 @@ class WriteAheadLog:
 
     def append(
         self,
-        batches: Sequence[BatchFields],
+        batches: Sequence[Batch],
         hard_state: HardState | None,
         reset: tuple[int, int] | None = None,
         level: int = LEVEL_1,
@@ -362,9 +361,7 @@ class WriteAheadLog:
         self._disk.close(self._tail.handle)
         self._disk.close(lock)
 
-    def _check(
-        self, batches: Sequence[BatchFields], hard_state: HardState | None, reset: tuple[int, int] | None
-    ) -> int:
+    def _check(self, batches: Sequence[Batch], hard_state: HardState | None, reset: tuple[int, int] | None) -> int:
         """Validate an append and return its size. Raises `ImpossibleState` if invalid."""
         size = layout.RECORD_HEADER_BYTES  # after a rollback, an older version needs room for its end marker
         if hard_state is not None:
@@ -386,7 +383,7 @@ class WriteAheadLog:
         return size
 
     def _write(
-        self, batches: Sequence[BatchFields], hard_state: HardState | None, reset: tuple[int, int] | None, level: int
+        self, batches: Sequence[Batch], hard_state: HardState | None, reset: tuple[int, int] | None, level: int
     ) -> None:
         """Write all records at once, sync, and write the checkpoint.
 

@@ -137,7 +137,7 @@ def test_arbitrary_input_is_accepted_or_cleanly_rejected(body):
     except InvalidRequest as error:
         assert "\n" not in str(error) and 0 < len(str(error).encode()) < 1000
         return
-    message = unpack_bus(pack_bus("frontend", 1, 1, fault._replace(token=5)))[3]
+    message = unpack_bus(pack_bus("frontend", 1, 1, fault._replace(token=5))).message
     if isinstance(message, SetFaults):
         faults.set(message.faults).encode()
         json.dumps(faults.in_force(), allow_nan=False)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from zraft.messages import QuotaNotice
+from zraft.actors.consensus.quotas import EXPIRY_MS, REPEAT_MS, Quotas
+from zraft.messages import Quota, QuotaNotice
 from zraft.raft import Address, Membership
-from zraft.raft.quotas import EXPIRY_MS, REPEAT_MS, Quotas
 
 VOTERS = {name: Address(f"client {name}", f"peer {name}") for name in ("n1", "n2", "n3")}
 RECORDED = Membership(7, VOTERS, level=3, quotas={"n1": 100, "n2": 200})
@@ -12,25 +12,25 @@ RECORDED = Membership(7, VOTERS, level=3, quotas={"n1": 100, "n2": 200})
 
 @pytest.fixture
 def quotas():
-    return Quotas("n1", 100)
+    return Quotas("n1", Quota(100))
 
 
 def test_a_notice_counts_until_it_expires(quotas):
     quotas.on_notice("n2", QuotaNotice(50), 1234)
-    assert quotas.recorded_in(RECORDED, 1234 + EXPIRY_MS - 1).quotas == {"n1": 100, "n2": 50}
+    assert quotas.annotate(RECORDED, 1234 + EXPIRY_MS - 1).quotas == {"n1": 100, "n2": 50}
     for late_ms in (0, 1):
-        assert quotas.recorded_in(RECORDED, 1234 + EXPIRY_MS + late_ms) == RECORDED
+        assert quotas.annotate(RECORDED, 1234 + EXPIRY_MS + late_ms) == RECORDED
 
 
 def test_only_members_that_have_a_quota_are_recorded(quotas):
     for peer, quota in {"n2": 0, "n3": 300, "removed": 400}.items():
         quotas.on_notice(peer, QuotaNotice(quota), 0)
-    assert quotas.recorded_in(RECORDED, 0).quotas == {"n1": 100, "n3": 300}
+    assert quotas.annotate(RECORDED, 0).quotas == {"n1": 100, "n3": 300}
 
 
 @pytest.mark.parametrize(("level", "recorded"), [(1, {}), (2, {}), (3, {"n1": 100})])
 def test_quotas_require_feature_level_3(quotas, level, recorded):
-    assert quotas.recorded_in(Membership(7, VOTERS, level=level), 0).quotas == recorded
+    assert quotas.annotate(Membership(7, VOTERS, level=level), 0).quotas == recorded
 
 
 @pytest.mark.parametrize("changed", [{"n2": 70}, {}], ids=["changed", "removed"])
@@ -40,7 +40,7 @@ def test_a_new_configuration_supersedes_only_the_notices_of_members_whose_quota_
     quotas.on_notice("n2", QuotaNotice(50), 0)
     quotas.on_notice("n3", QuotaNotice(60), 0)
     quotas.on_config(old, new)
-    assert quotas.recorded_in(new, 0).quotas == {"n1": 100, "n3": 60, **changed}
+    assert quotas.annotate(new, 0).quotas == {"n1": 100, "n3": 60, **changed}
 
 
 def test_notices_are_rate_limited_for_each_peer(quotas):

@@ -7,32 +7,31 @@ bootstrap and joins need no additional entry.
 
 from __future__ import annotations
 
-from zraft.messages import QuotaNotice
+from zraft.messages import Quota, QuotaNotice
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
-from zraft.raft.membership import Membership
+from zraft.raft import Annotator, Membership, Raft
+from zraft.volume import Volume
 
 REPEAT_MS = 250
 EXPIRY_MS = 5_000
 """Notices expire, so that a later leader does not bring back a value that has changed in the meantime."""
 
 
-class Quotas:
-    """This node's quota, which is 0 if it has none, and those that its peers have announced."""
+class Quotas(Annotator):
+    """This node's quota and volume, and the quotas that its peers have announced."""
 
-    def __init__(self, node: str, own_bytes: int) -> None:
+    def __init__(self, node: str, own: Quota) -> None:
         self._node = node
-        self._own_bytes = own_bytes
-        self.volume_bytes = 0  # a lower quota that the size of the volume calls for, or 0
+        self.own = own
+        self.volume = Volume()
+        self.volume_bytes = 0  # a lower default quota that the size of the volume calls for, or 0
         self._announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
         self._next_notice_ms: dict[str, int] = {}
 
-    def set_own(self, own_bytes: int) -> None:
-        """Replace this node's quota, and lift the limit of `limit_to`."""
-        self._own_bytes, self.volume_bytes = own_bytes, 0
-
-    def limit_to(self, volume_quota_bytes: int) -> None:
-        """Lower a default quota to what the volume allows."""
-        self.volume_bytes = volume_quota_bytes if volume_quota_bytes < self._own_bytes else 0
+    def configure(self, own: Quota, volume: Volume) -> None:
+        """Adopt a new quota or volume. A change reaches the configuration in the same way as after a restart."""
+        self.own, self.volume = own, volume
+        self.volume_bytes = volume.quota_bytes if own.is_default and volume.quota_bytes < own.size_bytes else 0
 
     def own_in(self, membership: Membership) -> int:
         """Return the quota that this node wants a configuration to record.
@@ -41,7 +40,14 @@ class Quotas:
         make writes fail. A node that has no cluster yet expects the highest level.
         """
         follows_volume = membership.level >= LEVEL_4 or not membership.cluster_id
-        return self.volume_bytes if self.volume_bytes and follows_volume else self._own_bytes
+        return self.volume_bytes if self.volume_bytes and follows_volume else self.own.size_bytes
+
+    def announce(self, raft: Raft, peer: str) -> None:
+        """Tell a peer this node's quota, unless the configuration has it."""
+        quota_bytes = self.own_in(raft.membership)
+        is_missing = raft.membership.quotas.get(self._node, 0) != quota_bytes
+        if is_missing and raft.level_of(peer) >= LEVEL_3 and self.is_notice_due(peer, raft.now_ms):
+            raft.notify(peer, QuotaNotice(quota_bytes))
 
     def is_notice_due(self, peer: str, now_ms: int) -> bool:
         """Return True at most once in `REPEAT_MS` for each peer."""
@@ -58,7 +64,12 @@ class Quotas:
         for peer, _ in old.quotas.items() ^ new.quotas.items():
             self._announced.pop(peer, None)
 
-    def recorded_in(self, membership: Membership, now_ms: int) -> Membership:
+    def is_outdated(self, membership: Membership, now_ms: int) -> bool:
+        """Whether a voter's quota has changed. That of a learner is recorded when it is promoted."""
+        latest = self.annotate(membership, now_ms).quotas
+        return any(latest.get(voter) != membership.quotas.get(voter) for voter in membership.voters)
+
+    def annotate(self, membership: Membership, now_ms: int) -> Membership:
         """Return `membership` with the latest known quota of each member."""
         if membership.level < LEVEL_3:
             return membership
