@@ -54,9 +54,9 @@ def latency_lines(measured: Measured) -> list[str]:
     rows = [["", "ops/s", *QUANTILES, "max"]]
     total = sum(histogram.count for histogram in found.values())
     for kind, histogram in found.items():
-        per_s = measured.ops_per_s * histogram.count / total
+        rate = measured.ops_per_s * histogram.count / total
         cells = [format_us(histogram.quantile_us(share)) for share in QUANTILES.values()]
-        rows.append([kind, f"{per_s:,.0f}", *cells, format_us(histogram.max_us)])
+        rows.append([kind, f"{rate:,.0f}", *cells, format_us(histogram.max_us)])
     if not found:
         return ["no operations completed during the measurement"]
     return align_right(rows)

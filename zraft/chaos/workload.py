@@ -7,15 +7,18 @@ replaced by one with a new session and a new endpoint order, as if the applicati
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Sequence
+from contextlib import suppress
 from random import Random
+from typing import Any
 
 from zraft import txn
 from zraft.chaos.checker.accounts import draw_balances
 from zraft.chaos.checker.history import Value
-from zraft.chaos.json_lines import JsonLines
 from zraft.chaos.recorder import Recorder
 from zraft.client.aio import AsyncClient
+from zraft.errors import OutcomeUnknown, Unavailable
 
 TIMEOUT_SECONDS = 2.0
 """The timeout of each call."""
@@ -44,6 +47,57 @@ class WorkloadKeys:
     def tally(self, client: int) -> str:
         """Return a key that only `client` writes, and never deletes, so that its version counts the applied sets."""
         return f"{self.prefix}tally{client}"
+
+
+class JsonLines:
+    """A client for a node's JSON lines port. It sends one request at a time, and reconnects after an error.
+
+    Calls raise Unavailable if the request was definitely not applied, and OutcomeUnknown if it may have been.
+    """
+
+    def __init__(self, host: str, port: int) -> None:
+        self._address = (host, port)
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    async def get(self, key: str) -> bytes | None:
+        value = (await self._request({"op": "get", "key": key}))["value"]
+        return None if value is None else str(value).encode()
+
+    async def set(self, key: str, value: str) -> int:
+        return int((await self._request({"op": "set", "key": key, "value": value}))["revision"])
+
+    def close(self) -> None:
+        if self._streams is not None:
+            _, writer = self._streams
+            writer.close()
+            self._streams = None
+
+    async def _request(self, fields: dict[str, str]) -> dict[str, Any]:
+        host, port = self._address
+        try:
+            if self._streams is None:
+                self._streams = await asyncio.wait_for(asyncio.open_connection(host, port), TIMEOUT_SECONDS)
+        except (OSError, asyncio.TimeoutError) as error:
+            raise Unavailable(f"{host}:{port}: {error}") from error
+        reader, writer = self._streams
+        try:
+            writer.write(json.dumps(fields).encode() + b"\n")
+            line = await asyncio.wait_for(reader.readline(), TIMEOUT_SECONDS)
+            if not line.endswith(b"\n"):
+                raise ConnectionError("the connection was closed")
+        except BaseException as error:
+            self.close()
+            if isinstance(error, ConnectionError):
+                with suppress(OSError):
+                    await writer.wait_closed()  # retrieves the error, which asyncio may otherwise log
+            if isinstance(error, OSError | asyncio.TimeoutError):
+                raise OutcomeUnknown(f"{host}:{port}: {error}") from error
+            raise
+        response: dict[str, Any] = json.loads(line)
+        if response["ok"]:
+            return response
+        text = str(response.get("error"))
+        raise OutcomeUnknown(text) if response.get("outcome") == "unknown" else Unavailable(text)
 
 
 class ChaosWorker:

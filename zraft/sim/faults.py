@@ -7,6 +7,7 @@ All other faults may hit every node at once.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from zraft.bus.watchdog import MIN_STALL_MS
@@ -39,8 +40,8 @@ class SimFaults(DamageFaults, SlowFaults):
         self._kinds = self._shared.options.faults
         self._actions: dict[str, Callable[[SimMachine], str]] = {
             "kill-actor": self._kill_actor,
-            "crash-process": self._crash_process,
-            "crash-power": self._crash_power,
+            "crash-process": partial(self._crash, power=False),
+            "crash-power": partial(self._crash, power=True),
             "crash-all": self._crash_all,
             "partition": self._partition,
             "one-way": self._one_way,
@@ -167,12 +168,6 @@ class SimFaults(DamageFaults, SlowFaults):
         machine.crash(power)
         down_us = self._later(self._start, machine, *DOWN_US)
         return f"{machine.name} for {down_us} us"
-
-    def _crash_process(self, machine: SimMachine) -> str:
-        return self._crash(machine, power=False)
-
-    def _crash_power(self, machine: SimMachine) -> str:
-        return self._crash(machine, power=True)
 
     def _crash_all(self, machine: SimMachine) -> str:
         machines = self._network.machines.values()

@@ -11,13 +11,12 @@ from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
 from zraft.messages import Entry, EntryKind
-from zraft.protocol.codec import CodecError, Op, decode_command
+from zraft.protocol.codec import CodecError, Op, decode_command, prefix_end
 from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
 from zraft.protocol.permissions import Permissions, split_header
 from zraft.protocol.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
 from zraft.raft.membership import epoch_of, level_of, quota_of
-from zraft.sim.permission_model import is_permitted
 from zraft.sim.quota_model import QuotaModel
 
 Changed = dict[bytes, tuple[bytes, int] | None]
@@ -172,7 +171,7 @@ class Reference:
         elif op == Op.REVOKE:
             if arguments[0] in own - outside:
                 self._execute(op, arguments)
-        elif is_permitted(permissions, op, arguments, set(filter(self._is_live, before - own))):
+        elif _is_permitted(permissions, op, arguments, set(filter(self._is_live, before - own))):
             self._execute(op, arguments)
             self._lease_owners |= dict.fromkeys(self.leases.keys() - before, permissions.name)
 
@@ -273,3 +272,26 @@ class Reference:
 
     def _keys(self, start: bytes, end: bytes | None) -> list[bytes]:
         return sorted(key for key in self._values if start <= key and (end is None or key < end))
+
+
+def _is_permitted(permissions: Permissions, op: int, arguments: Sequence[Any], foreign_leases: set[int]) -> bool:
+    """Whether a restricted client may execute a command other than RENEW and REVOKE.
+
+    Ranges that span adjacent prefixes are not modeled.
+    """
+
+    def allows(element: Any) -> bool:
+        if isinstance(element, Transaction):
+            return all(allows(each) for part in element for each in part)
+        if isinstance(element, Put):
+            return element.key.startswith(permissions.write.prefixes) and element.lease not in foreign_leases
+        space = permissions.write if isinstance(element, Delete) else permissions.read
+        start, end = element.start, element.end
+        return (end is not None and end <= start) or any(
+            start.startswith(prefix) and (end == prefix_end(prefix) or (end or b"").startswith(prefix))
+            for prefix in space.prefixes
+        )
+
+    if op == Op.TRANSACTION:
+        return allows(parse_transaction(tuple(arguments)))
+    return op == Op.GRANT or (op in (Op.SET, Op.DELETE, Op.CAS) and allows(Put(arguments[0], b"")))

@@ -22,7 +22,6 @@ from typing import Any, NamedTuple
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.query_schema import WatchDetails
-from zraft.statemachine.bulk_index import BulkIndex
 from zraft.statemachine.record import (
     FullEntry,
     create_revision_and_version_of,
@@ -54,6 +53,8 @@ _MAX_CHUNK_PAYLOAD_BYTES = MAX_CHUNK_BYTES * 7 // 8
 
 SLACK_BYTES = 64 * 1024
 """How far the history may exceed its memory limit, so that eviction need not run for every entry."""
+
+BLOCK_KEYS = 512  # see `BulkIndex`
 
 # Estimated memory overhead per entry and per change, in addition to the size of the command.
 _ENTRY_BYTES = 256
@@ -201,6 +202,38 @@ def joined(run: Run, rest: Run) -> Run:
         replaced=(*run.replaced, *rest.replaced),
         replaced_bytes=run.replaced_bytes + rest.replaced_bytes,
     )
+
+
+class BulkIndex:
+    """Indexes the keys of a bulk revision, so that watches and reads of other keys need not scan them.
+
+    It holds the smallest and largest key of each block of changes. Deletes run in key order, so these ranges are
+    narrow. It does not hold the other keys, so it can outlive them in a history that has no room for the revision.
+    """
+
+    def __init__(self, keys: Sequence[bytes]) -> None:
+        blocks = (keys[at : at + BLOCK_KEYS] for at in range(0, len(keys), BLOCK_KEYS))
+        self._bounds = [(min(block), max(block)) for block in blocks]
+        self.size_bytes = sum(len(lowest) + len(highest) + 128 for lowest, highest in self._bounds)
+
+    def may_overlap(self, start: bytes, end: bytes | None) -> bool:
+        """Whether the revision may have changed a key in [start, end)."""
+        return bool(self._blocks(start, end))
+
+    def positions(self, keys: Sequence[bytes], start: bytes, end: bytes | None, offset: int = 0) -> Iterator[int]:
+        """Yield the positions, from `offset` on, of those indexed `keys` that are in [start, end)."""
+        for first in self._blocks(start, end):
+            for at in range(max(first, offset), min(first + BLOCK_KEYS, len(keys))):
+                if keys[at] >= start and (end is None or keys[at] < end):
+                    yield at
+
+    def _blocks(self, start: bytes, end: bytes | None) -> list[int]:
+        """Return the first position of each block that overlaps [start, end)."""
+        return [
+            number * BLOCK_KEYS
+            for number, (lowest, highest) in enumerate(self._bounds)
+            if highest >= start and (end is None or lowest < end)
+        ]
 
 
 class History:

@@ -197,12 +197,11 @@ class Leases:
             if lease is not None and lease.auto_revoke and lease_id not in self._keys:
                 self.update({lease_id: None})
 
-    def rows(self) -> list[tuple[object, ...]]:
-        """Return the id and fields of each lease, without trailing defaults, in the order of ids."""
-        return list(self.frozen_rows())
-
     def frozen_rows(self) -> Iterator[tuple[object, ...]]:
-        """Iterate over the current `rows`, unaffected by later changes. Each row is built on demand."""
+        """Iterate over each lease's id and fields, without trailing defaults, in the order of ids.
+
+        Later changes do not affect the rows, and each is built on demand.
+        """
         by_id = self.by_id.copy()
         leases = ((lease_id, by_id[lease_id]) for lease_id in in_order(by_id))
         return ((lease_id, *(lease if lease.owner else lease[: 2 + lease.auto_revoke])) for lease_id, lease in leases)

@@ -42,10 +42,10 @@ class _Bounds:
             self.highest = max(self.highest, (high, chunk[numbers.index(high)]))
 
     def prove(self, operator: int, operand: int) -> bool:
-        low, high = self.lowest[0], self.highest[0]
+        (low, _), (high, _) = self.lowest, self.highest
         if operator == Operator.UNEQUAL:
             return not low <= operand <= high
-        return bool(OPERATORS[operator](low, operand) and OPERATORS[operator](high, operand))
+        return OPERATORS[operator](low, operand) and OPERATORS[operator](high, operand)
 
 
 class RangeBounds:

@@ -175,7 +175,7 @@ class Store(Contents):
 
     def freeze(self) -> FrozenKeys:
         """Return a copy-on-write view of the keys for a snapshot. Only one may be active."""
-        self._frozen = FrozenKeys(self, self.records, self.order)
+        self._frozen = FrozenKeys(self)
         return self._frozen
 
     def unfreeze(self) -> None:
@@ -206,12 +206,10 @@ class FrozenKeys:
     Nothing is copied in advance. The store reports what it is about to replace (`keep`), and the old record is kept
     until it has been returned."""
 
-    def __init__(self, store: Store, records: dict[bytes, bytes], keys: SortedList[bytes]) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._records = records
-        self._keys = keys
         self._revision = store.revision
-        self._left = len(records)
+        self._left = len(store)
         # All keys below this bound have been returned.
         self._bound = b""
         # The old records of keys changed since the freeze, with None for keys that did not exist.
@@ -268,15 +266,15 @@ class FrozenKeys:
 
         Working on whole slices keeps the loops in C and lets the CPU overlap cache misses (see `look_up`).
         """
-        index = self._keys.bisect_left(self._bound)
-        found: list[bytes] = self._keys[index : index + count]
+        index = self._store.order.bisect_left(self._bound)
+        found: list[bytes] = self._store.order[index : index + count]
         if self._deleted:
             removed = islice(self._deleted.irange(self._bound), count)
             found = sorted({*found, *removed})[:count]
         if not found:
             raise impossible("keys are missing from the frozen state", left=self._left - len(keys), bound=self._bound)
         self._bound = found[-1] + b"\0"
-        frozen_records = list(look_up(self._records, found))
+        frozen_records = list(look_up(self._store.records, found))
         if self._deleted:  # some may have no record now
             changed = [position for position, key in enumerate(found) if key in self._kept]
         elif self._kept:  # faster, because the records are read anyway

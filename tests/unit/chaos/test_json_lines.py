@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from zraft.chaos.json_lines import JsonLines
+from zraft.chaos.workload import JsonLines
 from zraft.errors import OutcomeUnknown
 
 
