@@ -197,7 +197,7 @@ class Feeds:
     async def _open(self, feed: _Feed) -> AsyncWatch:
         start, end, previous, puts, deletes = feed.selection
         details = WatchDetails(previous, puts=puts, deletes=deletes, established=feed.starts_established)
-        return AsyncWatch(StreamPosition(Keys(start, end), False, feed.revision, details), self.store.client._running)
+        return self.store.adapter.watch_from(StreamPosition(Keys(start, end), False, feed.revision, details))
 
     async def _follow(self, feed: _Feed) -> None:
         ask = self.store.ask_until_available

@@ -11,7 +11,6 @@ from time import monotonic
 
 from zraft import Entries, KeyValue
 from zraft.client import pages
-from zraft.client.operations import Steps
 from zraft.client.requests import Request
 from zraft.errors import Closed, FutureRevision, RevisionCompacted, Unavailable
 from zraft.etcd.errors import outpaced
@@ -55,7 +54,7 @@ class RangeReader:
         """Read at `revision`, or at the current revision if that is 0. Call it through the store's `ask`."""
         first = None
         try:
-            first = await self._page(pages._page(read, revision, FIRST_PAGE_BYTES, 0, stale), stale, None)
+            first = await self._page(pages.page_request(read, revision, FIRST_PAGE_BYTES, 0, stale), stale, None)
             if _is_complete(first, read):
                 return first
         except Unavailable as error:
@@ -105,20 +104,15 @@ class RangeReader:
     async def _queued_page(self, place: ListPlace, read: Read, revision: int, count: int, stale: bool) -> Entries:
         await place.wait_for_turn()
         size, sent_at = place.queue.page_bytes, monotonic()
-        page = await self._page(pages._page(read, revision, size, count, stale), stale, PAGE_TIMEOUT_SECONDS)
+        page = await self._page(pages.page_request(read, revision, size, count, stale), stale, PAGE_TIMEOUT_SECONDS)
         place.queue.adapt_page_size(size, monotonic() - sent_at)
         place.hold(place.held_bytes + _size_of(page))
         return page
 
     async def _page(self, request: Request, stale: bool, timeout_seconds: float | None) -> Entries:
-        page = await self._store.client._run(_single_step(request), timeout_seconds)
+        page: Entries = await self._store.adapter.send(request, timeout_seconds)
         self._store.last_page_at[stale] = monotonic()
         return page
-
-
-def _single_step(request: Request) -> Steps[Entries]:
-    page: Entries = yield request
-    return page
 
 
 def _is_complete(found: Entries, read: Read) -> bool:

@@ -12,6 +12,7 @@ from time import monotonic
 from typing import Any, ParamSpec, TypeVar
 
 from zraft import AsyncClient
+from zraft.client.adapters import AsyncAdapter
 from zraft.errors import (
     Closed,
     Compacted,
@@ -103,6 +104,7 @@ class GatewayStore:
 
     def __init__(self, client: AsyncClient, node: str = "") -> None:
         self.client = client
+        self.adapter = AsyncAdapter(client)
         self.leader = LeaderCheck(client)
         self.last_page_at = {False: -inf, True: -inf}  # when a range read last got a page, by whether it was stale
         self._member_id = member_id_of(node) if node else 0
@@ -152,8 +154,7 @@ class GatewayStore:
 
     def _follow_cluster(self) -> None:
         """Adopt the id of the cluster that serves the client's requests. It changes with a restore."""
-        runner = self.client._runner
-        if runner is not None and (cluster_id := runner._core._cluster.cluster_id) not in (0, self._cluster_id):
+        if (cluster_id := self.adapter.cluster_id) not in (0, self._cluster_id):
             self._cluster_id, self._newest, self._is_initialized = cluster_id, 0, False
 
     @property

@@ -8,10 +8,10 @@ from typing import Any
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from zraft.client.aio import AsyncClient
 from zraft.errors import OutcomeUnknown, PermissionDenied, Unavailable, ZraftError
+from zraft.web.client import ConsoleClient
 
-CLIENT = web.AppKey("client", AsyncClient)
+CLIENT = web.AppKey("client", ConsoleClient)
 
 _CLIENT_ERRORS = (
     (PermissionDenied, 403, "permission_denied"),

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from itertools import takewhile
 from typing import Any, NamedTuple, TypeVar, cast
 
 from zraft.client import leases, txn
+from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
-from zraft.client.operations import OPERATIONS, At, Step, Steps
+from zraft.client.operations import OPERATIONS, At, Steps
 from zraft.client.requests import Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import Unsupported
@@ -49,15 +51,6 @@ class LockQueue(NamedTuple):
         return max(1, len(list(takewhile(lambda contender: contender.value == READER, self.contenders))))
 
 
-async def send(client: AsyncClient, step: Step, timeout: float | None = None) -> Any:
-    """Send a request for which the client has no method, and return the response."""
-
-    def steps() -> Steps[Any]:
-        return (yield step)
-
-    return await client._run(steps(), timeout)
-
-
 def _at_node(endpoint: str, steps: Steps[T]) -> Steps[T]:
     """Send every request of an operation to one node, without failover."""
     response = None
@@ -69,9 +62,13 @@ def _at_node(endpoint: str, steps: Steps[T]) -> Steps[T]:
 
 
 class DataReader:
-    """Reads linearizably or, with an `endpoint`, from that node's local state."""
+    """Reads linearizably or, with an `endpoint`, from that node's local state. `on_reads` counts requests."""
 
-    def __init__(self, client: AsyncClient, endpoint: str | None = None) -> None:
+    def __init__(
+        self, client: AsyncClient, endpoint: str | None = None, on_reads: Callable[[int], None] = lambda count: None
+    ) -> None:
+        self._adapter = AsyncAdapter(client)
+        self._on_reads = on_reads
         self._client = client
         self._endpoint = endpoint
 
@@ -104,8 +101,8 @@ class DataReader:
 
     async def leases(self, after: int | None) -> tuple[list[leases.LeaseState], bool]:
         """Return a page of leases, and whether more follow."""
-        (page,) = await self._query([leases.page_of_leases(after, PAGE_ROWS)])
-        return page[0], page[1]
+        [(states, more)] = await self._query([leases.page_of_leases(after, PAGE_ROWS)])
+        return states, more
 
     async def lease_keys(self, lease: int) -> list[bytes]:
         (state,) = await self._query([leases.show(lease)])
@@ -115,10 +112,9 @@ class DataReader:
         """Return the locks whose `NAME/` is at least `start`, with one extra if another page follows."""
         end = txn.prefix(prefix).end
         try:
-            (listed,) = await self._query([query("list locks", tuple, Query.LOCKS, start, end, PAGE_ROWS + 1)])
+            [(_, names, *_)] = await self._query([query("list locks", tuple, Query.LOCKS, start, end, PAGE_ROWS + 1)])
         except Unsupported:
             return await self._scan_locks(start, end)
-        names = listed[1]
         queues = await self._query([query("list locks", tuple, Query.CONTENDERS, n, MAX_CONTENDERS) for n in names])
         return [
             LockQueue(name, list(map(key_value, rows)), total)
@@ -137,16 +133,16 @@ class DataReader:
         return [LockQueue(name, queues[name][:MAX_CONTENDERS], len(queues[name])) for name in names]
 
     async def _range(self, keys: bytes | txn.Keys, **options: Any) -> Entries:
+        self._on_reads(1)
         if self._endpoint:
-            return await self._client._run(
-                _at_node(self._endpoint, OPERATIONS.range(keys, stale=True, **options)), None
-            )
+            return await self._adapter.run(_at_node(self._endpoint, OPERATIONS.range(keys, stale=True, **options)))
         if options.get("revision"):  # which determines the result, so no round trip to a quorum is needed
             return await self._client.range(keys, stale=True, **options)
         return await self._client.range(keys, timeout=LINEARIZABLE_SECONDS, **options)
 
     async def _query(self, requests: list[Request]) -> list[Any]:
+        self._on_reads(len(requests))
         if self._endpoint:
             local = [At(self._endpoint, request._replace(kind=RequestKind.READ_HERE)) for request in requests]
-            return await asyncio.gather(*(send(self._client, step) for step in local))
-        return list(await send(self._client, requests, LINEARIZABLE_SECONDS))
+            return await asyncio.gather(*map(self._adapter.send, local))
+        return list(await self._adapter.send(requests, LINEARIZABLE_SECONDS))

@@ -10,13 +10,13 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 from zraft.client import txn
+from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import OPEN_SESSION, Request
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.node.faults import inject
 from zraft.protocol.codec import encode_command
-from zraft.web.data_reader import send
 
 KEY_PREFIX = "zraft-tour/"
 KEY_TTL_SECONDS = 300
@@ -63,6 +63,7 @@ class Experiment:
 
     def __init__(self, client: AsyncClient, report: Callable[[str], None], stopping: asyncio.Event) -> None:
         self.client = client
+        self.send = AsyncAdapter(client).send
         self.report = report
         self.nodes: Nodes = {}
         self._stopping = stopping
@@ -117,7 +118,7 @@ class Experiment:
         key, lease = _scratch_key(), await self.client.grant_lease(KEY_TTL_SECONDS)
         put = txn.put(key, "Sent to a minority by the guided tour.", lease=lease.id)
         request = cast(Request, next(OPERATIONS.txn([txn.key(key).version == 0], [put])))
-        body = encode_command(await send(self.client, OPEN_SESSION), 1, 0, request.op, *request.arguments)
+        body = encode_command(await self.send(OPEN_SESSION), 1, 0, request.op, *request.arguments)
         return key, Request("write", request.kind, request.convert, body, repeatable=False)
 
     @asynccontextmanager

@@ -14,7 +14,6 @@ from zraft.client.operations import At
 from zraft.client.requests import Request, get_value
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.protocol.kinds import RequestKind
-from zraft.web.data_reader import send
 from zraft.web.tour_experiment import WAIT_SECONDS, Experiment, StepFailed, leader_of, voters_of
 
 MINORITY_WRITE_SECONDS = 1.0
@@ -86,7 +85,7 @@ async def _election(experiment: Experiment) -> None:
 async def _write_to_minority(experiment: Experiment, name: str, request: Request) -> bool:
     """Send a write that must not commit. Return False if the node rejected it without appending it to its log."""
     try:
-        await send(experiment.client, At(experiment.nodes[name]["endpoint"], request), MINORITY_WRITE_SECONDS)
+        await experiment.send(At(experiment.nodes[name]["endpoint"], request), MINORITY_WRITE_SECONDS)
     except (OutcomeUnknown, Unavailable) as error:
         return isinstance(error, OutcomeUnknown)
     raise StepFailed(f"{name} committed the write; the partition may have been healed during the step")
@@ -140,10 +139,8 @@ async def _repair(experiment: Experiment) -> None:
     experiment.report(
         f"Healed the partition. {old} has applied the log of {leader} up to {nodes[old]['last_applied']}."
     )
-    if (
-        await send(experiment.client, At(nodes[old]["endpoint"], get_value(key)._replace(kind=RequestKind.READ_HERE)))
-        is not None
-    ):
+    local_read = At(nodes[old]["endpoint"], get_value(key)._replace(kind=RequestKind.READ_HERE))
+    if await experiment.send(local_read) is not None:
         raise StepFailed(f"{key} was committed; the partition may have been healed during the step")
     experiment.report(f"Its uncommitted entry {index} was discarded: {key} does not exist on {old}.")
 

@@ -118,8 +118,9 @@ def _call_text(call: dict[str, Any]) -> str:
 
 
 def _read(client: Client, name: bytes) -> Loaded:
+    from zraft.client.waiting import finish
     from zraft.recipes import ReplicaFailed
-    from zraft.recipes.adapters import awaited, finish
+    from zraft.recipes.adapters import awaited
     from zraft.recipes.replicated import loading, transfer
 
     keys = finish(transfer.locate(awaited(client), name))
@@ -134,7 +135,8 @@ def _read(client: Client, name: bytes) -> Loaded:
 @click.pass_obj
 def checkpoint_command(session: CliSession, name: bytes) -> None:
     """Have a running replica publish its state, so that processes that start later replay no earlier command."""
-    from zraft.recipes.adapters import awaited, finish
+    from zraft.client.waiting import finish
+    from zraft.recipes.adapters import awaited
     from zraft.recipes.replicated import loading, transfer
 
     deadline = time.monotonic() + session.timeout
@@ -180,7 +182,8 @@ def load_command(session: CliSession, replace: bool, name: bytes, file: Path) ->
 
     No process can open the object until the load is complete. If it is interrupted, run the same command again.
     """
-    from zraft.recipes.adapters import awaited, finish
+    from zraft.client.waiting import finish
+    from zraft.recipes.adapters import awaited
     from zraft.recipes.replicated.transfer import Dump, Loader
 
     try:
@@ -203,8 +206,9 @@ def recover_command(session: CliSession, previous: str | None, name: bytes, cls:
     The state may then differ from what callers were told, so dump the object and stop its replicas first. The module is
     imported from the current directory or the Python environment of zraft-cli.
     """
+    from zraft.client.waiting import finish
     from zraft.recipes import Replicated
-    from zraft.recipes.adapters import awaited, finish
+    from zraft.recipes.adapters import awaited
     from zraft.recipes.replicated import transfer
 
     classes = _imported(cls), _imported(previous) if previous else None
