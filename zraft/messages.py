@@ -116,7 +116,7 @@ class RequestVote(NamedTuple):
 
 
 class VoteResponse(NamedTuple):
-    """Voter -> candidate: grants or refuses the vote."""
+    """Voter -> candidate: grants or rejects the vote."""
 
     term: int  # the voter's term, or the requested term if a pre-vote is granted
     granted: bool
@@ -280,8 +280,8 @@ class RepairApproved(NamedTuple):
 class Recover(NamedTuple):
     """consensus -> log_writer, applier, snapshot_writer: report your state. Sent whenever either side starts.
 
-    It also fences log_writer, which discards the unsynced writes of earlier consensus incarnations and their replies.
-    Otherwise a dead incarnation's vote could be sent after its successor has loaded an older term.
+    It also fences log_writer, which discards the unsynced writes of earlier consensus incarnations and their
+    responses. Otherwise a dead incarnation's vote could be sent after its successor has loaded an older term.
 
     Response: Recovered or Damaged, Applied, and SnapshotSaved, respectively.
     """
@@ -353,9 +353,9 @@ class StoreChanged(NamedTuple):
 
 
 class Append(NamedTuple):
-    """consensus -> log_writer: persist this write, then send the replies.
+    """consensus -> log_writer: persist this write, then send the responses.
 
-    The replies go to transport only when this and all earlier Appends are durable (durable-before-said). A run
+    The responses go to transport only when this and all earlier Appends are durable (durable-before-said). A run
     replaces any existing entries from its first index on.
 
     Response: Appended. If log_writer restarts, consensus resends whatever is not durable.
@@ -492,7 +492,7 @@ class SnapshotSaved(NamedTuple):
     The applier also receives this for snapshots that it took.
     """
 
-    source: str  # as in WriteSnapshot; "" in the answer to Recover
+    source: str  # as in WriteSnapshot; "" in the response to Recover
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     term: int
     config: bytes  # the data of the CONFIG entry that is valid at index
@@ -530,7 +530,7 @@ class ReadSnapshot(NamedTuple):
     Index 0 selects the newest snapshot. Response: SnapshotRead. Retried after a restart.
     """
 
-    reader: str  # copied to the answer
+    reader: str  # copied to the response
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     offset: int
     max_bytes: int
@@ -590,7 +590,7 @@ class TermRequest(NamedTuple):
 
 
 class Watch(NamedTuple):
-    """frontend -> consensus -> applier: answer these watch requests on a change or a timeout.
+    """frontend -> consensus -> applier: respond to these watch requests on a change or a timeout.
 
     Only a leader forwards them. An empty `watches` means that leadership was lost, and redirects waiting clients to
     `leader`. Responses and loss are as for Propose.
@@ -816,7 +816,7 @@ class ActorDied(NamedTuple):
 
 
 class ActorRestarted(NamedTuple):
-    """supervisor -> every other actor: this actor has restarted, so unanswered messages to it are lost."""
+    """supervisor -> every other actor: this actor has restarted, so outstanding requests to it are lost."""
 
     actor: str
     incarnation: int

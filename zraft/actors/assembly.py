@@ -83,7 +83,7 @@ class NodeParts(NamedTuple):
     classes: ActorClasses = ActorClasses()
     history_bytes: int | None = None
     """The memory limit of the change history. None selects the default of 32 MiB."""
-    keys: NodeAuth | None = None
+    auth: NodeAuth | None = None
     """The node's credentials and access list, or None if authentication is disabled."""
     zap: Any = None
     """The port that receives ZeroMQ authentication (ZAP) requests."""
@@ -111,7 +111,7 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
         )
 
     def make_frontend(context: Context) -> Frontend:
-        has_auth = parts.keys is not None
+        has_auth = parts.auth is not None
         return classes.frontend(
             context, node, names, parts.parse_fault, parts.process_status, has_auth, parts.buffer_bytes
         )
@@ -129,9 +129,9 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
         specs.append(
             ActorSpec("json_gateway", lambda c: JsonGateway(c, parts.json_endpoints, parts.json_may_write), parts.json)
         )
-    if parts.keys is not None:
-        keys = parts.keys
-        specs.append(ActorSpec("authenticator", lambda c: Authenticator(c, keys), {"zap": parts.zap}))
+    if parts.auth is not None:
+        auth = parts.auth
+        specs.append(ActorSpec("authenticator", lambda c: Authenticator(c, auth), {"zap": parts.zap}))
     if parts.http is not None or parts.notify is not None:
         process_status: ProcessStatus = {"node": node, **parts.process_status}
         others = [*(spec.name for spec in specs), "supervisor"]

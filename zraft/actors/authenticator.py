@@ -31,16 +31,16 @@ log = logging.getLogger(__name__)
 
 
 class Authenticator(Actor):
-    """Handles ZeroMQ authentication (ZAP) requests. `keys` holds the last valid access list across actor restarts."""
+    """Handles ZeroMQ authentication (ZAP) requests. `auth` holds the last valid access list across actor restarts."""
 
     name = "authenticator"
 
-    def __init__(self, context: Context, keys: NodeAuth) -> None:
+    def __init__(self, context: Context, auth: NodeAuth) -> None:
         super().__init__(context)
-        self.keys = keys
+        self.auth = auth
         self.port: ZapPort = context.ports["zap"]
-        self.refusals = RejectionLog(log)
-        self.refused = 0
+        self.rejection_log = RejectionLog(log)
+        self.rejected = 0
         self.handle(Reconfigure, self.on_reconfigure)
 
     def on_start(self) -> None:
@@ -55,11 +55,11 @@ class Authenticator(Actor):
     def on_wakeup(self, now_ms: int) -> None:
         """Reload the access list if its file has changed."""
         self.wakeup_ms = now_ms + RELOAD_INTERVAL_MS
-        if self.keys.refresh():
+        if self.auth.refresh():
             self.send_access_list()
 
     def on_reconfigure(self, sender: str, message: Reconfigure) -> None:
-        if self.keys.refresh(at_once=True):
+        if self.auth.refresh(at_once=True):
             self.send_access_list()
 
     def send_access_list(self) -> None:
@@ -67,27 +67,27 @@ class Authenticator(Actor):
             key: (client.name, int(client.role), client.prefixes, client.read_prefixes)
             if client.is_restricted
             else (client.name, int(client.role))
-            for key, client in self.keys.known().items()
+            for key, client in self.auth.known().items()
         }
         self.context.send("frontend", AccessListUpdate(known))
 
     def receive_frames(self, port: str, frames: list[ZapRequest]) -> None:
         for request in frames:
-            is_known = self.keys.may_connect(request.key, request.domain)
-            self.port.answer(request, is_known)
+            is_known = self.auth.may_connect(request.key, request.domain)
+            self.port.respond(request, is_known)
             if not is_known:
-                self.refused += 1
+                self.rejected += 1
                 reason = _REASONS.get(request.domain, "")
-                self.refusals.add(self.context.now_ms(), request.address, f"the key {request.key}", reason)
+                self.rejection_log.add(self.context.now_ms(), request.address, f"the key {request.key}", reason)
 
     def status(self) -> AuthenticatorStatus:
         """Report the active access list and any error from reloading it."""
-        clients = self.keys.clients
+        clients = self.auth.clients
         return {
             "access": {
                 "clients": len(clients.by_key),
                 "fingerprint": clients.fingerprint(),
-                "trouble": self.keys.last_error,
+                "trouble": self.auth.last_error,
             },
-            "access_refused": self.refused,
+            "access_refused": self.rejected,
         }

@@ -51,7 +51,7 @@ class Connection:
         self.busy = False  # whether the cluster is executing a line
         self.has_begun = False  # whether the first line was read
         self.request_id = ""  # the current request's `id` field, encoded for the response
-        self.answers = bytearray()  # unsent responses
+        self.responses = bytearray()  # unsent responses
         self.ended = False  # the client has finished sending; queued requests still get responses
         self.closing = False  # further input is ignored after a protocol violation
 
@@ -60,8 +60,8 @@ class Connection:
 
     def respond(self, fields: dict[str, Any]) -> None:
         self.busy = False
-        answer = json.dumps(fields, ensure_ascii=False)
-        self.answers += f"{answer[:-1]}{self.request_id}}}\n".encode()
+        text = json.dumps(fields, ensure_ascii=False)
+        self.responses += f"{text[:-1]}{self.request_id}}}\n".encode()
 
 
 class JsonGateway(Actor):
@@ -225,13 +225,13 @@ class JsonGateway(Actor):
     def serve(self, number: int, connection: Connection) -> bool:
         """Start a connection's queued requests and send its responses. Return False if the socket is full."""
         while True:
-            while connection.lines and not connection.busy and len(connection.answers) < SEND_BYTES:
+            while connection.lines and not connection.busy and len(connection.responses) < SEND_BYTES:
                 self.on_line(connection, connection.lines.popleft())
-            if not connection.answers:
+            if not connection.responses:
                 break
-            if not self.tcp.send(number, bytes(connection.answers)):
+            if not self.tcp.send(number, bytes(connection.responses)):
                 return False
-            connection.answers = bytearray()  # `clear` shrinks it in place, which keeps the space from being reused
+            connection.responses = bytearray()  # `clear` shrinks it in place, which keeps the space from being reused
         finished = connection.closing or (connection.ended and not connection.busy)
         if finished:
             self.tcp.finish(number)

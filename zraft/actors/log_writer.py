@@ -180,7 +180,7 @@ class LogWriter(Actor):
         return self.compact_through > 0
 
     def write(self) -> None:
-        """Make the oldest queued Appends durable, about MAX_WRITE_BYTES, and send their replies.
+        """Make the oldest queued Appends durable, about MAX_WRITE_BYTES, and send their responses.
 
         If the disk is full they stay in the queue, and are tried again later.
         """
@@ -231,7 +231,7 @@ class LogWriter(Actor):
             self.check_files()
 
     def on_read_log(self, sender: str, message: ReadLog) -> None:
-        peer, first_index, max_bytes = message
+        peer, first_index, max_bytes = message.peer, message.first_index, message.max_bytes
         try:
             self.context.send(sender, LogRead(peer, first_index, _as_runs(self.log.read(first_index, max_bytes))))
         except CorruptLog as error:

@@ -106,7 +106,7 @@ class SnapshotWriter(Actor):
 
         If an equally new snapshot already exists, report that one to the sender instead.
         """
-        source, index, term, offset, data, is_last = message
+        source, index, term, offset = message.source, message.index, message.term, message.offset
         newest = self.store.newest
         if newest is not None and index <= newest.header.index:
             self.context.send(sender, self.saved(source))
@@ -122,9 +122,9 @@ class SnapshotWriter(Actor):
                 if not is_begun:
                     self.unfinished.pop(kind, None)
                     self.store.begin(kind, index)
-                size = self.store.write(kind, data)
+                size = self.store.write(kind, message.data)
                 self.unfinished[kind] = (index, term, size)
-                if is_last:
+                if message.is_last:
                     self.finish(sender, source, kind)
                     return
             except (CorruptSnapshot, DiskFull, UnsupportedVersion) as error:
@@ -150,13 +150,11 @@ class SnapshotWriter(Actor):
             self.context.send(sender, saved)
 
     def on_read_snapshot(self, sender: str, message: ReadSnapshot) -> None:
-        reader, index, offset, max_bytes = message
-        newest = self.store.newest
-        if not index:
-            index = newest.header.index if newest else 0
-        data, size = self.store.read(index, offset, max_bytes) if index else (b"", 0)
-        answer = SnapshotRead(reader, index if size else 0, offset, data, size, self.store.free_bytes)
-        self.context.send(sender, answer)
+        newest, offset = self.store.newest, message.offset
+        index = message.index or (newest.header.index if newest else 0)
+        data, size = self.store.read(index, offset, message.max_bytes) if index else (b"", 0)
+        response = SnapshotRead(message.reader, index if size else 0, offset, data, size, self.store.free_bytes)
+        self.context.send(sender, response)
 
     def on_stop(self) -> None:
         self.store.close()

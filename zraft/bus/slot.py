@@ -12,11 +12,10 @@ from typing import Any, Protocol
 
 import zmq
 
-from zraft.bus.actor import Actor, ActorKilled, ActorSpec
+from zraft.bus.actor import Actor, ActorKilled, ActorSpec, Port
 from zraft.bus.delivery import FATAL_ERRORS, MAX_BATCH, Incarnation
 from zraft.bus.mailbox import Mailbox, Outbox
 from zraft.bus.poller import Poller, is_readable
-from zraft.bus.port import Port
 from zraft.messages import ActorDied, ActorStarted, BusMessage, StartActor
 
 MAX_BATCH_SECONDS = 0.01
@@ -83,7 +82,7 @@ class Slot:
         self._host.tell_supervisor(ActorStarted(self.spec.name, message.incarnation))
 
     def _listen(self, name: str, port: Port, source: Any) -> None:
-        """See `port.Listen`."""
+        """See `actor.Listen`."""
         reader = partial(self._run_batch, partial(self._deliver_frames, name, port))
         descriptor = self._host.poller.register(source, reader)
         self._descriptors.append(descriptor)

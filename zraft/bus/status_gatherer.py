@@ -76,7 +76,7 @@ class StatusGatherer:
             self.on_neighbour_restarted(name)
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Repeat the requests that this actor has not answered."""
+        """Repeat the requests that this actor has not responded to."""
         for token, query in self.queries.items():
             if name in query.missing:
                 self._context.send(name, StatusRequest(token))

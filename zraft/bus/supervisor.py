@@ -11,12 +11,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol
 
 from zraft.bus.actor import Actor, Context
-from zraft.bus.store_change import StoreChange
 from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS, Watchdog
 from zraft.messages import (
     ActorDied,
     ActorRestarted,
     ActorStarted,
+    BusMessage,
     HandedOver,
     HandOver,
     HostBusy,
@@ -57,6 +57,19 @@ Devices have separate mailboxes because an actor blocked on a slow disk could no
 """
 
 log = logging.getLogger(__name__)
+
+
+STOPPED_FOR = {MarkDamaged: ("consensus",), ReplaceStore: ("snapshot_writer", "applier", "consensus")}
+"""The actors that must not run while log_writer changes the data directory, in the order in which they start again."""
+
+
+class StoreChange:
+    """A request for log_writer, which is sent once all of `actors` have stopped."""
+
+    def __init__(self, request: MarkDamaged | ReplaceStore) -> None:
+        self.request = request
+        self.actors = STOPPED_FOR[type(request)]
+        self.running = set(self.actors)
 
 
 class InjectedFaults(Protocol):
@@ -140,9 +153,7 @@ class Supervisor(Actor):
         self.wakeup_ms = self.context.now_ms() + PROBE_INTERVAL_MS
 
     def start(self, name: str, incarnation: int) -> None:
-        """Start an incarnation of an actor, passing it the current incarnations of the others (1 if not yet
-        started).
-        """
+        """Start an incarnation of an actor, passing it those of the others (1 if not yet started)."""
         self.incarnations[name] = incarnation
         neighbours = {other: self.incarnations.get(other, 1) for other in self.start_order if other != name}
         neighbours["supervisor"] = 1
@@ -169,7 +180,7 @@ class Supervisor(Actor):
         if self._stopping == "stop hosts" or message.incarnation != self.incarnations[name]:
             return
         if message.fatal and not message.is_damaged:
-            self.stop(f"{name}: {message.reason}", 1)
+            self.stop(f"{name}: {message.reason}")
             return
         if self._stopping:
             return
@@ -214,7 +225,7 @@ class Supervisor(Actor):
             deaths.popleft()
         if len(deaths) <= MAX_DEATHS:
             return False
-        self.stop(f"{name} died {len(deaths)} times within {DEATHS_WINDOW_MS // 1000} s; last error: {reason}", 1)
+        self.stop(f"{name} died {len(deaths)} times within {DEATHS_WINDOW_MS // 1000} s; last error: {reason}")
         return True
 
     def on_host_died(self, sender: str, message: HostDied) -> None:
@@ -235,7 +246,7 @@ class Supervisor(Actor):
                     self.tell(name, Stalled(stalled))
             self.watchdog.log_changes(before)  # last, because a blocked stderr may be the cause of the stall
 
-    def tell(self, name: str, message: Any) -> None:
+    def tell(self, name: str, message: BusMessage) -> None:
         """Send a message to the current incarnation of an actor."""
         self.context.neighbours[name] = self.incarnations[name]
         self.context.send(name, message)
@@ -251,16 +262,16 @@ class Supervisor(Actor):
     # --- injected faults; the frontend has checked that the configuration allows them
 
     def on_kill_request(self, sender: str, message: KillRequest) -> None:
-        refusal = self.check_actor(message.actor)
-        if not refusal:
+        rejection = self.check_actor(message.actor)
+        if not rejection:
             log.warning("chaos: kill %s at kill point %d", message.actor, message.boundary)
             self.context.send(self.host_of[message.actor], KillActor(message.actor, message.boundary))
-        self.respond(sender, message.token, refusal)
+        self.respond(sender, message.token, rejection)
 
     def on_stall_request(self, sender: str, message: StallRequest) -> None:
-        refusal = self.check_actor(message.actor)
-        self.respond(sender, message.token, refusal)  # first, because the frontend itself may be stalled next
-        if not refusal:
+        rejection = self.check_actor(message.actor)
+        self.respond(sender, message.token, rejection)  # first, because the frontend itself may be stalled next
+        if not rejection:
             log.warning("chaos: stall %s for %g s", message.actor, message.duration_ms / 1000)
             host, until_ms = self.host_of[message.actor], self.context.now_ms() + message.duration_ms
             self.injected_stalls[host] = (message.actor, until_ms)
@@ -274,10 +285,10 @@ class Supervisor(Actor):
 
         They are kept here, because the supervisor never dies or waits for a disk.
         """
-        refusal = (
+        rejection = (
             self.faults.set(message.faults) if self.faults is not None else "fault injection is disabled on this node"
         )
-        if not refusal:
+        if not rejection:
             log.warning("chaos: %s", ", ".join(f"{part} {rules or 'healed'}" for part, rules in message.faults.items()))
             for mailbox, part in FAULT_MAILBOXES.items():
                 if part in message.faults:
@@ -286,7 +297,7 @@ class Supervisor(Actor):
                 self.context.send(self.injected_stalls.popitem()[0], StallHost(0))
             if "links" in message.faults:
                 self.heal_links_at_ms = self.context.now_ms() + message.links_ms if message.links_ms else None
-        return refusal
+        return rejection
 
     def on_linked_peers(self, sender: str, message: LinkedPeers) -> None:
         if self.faults is not None:
@@ -298,9 +309,9 @@ class Supervisor(Actor):
             return ""
         return f"no actor {name!r} on this node; expected one of: {', '.join(self.start_order)}"
 
-    def respond(self, to: str, token: int, refusal: str) -> None:
-        status = ResponseStatus.REFUSED if refusal else ResponseStatus.OK
-        self.tell(to, Responses(((token, status, refusal.encode()),)))
+    def respond(self, to: str, token: int, rejection: str) -> None:
+        status = ResponseStatus.REFUSED if rejection else ResponseStatus.OK
+        self.tell(to, Responses(((token, status, rejection.encode()),)))
 
     def active_faults(self) -> dict[str, Any]:
         faults = dict(self.faults.in_force()) if self.faults is not None else {}
@@ -343,11 +354,11 @@ class Supervisor(Actor):
             log.warning("%s did not stop in time", ", ".join(self.hosts_running))
             self.finish()
 
-    def stop(self, reason: str, status: int) -> None:
+    def stop(self, reason: str) -> None:
         """Stop the node after an internal failure, without transferring leadership."""
         log.error("stopping the node: %s", reason)
         self.exit_reason = reason
-        self.stop_hosts(status)
+        self.stop_hosts(status=1)
 
     def stop_hosts(self, status: int = 0) -> None:
         if self._stopping == "stop hosts":

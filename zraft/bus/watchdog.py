@@ -1,6 +1,6 @@
 """The part of the supervisor that detects stalled actors, and samples the traffic on the bus.
 
-Each host answers a probe between two batches, however long its backlog is, and reports progress during a long batch. A
+Each host responds to a probe between two batches, whatever its backlog, and reports progress during a long batch. A
 host that does neither is stalled, with all its actors. The watchdog counts its own checks instead of elapsed time, so a
 pause of the whole process counts as one check.
 """
@@ -31,7 +31,7 @@ class Watchdog:
         self._context = context
         self._host_of = host_of
         self._stall_ms = stall_ms
-        self._silent_ms: dict[str, int] = {}  # for each host with an unanswered probe
+        self._silent_ms: dict[str, int] = {}  # for each host with an outstanding probe
         self._responses: dict[str, ProbeResponse] = {}
         self._received: Counter[str] = Counter()
         self._backlog: Counter[str] = Counter()

@@ -47,7 +47,6 @@ class Dealer:
         is_named = parse_ip(split_endpoint(endpoint)[0]) is None
         self._lookup = Lookup(endpoint) if is_named else None
         self._is_client = is_client
-        self._context = context
         self._security = security
         self._handshakes: Handshakes | None = None
         self._address = ""  # the resolved address passed to `connect`
@@ -150,9 +149,7 @@ class Dealer:
             self._handshakes = None
         if counts is not None:
             with suppress(zmq.ZMQError):  # out of descriptors: connect anyway, without diagnostics
-                self._handshakes = Handshakes(
-                    self._context, self.socket, self._security is not None, counts, last_error
-                )
+                self._handshakes = Handshakes(self.socket, self._security is not None, counts, last_error)
 
     def disconnect(self) -> None:
         """Disconnect until the next send. The socket stays open, because callers poll it."""

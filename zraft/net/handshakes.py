@@ -10,7 +10,7 @@ import zmq
 
 _EVENT = struct.Struct("=Hi")
 _ABORTED = int(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
-_REFUSED = int(zmq.EVENT_HANDSHAKE_FAILED_AUTH)
+_REJECTED = int(zmq.EVENT_HANDSHAKE_FAILED_AUTH)
 _MECHANISM_MISMATCH = int(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
 
 REPEATED = 3
@@ -20,6 +20,22 @@ _NUMBERS = count()
 """Makes monitor addresses unique, because libzmq releases an address only some time after its socket closes."""
 
 
+def open_monitor(socket: zmq.Socket[Any], events: int) -> zmq.Socket[bytes]:
+    """Return a socket that receives these events of `socket`. Raises `zmq.ZMQError` if out of descriptors."""
+    address = f"inproc://monitor-{next(_NUMBERS)}"
+    # Created first, because libzmq's I/O thread, which serves all sockets, blocks if monitor events have no reader.
+    monitor: zmq.Socket[bytes] = socket.context.socket(zmq.PAIR)
+    monitor.setsockopt(zmq.LINGER, 0)
+    monitor.setsockopt(zmq.RCVHWM, 0)  # a full queue would block it too
+    try:
+        socket.monitor(address, events)
+    except zmq.ZMQError:
+        monitor.close()
+        raise
+    monitor.connect(address)
+    return monitor
+
+
 class Handshakes:
     """Monitors the failed handshakes of `socket`. The constructor raises `zmq.ZMQError` if out of descriptors.
 
@@ -27,35 +43,18 @@ class Handshakes:
         counts: Whether to count handshakes aborted without a reason, as happens with another cluster's credentials.
             Enable this only briefly: libzmq retries immediately, and each event uses memory until `update` is called,
             which an idle program may not do for days.
-        trouble: The failure as a phrase to print after the address, or "" if none is known.
-        is_over: Whether libzmq has stopped retrying, so that the caller must reconnect.
+        last_error: The failure as a phrase to print after the address, or "" if none is known.
+        is_done: Whether libzmq has stopped retrying, so that the caller must reconnect.
     """
 
-    def __init__(
-        self,
-        context: zmq.Context[Any],
-        socket: zmq.Socket[Any],
-        has_credentials: bool,
-        counts: bool,
-        last_error: str = "",
-    ) -> None:
+    def __init__(self, socket: zmq.Socket[Any], has_credentials: bool, counts: bool, last_error: str = "") -> None:
         self.counts = counts and has_credentials
         self.last_error = last_error
         self.is_done = False
         self._has_credentials = has_credentials
         self._aborted = 0
         self._socket = socket
-        address = f"inproc://handshakes-{next(_NUMBERS)}"
-        # Created first, because libzmq's I/O thread, which serves all clients, blocks if monitor events have no reader.
-        self._monitor: zmq.Socket[bytes] = context.socket(zmq.PAIR)
-        self._monitor.setsockopt(zmq.LINGER, 0)
-        self._monitor.setsockopt(zmq.RCVHWM, 0)  # a full queue would block it too
-        try:
-            socket.monitor(address, _REFUSED | _MECHANISM_MISMATCH | (_ABORTED if self.counts else 0))
-        except zmq.ZMQError:
-            self._monitor.close()
-            raise
-        self._monitor.connect(address)
+        self._monitor = open_monitor(socket, _REJECTED | _MECHANISM_MISMATCH | (_ABORTED if self.counts else 0))
 
     def update(self) -> None:
         while self._monitor.poll(0):
@@ -66,7 +65,7 @@ class Handshakes:
                     self.last_error = "uses another cluster's credentials, or cannot authenticate clients right now"
                 continue
             self.is_done = True
-            if event == _REFUSED:
+            if event == _REJECTED:
                 self.last_error = "rejected these credentials"
             else:
                 self.last_error = (

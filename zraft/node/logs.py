@@ -57,8 +57,8 @@ class RepeatState:
     def __init__(self) -> None:
         self.count = 0
         self.suppressed = 0
-        self.pause_s = FIRST_PAUSE_SECONDS
-        self.next_s = 0.0
+        self.pause_seconds = FIRST_PAUSE_SECONDS
+        self.next_seconds = 0.0
 
 
 class RepeatFilter(logging.Filter):
@@ -73,21 +73,21 @@ class RepeatFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno <= logging.DEBUG:
             return True
-        now_s = time.monotonic()
+        now_seconds = time.monotonic()
         if len(self._kinds) > MAX_KINDS:
             self._kinds.clear()
         kind = self._kinds.setdefault((record.name, _NUMBER.sub("", record.getMessage())), RepeatState())
-        if now_s >= kind.next_s + 2 * kind.pause_s:  # reset after a quiet period
-            kind.count, kind.pause_s = 0, FIRST_PAUSE_SECONDS
+        if now_seconds >= kind.next_seconds + 2 * kind.pause_seconds:  # reset after a quiet period
+            kind.count, kind.pause_seconds = 0, FIRST_PAUSE_SECONDS
         kind.count += 1
         if kind.count <= BURST_LINES:
-            kind.next_s = now_s + kind.pause_s
-        elif now_s < kind.next_s:
+            kind.next_seconds = now_seconds + kind.pause_seconds
+        elif now_seconds < kind.next_seconds:
             kind.suppressed += 1
             return False
         else:
-            kind.pause_s = min(2 * kind.pause_s, MAX_PAUSE_SECONDS)
-            kind.next_s = now_s + kind.pause_s
+            kind.pause_seconds = min(2 * kind.pause_seconds, MAX_PAUSE_SECONDS)
+            kind.next_seconds = now_seconds + kind.pause_seconds
         if kind.suppressed:
             record.msg, record.args = f"{record.getMessage()} ({kind.suppressed} similar lines suppressed)", ()
             kind.suppressed = 0

@@ -26,16 +26,16 @@ class Ports:
     `context` must not have any sockets yet.
     """
 
-    def __init__(self, context: zmq.Context[Any], config: Config, keys: NodeAuth | None) -> None:
+    def __init__(self, context: zmq.Context[Any], config: Config, auth: NodeAuth | None) -> None:
         self._config = config
         self.buffer_bytes = usable_memory_bytes() // 8  # for the clients' traffic, in each direction
-        security = SocketSecurity() if keys is None else keys.for_sockets()
+        security = SocketSecurity() if auth is None else auth.for_sockets()
         # Encrypting large responses or many handshakes can take longer than an election timeout. With a thread of its
         # own, the client port does not delay the heartbeats.
-        client_thread = 0 if keys is None else 1
+        client_thread = 0 if auth is None else 1
         context.set(zmq.IO_THREADS, client_thread + 1)
-        self.zap = None if keys is None else ZapPort(context)
-        self.gatekeeper = Gatekeeper(context, keys is not None)
+        self.zap = None if auth is None else ZapPort(context)
+        self.gatekeeper = Gatekeeper(context, auth is not None)
         self.clients = RouterPort(self.gatekeeper, "client", security.clients, io_thread=client_thread)
         self.peers = PeerPort(self.gatekeeper, security.peers, security.connecting)
         self.json = TcpPort("json") if config.json else None

@@ -133,10 +133,10 @@ def _load_auth(config: Config) -> NodeAuth | None:
     """Load the auth directory, or return None if authentication is disabled. Raises ConfigError if it is invalid."""
     if config.auth_dir is None:
         return None
-    keys = NodeAuth(config.auth_dir)
+    auth = NodeAuth(config.auth_dir)
     if not (is_loopback(config.bind_client) and is_loopback(config.bind_peer)):
-        keys.warn_of_client_credentials()
-    return keys
+        auth.warn_of_client_credentials()
+    return auth
 
 
 def short_name(actors: Sequence[str]) -> str:
@@ -180,12 +180,12 @@ class NodeRuntime:
         files = raise_limit()
         if files < MIN_FILES:
             raise _too_few_files(files, f"more than {MIN_FILES}")
-        keys = _load_auth(config)
+        auth = _load_auth(config)
         self.context: zmq.Context[Any] = zmq.Context()
         self.context.set(zmq.MAX_SOCKETS, 4096)
         try:
-            self._ports = Ports(self.context, config, keys)
-            self._open_bus(self._specs(keys))
+            self._ports = Ports(self.context, config, auth)
+            self._open_bus(self._specs(auth))
             in_use = count_open_files()
             if files - in_use < MIN_FREE_FILES:
                 raise _too_few_files(files, f"{in_use + MIN_FREE_FILES} with these settings")
@@ -221,7 +221,7 @@ class NodeRuntime:
         self._signal_outbox = Outbox(self.context, node)
         self._signal_outbox.connect("supervisor")
 
-    def _specs(self, keys: NodeAuth | None) -> dict[str, ActorSpec]:
+    def _specs(self, auth: NodeAuth | None) -> dict[str, ActorSpec]:
         """Return the spec of each actor."""
         config, ports = self.config, self._ports
         members = {node: Address(at.client, at.peer) for node, at in config.cluster.items()}
@@ -247,7 +247,7 @@ class NodeRuntime:
             unix_us=lambda: time.time_ns() // 1000,
             cpu_ms=lambda: time.process_time_ns() // 1_000_000,
             notify=self._notify or find_notifier(),
-            keys=keys,
+            auth=auth,
             zap=ports.zap,
             buffer_bytes=ports.buffer_bytes,
             parse_fault=devices.parse_fault,

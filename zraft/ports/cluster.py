@@ -6,7 +6,7 @@ from typing import Any
 
 import zmq
 
-from zraft.bus.port import Listen
+from zraft.bus.actor import Listen
 from zraft.net.dealer import Dealer
 from zraft.net.options import Security
 

@@ -132,7 +132,7 @@ class Gatekeeper:
                 if is_known:
                     self._entrances[request.domain].waiting.append(request)
                 else:
-                    self._zap.refuse(request)
+                    self._zap.reject(request)
 
     def _admit(self) -> None:
         for entrance in self._entrances.values():

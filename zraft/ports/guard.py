@@ -9,12 +9,12 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
-from itertools import count
 
 import zmq
 
 from zraft.auth.access import RejectionLog
 from zraft.bus.poller import is_readable
+from zraft.net.handshakes import open_monitor
 from zraft.net.options import HANDSHAKE_SECONDS
 from zraft.ports.connection import BorrowedSocket, Connection
 from zraft.ports.input_limit import InputLimit
@@ -35,7 +35,6 @@ EVENTS_PER_TURN = 64  # the actor may be waiting for the lock, and the other por
 
 _EVENT = struct.Struct("=Hi")  # event type and descriptor
 _EVENTS = zmq.EVENT_LISTENING | zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-_NUMBERS = count()
 
 log = logging.getLogger(__name__)
 
@@ -65,15 +64,9 @@ class Guard:
         self._swept_at = time.monotonic()
         self._has_counters = True
         self._handshake_failed = False  # the next event identifies the connection
-        self._refusals = RejectionLog(log)
+        self._rejection_log = RejectionLog(log)
         self._lock = threading.Lock()
-        # Created first, because libzmq's I/O thread blocks if an event has no reader or no room.
-        self.monitor: zmq.Socket[bytes] = router.context.socket(zmq.PAIR)
-        self.monitor.setsockopt(zmq.LINGER, 0)
-        self.monitor.setsockopt(zmq.RCVHWM, 0)
-        address = f"inproc://connections-{next(_NUMBERS)}"
-        router.monitor(address, int(_EVENTS))
-        self.monitor.connect(address)
+        self.monitor = open_monitor(router, int(_EVENTS))
 
     def set_limits(self, connections: int, unread_bytes: int) -> None:
         """Call this before the router is bound."""
@@ -212,7 +205,7 @@ class Guard:
         self.auth_failures += 1
         who = "a client" if self._what == "client" else "a node"
         reason = "its credentials are missing or belong to another cluster"
-        self._refusals.add(time.monotonic_ns() // 1_000_000, address, who, reason)
+        self._rejection_log.add(time.monotonic_ns() // 1_000_000, address, who, reason)
 
 
 @cache

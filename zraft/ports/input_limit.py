@@ -6,12 +6,10 @@ A high-water mark cannot do this. It counts frames instead of bytes, and it can 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from zraft.ports.connection import Connection
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
-
-if TYPE_CHECKING:
-    from zraft.ports.connection import Connection
 
 MAX_UNREAD_BYTES = 64 * 1024 * 1024
 """The limit for all connections together, unless the node has memory to spare."""

@@ -9,7 +9,7 @@ from itertools import product
 
 import zmq
 
-from zraft.bus.port import Listen
+from zraft.bus.actor import Listen
 from zraft.net.dealer import CHECK_SECONDS, Dealer
 from zraft.net.options import Security
 from zraft.ports.gatekeeper import Gatekeeper

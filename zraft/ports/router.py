@@ -13,8 +13,8 @@ import zmq
 
 from zraft.auth.access import RejectionLog
 from zraft.auth.connection import connection_of, identity_of
+from zraft.bus.actor import Listen
 from zraft.bus.poller import NOBLOCK, is_readable, send_frame
-from zraft.bus.port import Listen
 from zraft.net.listening import bind_address
 from zraft.net.options import Security, set_options
 from zraft.ports.connection import Connection
@@ -66,7 +66,7 @@ class RouterPort:
         self._what = what
         self._requires_auth = security is not None
         self._is_ours = is_ours
-        self._refusals = RejectionLog(log)
+        self._rejection_log = RejectionLog(log)
         self._send_queues = SendQueues()
         self._abandoned_frames = 0  # read from closed connections, since the last `drain` that found none
         self._socket: zmq.Socket[bytes] = gatekeeper.context.socket(zmq.ROUTER)
@@ -168,7 +168,7 @@ class RouterPort:
         self.surplus_parts += 1
         address = connection.address if connection else "an unknown address"
         reason = "it does not use the peer protocol; clients must connect to this node's `client` address"
-        self._refusals.add(time.monotonic_ns() // 1_000_000, address, "a program", reason)
+        self._rejection_log.add(time.monotonic_ns() // 1_000_000, address, "a program", reason)
 
     @property
     def auth_failures(self) -> int:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from zraft.ports.connection import Connection
+from zraft.ports.connection import Connection
 
 SMALL_BYTES = 16 * 1024
 """A queue of this size counts as empty. It is as much as libzmq's own buffers for a connection."""

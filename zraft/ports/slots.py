@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from zraft.ports.connection import Connection
+from zraft.ports.connection import Connection
 
 IDLE_SECONDS = 10.0  # longer than a watch request waits for its response
 REJECTED_SECONDS = 1.0
 MAX_HANDSHAKES = 1_024  # bounds the memory of connections that have not authenticated
 CANDIDATES = 128  # the oldest connections, among which the one from the busiest address is closed
 
-Pool = dict["Connection", None]
+Pool = dict[Connection, None]
 """An ordered set, oldest first."""
 
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from zraft.bus.port import Listen
+from zraft.bus.actor import Listen
 from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, split_endpoint
 from zraft.net.listening import PortInUse, bind_address
 

@@ -9,8 +9,8 @@ import zmq
 from zmq.utils import z85
 
 from zraft.auth.connection import user_id
+from zraft.bus.actor import Listen
 from zraft.bus.poller import is_readable
-from zraft.bus.port import Listen
 from zraft.net.curve import KEY_BYTES
 
 SERIAL_PROPERTY = "X-Serial"
@@ -50,7 +50,7 @@ class ZapHandler:
         metadata = bytes([len(name)]) + name + len(value).to_bytes(4, "big") + value
         self._respond(request, b"200", user_id(request.key, request.address) if request.key else b"", metadata)
 
-    def refuse(self, request: ZapRequest) -> None:
+    def reject(self, request: ZapRequest) -> None:
         self._respond(request, b"400", b"", b"")
 
     def _respond(self, request: ZapRequest, status: bytes, user: bytes, metadata: bytes) -> None:
@@ -94,7 +94,7 @@ class ZapPort:
         self.may_have_frames = len(requests) == limit
         return requests
 
-    def answer(self, request: ZapRequest, is_known: bool) -> None:
+    def respond(self, request: ZapRequest, is_known: bool) -> None:
         """Accept the connection if `is_known` is true, otherwise reject it."""
         self.may_have_frames = True
         with suppress(zmq.Again):  # the gatekeeper has stopped

@@ -5,8 +5,8 @@ cluster that starts with existing data. Histories cannot see each other, so only
 With *small revisions*, they count from a base revision instead: the same clock in a coarser unit, from a later start.
 
 Nodes are restored independently, and the same backup may be restored again. So `restore` writes a *provisional*
-configuration: its id only says which nodes may found a cluster together, and the seats of all other members are
-VACANT. The founding entry binds the seats of the majority that elected the leader to their random store ids. Each
+configuration: its id only says which nodes may bootstrap a cluster together, and the seats of all other members are
+VACANT. The bootstrap entry binds the seats of the majority that elected the leader to their random store ids. Each
 remaining seat is bound once, by a later entry. A node follows only a cluster that names its store id, so a survivor of
 an earlier restore can neither win the votes of restored nodes nor replicate to them (restores-do-not-mix).
 """
@@ -68,7 +68,7 @@ def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
 
 
 def could_bootstrap(node: RaftState, message: Any, meant_for: int) -> bool:
-    """Whether a message belongs to an election among restored nodes, whose winner would found a cluster.
+    """Whether a message belongs to an election among restored nodes, whose winner would bootstrap a cluster.
 
     A node that ignores these still requests votes, which applies for its seat, and votes in a cluster that admitted it.
     """

@@ -24,7 +24,7 @@ from zraft.raft.node import RaftState
 
 
 def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> None:
-    """Check log consistency, append the entries and reply (figure 2, AppendEntries receiver)."""
+    """Check log consistency, append the entries and respond (figure 2, AppendEntries receiver)."""
     log = node.log
     if message.leader_commit > node.leader_commit:
         node.leader_commit = message.leader_commit
@@ -88,7 +88,7 @@ def learn_commit(node: RaftState, leader_commit: int) -> None:
 
 
 def on_heartbeat(node: RaftState, leader: str, message: Heartbeat) -> None:
-    """Advance the commit index and reply. The leader uses the reply for ReadIndex and check-quorum."""
+    """Advance the commit index and respond. The leader uses the response for ReadIndex and check-quorum."""
     if message.leader_commit > node.log.last_index:
         on_log_lost(node, leader, message.leader_commit)
     else:

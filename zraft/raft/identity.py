@@ -123,9 +123,9 @@ def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
 
 
 def record_store_id(node: RaftState, peer: str, store_id: int) -> None:
-    """Record the store id in a peer's request, so that replies are addressed to it.
+    """Record the store id in a peer's request, so that responses are addressed to it.
 
-    The peer may have been removed, wiped and added again by entries that this node lacks. Unsent replies to its
+    The peer may have been removed, wiped and added again by entries that this node lacks. Unsent responses to its
     predecessor must not reach it, so they are dropped when the store id changes.
     """
     unknown = 0 if store_id == node.membership.stores.get(peer) else store_id

@@ -121,18 +121,18 @@ class Leader:
             node.commit_index = index
 
     def on_response(self, peer: str, response: AppendResponse | HeartbeatResponse | InstallSnapshotResponse) -> None:
-        """Handle a member's reply in the current term."""
+        """Handle a member's response in the current term."""
         node, progress = self.node, self.progress[peer]
         progress.last_contact_ms = node.now_ms
         if isinstance(response, AppendResponse):
             replication.on_append_response(node, peer, progress, response)
-            self.preferred_quorum.on_answer(peer, progress.match_index)
+            self.preferred_quorum.on_response(peer, progress.match_index)
             if self.transferee:
                 self.maybe_send_timeout_now()
         elif isinstance(response, HeartbeatResponse):
             if progress.is_overdue(node.now_ms, node.settings.heartbeat_ms):
                 replication.send_probe(node, peer, progress)
-            self.preferred_quorum.on_answer(peer, progress.match_index, response.round)
+            self.preferred_quorum.on_response(peer, progress.match_index, response.round)
             self.read_index.on_acknowledged(peer, response.round)
             self.finish_read_round()
         elif progress.state is ProgressState.SNAPSHOT and response.last_included_index == progress.snapshot_index:

@@ -19,6 +19,10 @@ MAX_TAIL_BYTES = 128 * 1024 * 1024  # a larger tail means that the disk or the s
 MARK_BYTES = 1024 * 1024  # spacing of the indexes recorded for `index_before`
 
 
+def size_of(entries: Sequence[Entry]) -> int:
+    return ENTRY_OVERHEAD_BYTES * len(entries) + sum([len(entry.data) for entry in entries])
+
+
 def first_run(entries: Sequence[Entry], max_bytes: int | None = None) -> tuple[Entry, ...]:
     """Return the longest prefix within `max_bytes` (default MAX_RUN_BYTES), but at least one entry.
 
@@ -66,7 +70,7 @@ class RaftLog:
         self.last_index = last_index
         self._entries: list[Entry] = list(tail)
         self.tail_first = last_index - len(tail) + 1  # The first index whose entry is in memory.
-        self.tail_bytes = sum(len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in tail)
+        self.tail_bytes = size_of(tail)
         if last_index > base[0] and not tail:
             raise impossible("a log without its last entry", last_index=last_index)
         self.last_time_ms = tail[-1].time_ms if tail else 0  # The log clock. Truncation never rewinds it.
@@ -177,8 +181,7 @@ class RaftLog:
         if not self.base_index < first <= self.last_index:
             raise impossible("truncation outside of the log", first=first, last_index=self.last_index)
         kept = max(0, first - self.tail_first)
-        for entry in self._entries[kept:]:
-            self.tail_bytes -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+        self.tail_bytes -= size_of(self._entries[kept:])
         del self._entries[kept:]
         self.tail_first = min(self.tail_first, first)
         self.last_index = first - 1
@@ -201,8 +204,7 @@ class RaftLog:
         self._run_term[: run + 1] = [term]
         del self._marks[: bisect_right(self._marks, through)]
         gone = max(0, through - self.tail_first + 1)
-        for entry in self._entries[:gone]:
-            self.tail_bytes -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+        self.tail_bytes -= size_of(self._entries[:gone])
         del self._entries[:gone]
         self.tail_first += gone
 

@@ -46,7 +46,7 @@ class Membership(NamedTuple):
     """The feature level, which determines the commands that are valid after this entry. It never decreases."""
 
     epoch: int = 0
-    """The number from which this history counts (see `bootstrap`); 0 if it was founded below feature level 3. In a
+    """The number from which this history counts (see `bootstrap`); 0 if it was created below feature level 3. In a
     provisional configuration: the highest number that the backup has used."""
 
     provisional_id: int = 0
@@ -70,7 +70,7 @@ class Membership(NamedTuple):
 
     @property
     def is_provisional(self) -> bool:
-        """Whether `restore` wrote this configuration, and no leader has founded the cluster yet."""
+        """Whether `restore` wrote this configuration, and no leader has bootstrapped the cluster yet."""
         return self.cluster_id == self.provisional_id != 0
 
     @property
@@ -170,7 +170,7 @@ def level_of(config: bytes) -> int:
 
 
 def epoch_of(config: bytes) -> int:
-    """Return the epoch in the data of a CONFIG entry; 0 if the cluster was founded below feature level 3."""
+    """Return the epoch in the data of a CONFIG entry; 0 if the cluster was created below feature level 3."""
     return int(json.loads(config).get("epoch", 0)) if b'"epoch"' in config else 0
 
 

@@ -244,14 +244,14 @@ class RaftState:
         self._responses.append((peer, message))
 
     def drop_responses_to(self, peer: str) -> None:
-        """Discard unsent replies to a peer."""
+        """Discard unsent responses to a peer."""
         for messages in (self.output.messages, self._responses):
             messages[:] = [
                 (to, each) for to, each in messages if to != peer or type(each) not in ADDRESSED_TO_REQUESTER
             ]
 
     def take_write(self) -> Write | None:
-        """Return the next write, if any: the term and vote, new entries, and the replies that depend on them."""
+        """Return the next write, if any: the term and vote, new entries, and the responses that depend on them."""
         if not self.log_writer_known:
             return None
         log = self.log

@@ -1,7 +1,7 @@
 """The leader's replication state for one follower.
 
 Unacknowledged data is not simply resent after a timeout, because on a slow link it may still be in flight. The leader
-sends an empty probe instead. The probe arrives after the data, so the reply shows what was lost.
+sends an empty probe instead. The probe arrives after the data, so the response shows what was lost.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Progress:
         self.snapshot_next = 0  # The offset of the next chunk.
         self.snapshot_acked = 0  # The follower has the bytes before this offset.
         self.snapshot_best = 0  # The highest offset acknowledged. A restart discards a partial snapshot.
-        self.snapshot_probed = False  # Whether a probe is outstanding, so that the next reply shows what was lost.
+        self.snapshot_probed = False  # Whether a probe is outstanding, so that the next response shows what was lost.
         # A learner catches up in rounds (dissertation 4.2.1).
         self.round_end = last_index  # The current round ends when the learner holds this entry.
         self.round_began_ms = now_ms
@@ -57,7 +57,7 @@ class Progress:
 
     @property
     def sent_index(self) -> int:
-        """The index of the last entry sent. In state PROBE, next_index does not advance until the reply."""
+        """The index of the last entry sent. In state PROBE, next_index does not advance until the response."""
         return self.flow.end or self.next_index - 1
 
     def may_send(self) -> bool:
@@ -85,7 +85,7 @@ class Progress:
         if self.state is ProgressState.SNAPSHOT:
             if index < self.snapshot_index:
                 self.next_index = max(self.next_index, index + 1)
-                return  # a delayed reply; the follower still needs the snapshot
+                return  # a delayed response; the follower still needs the snapshot
             self.flow.clear()
         self.flow.answered(index, now_ms)
         if self.state is not ProgressState.REPLICATE:
@@ -94,19 +94,19 @@ class Progress:
         if index >= self.next_index:
             self.next_index = index + 1
 
-    def rejected(self, refused_index: int, retry_index: int) -> bool:
-        """Handle a rejection of the entries after `refused_index`, and return whether next_index moved back.
+    def rejected(self, rejected_index: int, retry_index: int) -> bool:
+        """Handle a rejection of the entries after `rejected_index`, and return whether next_index moved back.
 
         `retry_index` is where the follower suggests resuming. Stale rejections are ignored, and next_index never falls
         to or below match_index, even if the follower has lost acknowledged entries.
         """
-        if self.state is ProgressState.SNAPSHOT or refused_index <= self.match_index:
+        if self.state is ProgressState.SNAPSHOT or rejected_index <= self.match_index:
             return False
-        if self.state is ProgressState.PROBE and refused_index not in (self.next_index - 1, self.sent_index):
+        if self.state is ProgressState.PROBE and rejected_index not in (self.next_index - 1, self.sent_index):
             return False
         before = self.next_index
         self.probe()
-        self.next_index = max(self.match_index + 1, min(retry_index, refused_index))
+        self.next_index = max(self.match_index + 1, min(retry_index, rejected_index))
         return self.next_index < before
 
     def probe(self) -> None:
@@ -124,7 +124,7 @@ class Progress:
     def is_caught_up(self, now_ms: int, election_timeout_ms: int) -> bool:
         """Whether this learner has caught up enough to be promoted (learner-before-voter).
 
-        Its previous round, its current round and the time since its last reply must each be within an election timeout.
+        Its previous round, its current round and its silence must each be within an election timeout.
         """
         if self.last_round_ms is None or self.last_round_ms > election_timeout_ms:
             return False
@@ -154,8 +154,8 @@ class Progress:
     def on_chunk_acked(self, offset: int, now_ms: int) -> None:
         """Record that the follower has the snapshot up to `offset`.
 
-        An offset that shows no progress counts only in reply to a probe. Sending then resumes there, which may be at 0,
-        for example if the follower's disk was full.
+        An offset that shows no progress counts only in response to a probe. Sending then resumes there, which may be
+        at 0, for example if the follower's disk was full.
         """
         if offset > self.snapshot_acked:
             self.last_progress_ms = now_ms

@@ -330,8 +330,8 @@ class Raft(RaftState):
         """Respond to a stale leader or candidate with the current term. Ignore other stale messages."""
         kind = type(message)
         if kind is AppendEntries:
-            refusal = AppendResponse(self.current_term, False, message.prev_log_index, 0, self.log.last_index + 1)
-            self.send(sender, refusal)
+            rejection = AppendResponse(self.current_term, False, message.prev_log_index, 0, self.log.last_index + 1)
+            self.send(sender, rejection)
         elif kind is Heartbeat:
             self.send(sender, HeartbeatResponse(self.current_term, message.round))
         elif kind is InstallSnapshot:

@@ -19,8 +19,8 @@ class ReadIndex:
     """
 
     def __init__(self, term: int) -> None:
-        # The number of the latest round, which followers echo. It includes the term, because followers also answer
-        # delayed heartbeats of earlier terms with the current term, and those replies must not count.
+        # The number of the latest round, which followers echo. It includes the term, because followers also respond to
+        # delayed heartbeats of earlier terms with the current term, and those responses must not count.
         self.round = term * ROUNDS_PER_TERM % 2**63
         self.index = 0  # The commit index when the current round started.
         self.confirming: list[Any] = []  # The reads of the current round; empty for a plain heartbeat.

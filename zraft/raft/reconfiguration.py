@@ -32,9 +32,9 @@ def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str
 
     `stores` has the store ids of the joining nodes. `advance` takes the remaining steps.
     """
-    refusal = why_no_change(leader)
-    if refusal:
-        raise ChangeRejected(refusal)
+    rejection = why_no_change(leader)
+    if rejection:
+        raise ChangeRejected(rejection)
     if change.replaced == leader.node.id:
         raise ChangeRejected(f"{change.replaced} is the leader, so its data is intact")
     step = first_step(leader.node.membership, change, stores)
@@ -53,9 +53,9 @@ def missing_for_quorum(leader: Leader, voters: Collection[str], joining: Collect
 
     Changing to such voters would make the cluster unavailable. Nodes in `joining` have just responded.
     """
-    answering = {leader.node.id, *joining}
-    answering.update(peer for peer in leader.active_peers() if leader.progress[peer].match_index)
-    return [] if is_quorum(voters, answering) or not voters else [node for node in voters if node not in answering]
+    responsive = {leader.node.id, *joining}
+    responsive.update(peer for peer in leader.active_peers() if leader.progress[peer].match_index)
+    return [] if is_quorum(voters, responsive) or not voters else [node for node in voters if node not in responsive]
 
 
 def advance(leader: Leader) -> None:
@@ -114,7 +114,7 @@ def raise_level(leader: Leader, level: int) -> bool:
     for member in node.membership.members:
         if node.level_of(member) < level:
             if is_new_leader and not leader.has_heard(member):
-                return False  # its first reply, which announces its level, may be in flight
+                return False  # its first response, which announces its level, may be in flight
             raise ChangeRejected(
                 f"{member} runs an older version or is not responding: this requires all members to run the version of "
                 f"{node.id} or a later one. Upgrade or remove {member}, then try again"

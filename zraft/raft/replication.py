@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from zraft.messages import AppendEntries, AppendResponse, Entry, Heartbeat, InstallSnapshot, ReadLog, ReadSnapshot
-from zraft.raft.log import ENTRY_OVERHEAD_BYTES, MAX_RUN_BYTES, first_run
+from zraft.raft.log import MAX_RUN_BYTES, first_run, size_of
 from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
 
@@ -32,20 +32,13 @@ def send_missing(node: RaftState, peer: str, progress: Progress) -> None:
 
 def send_entries(node: RaftState, peer: str, progress: Progress, entries: tuple[Entry, ...]) -> None:
     """Send as many of `entries` as flow control allows. An empty message only checks that the logs match."""
-    size = _size_bytes(entries)
+    size = size_of(entries)
     if len(entries) > 1 and size > progress.flow.portion(MAX_RUN_BYTES):
         entries = first_run(entries, progress.flow.portion(MAX_RUN_BYTES))
-        size = _size_bytes(entries)
+        size = size_of(entries)
     prev_log_index = progress.next_index - 1
     append_entries(node, peer, prev_log_index, entries)
     progress.sent(prev_log_index + len(entries), size, node.now_ms)
-
-
-def _size_bytes(entries: Sequence[Entry]) -> int:
-    size = ENTRY_OVERHEAD_BYTES * len(entries)
-    for entry in entries:
-        size += len(entry.data)
-    return size
 
 
 def append_entries(node: RaftState, peer: str, prev_index: int, entries: tuple[Entry, ...]) -> None:
@@ -83,7 +76,7 @@ def on_append_response(node: RaftState, peer: str, progress: Progress, response:
 def send_probe(node: RaftState, peer: str, progress: Progress) -> None:
     """Probe a follower whose acknowledgment is overdue.
 
-    The probe is the next message in sequence without a payload. If data was lost, the reply says where to resume.
+    The probe is the next message in sequence without a payload. If data was lost, the response says where to resume.
     """
     if progress.state is ProgressState.SNAPSHOT:
         install_snapshot(node, peer, progress, progress.snapshot_next, b"")

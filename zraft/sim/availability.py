@@ -142,8 +142,8 @@ class Availability:
             # The node may have been elected between two stalls.
             led_us = machine.time_of_us(raft.leader.began_ms)
             # A log compaction may have started writing earlier.
-            answered_us = max(health.writes_us, self._answered_us(machine, health))
-            quiet_us = now_us - max(health.stalled_us, health.disturbed_us, led_us, answered_us)
+            progress_us = max(health.writes_us, self._progress_us(machine, health))
+            quiet_us = now_us - max(health.stalled_us, health.disturbed_us, led_us, progress_us)
             if quiet_us > self._stall_limit_us:
                 return Violation(
                     "a leader's disk works", f"{machine.name} still leads after a disk stall of {quiet_us} us"
@@ -163,7 +163,7 @@ class Availability:
             self.unsettle()  # this election may have started before the leader became healthy
         return None
 
-    def _answered_us(self, machine: SimMachine, health: NodeHealth) -> int:
+    def _progress_us(self, machine: SimMachine, health: NodeHealth) -> int:
         """Return when log_writer last began a write, since the disk may have made progress between two stalls."""
         return 0 if health.is_full or machine.process is None else machine.process.slots["log_writer"].began_us
 

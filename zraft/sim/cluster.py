@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import ChainMap
 from collections.abc import Callable
 from functools import partial
-from random import Random
 from typing import Any
 
 from zraft.actors.applier.actor import Applier
@@ -17,7 +16,6 @@ from zraft.raft import Membership
 from zraft.sim.availability import Availability, leader_of, raft_of
 from zraft.sim.clients import SimClient
 from zraft.sim.coordination import Coordination
-from zraft.sim.disk import SimDisk
 from zraft.sim.durable import WatchedLog, WatchedSnapshots, terms_of
 from zraft.sim.faults import SimFaults
 from zraft.sim.leases import LATEST_US, TTL_MS
@@ -126,7 +124,6 @@ class SimCluster:
         self.shared = shared = Shared(seed, options, trace)
         self.options, self.trace, self.scheduler = options, trace, shared.scheduler
         self.counts, self.invariants = shared.counts, shared.invariants
-        self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
         self.clients: dict[str, SimClient] = {}
         self.operators: dict[str, SimOperator] = {}
         self.network = SimNetwork(shared, self._deliver_response, lambda: self.availability.unsettle())
@@ -144,9 +141,8 @@ class SimCluster:
     def add_machine(self, name: str, joins: bool) -> SimMachine:
         """Add a machine without starting it."""
         shared = self.shared
-        disk = SimDisk(shared.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts)
         shared.names.append(name)
-        machine = self.machines[name] = SimMachine(shared, self, self._specs_for, name, disk, joins)
+        machine = self.machines[name] = SimMachine(shared, self, self._specs_for, name, joins)
         self.invariants.add(name)
         self.availability.add(name)
         return machine
@@ -192,7 +188,7 @@ class SimCluster:
     def _from_transport(self, sender: str, to: str, frame: bytes, bulky: bool = False) -> bool:
         process = self.machines[sender].process
         peers = {} if process is None else process.slots["transport"].ports["peers"].peers
-        receiver = self._peer_at.get(peers.get(to, ""), "")
+        receiver = self.shared.peer_at.get(peers.get(to, ""), "")
         if receiver not in self.machines:
             return False
         self.invariants.frames.on_frame(sender, receiver, frame, self.scheduler.now_us)

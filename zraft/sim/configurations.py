@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Collection
 
-from zraft.actors.consensus.join_check import ADMISSION_TIMEOUT_MS
+from zraft.actors.consensus.join_check import JOIN_CHECK_TIMEOUT_MS
 from zraft.messages import VACANT, Entry
 from zraft.raft import Membership, Raft
 from zraft.sim.durable import DiskModel
@@ -17,8 +17,8 @@ from zraft.sim.violation import Violation
 
 MAX_LATE_TERMS = 3
 """How often a removed node may still increment its term, because of responses that were already in flight."""
-MAX_ADMISSION_AGE_US = 1_500 * ADMISSION_TIMEOUT_MS
-"""The maximum age, allowing for clock drift, of the identity response on which a node's admission is based.
+MAX_JOIN_CHECK_AGE_US = 1_500 * JOIN_CHECK_TIMEOUT_MS
+"""The maximum age, allowing for clock drift, of the identity response on which the addition of a node is based.
 
 Within this window the node may have joined and been removed again.
 """
@@ -104,10 +104,7 @@ class Configurations:
 
     def at(self, index: int) -> Membership:
         """Return the configuration that was active at a committed index."""
-        for at, members in reversed(self.committed):
-            if at <= index:
-                return members
-        return self.committed[0][1]
+        return next(members for at, members in reversed(self.committed) if at <= index)
 
     def disk_of(self, name: str, config: Membership) -> DiskModel | None:
         """Return the model of a member's store, even if it has since been wiped, or None if it never existed."""
@@ -154,7 +151,7 @@ class Configurations:
         for node in sorted(after.members.keys() - before.members.keys()):
             disk = self.disk_of(node, after)
             retired_us = self._retired_us.get((node, after.stores.get(node, 0)), now_us)
-            if retired_us < now_us - MAX_ADMISSION_AGE_US and disk is not None and disk.held():
+            if retired_us < now_us - MAX_JOIN_CHECK_AGE_US and disk is not None and disk.held():
                 raise Violation(
                     "a removed store cannot rejoin", f"{name} adds {node} with data from before its removal"
                 )

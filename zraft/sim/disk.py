@@ -40,8 +40,7 @@ class SimFile:
                 break
             put(self.durable, offset, data)
             count += 1
-        if count:
-            del self.pending[:count]
+        del self.pending[:count]
 
     def crash(self, now_us: int, power: bool, rng: Random) -> None:
         """Discard the data that a process crash would lose, or a power failure if `power` is set."""
@@ -99,9 +98,10 @@ class SimDisk:
         self._sync_us = sync_us
         self._counts = counts
         self._next_handle = 3
-        self._reset()
+        self.wipe()
 
-    def _reset(self) -> None:
+    def wipe(self) -> None:
+        """Replace the disk by an empty one. The process must not be running."""
         self._names: dict[str, SimFile] = {}
         self._durable_names: dict[str, SimFile] = {}
         self._name_changes: list[tuple[int, int | None, str, str, SimFile | None]] = []
@@ -188,8 +188,8 @@ class SimDisk:
 
     def write(self, handle: int, offset: int, parts: Sequence[bytes]) -> None:
         file = self._handles[handle]
-        data = parts[0] if len(parts) == 1 else b"".join(parts)
-        issued_us = self._scheduler.now_us + self.elapsed_us
+        data = b"".join(parts)
+        issued_us = self.now_us
         self.elapsed_us += WRITE_US + len(data) // 1_000
         growth = offset + len(data) - len(file.view)
         if self.capacity_bytes and growth > 0 and growth > self.free_bytes(""):
@@ -296,10 +296,6 @@ class SimDisk:
             return
         file = self._names[path]
         file.view, file.durable, file.pending = bytearray(contents), bytearray(contents), []
-
-    def wipe(self) -> None:
-        """Replace the disk by an empty one. The process must not be running."""
-        self._reset()
 
 
 def apply_name(names: dict[str, SimFile], path: str, source: str, file: SimFile | None) -> None:

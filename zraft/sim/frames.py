@@ -8,29 +8,14 @@ from typing import Any
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
-    CommitNotice,
     Heartbeat,
-    IAm,
-    MoveNotice,
-    QuotaNotice,
-    Removed,
-    RepairApproved,
-    RepairRequest,
     RequestVote,
-    SpeedNotice,
-    StallNotice,
     VoteResponse,
-    WhoAreYou,
 )
 from zraft.protocol.wire.peers import peek_bodies, peek_peer
 from zraft.sim.configurations import Configurations
 from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
-
-_TERMLESS = (
-    Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice, MoveNotice, RepairRequest,
-    RepairApproved,
-)  # fmt: skip
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 
@@ -54,7 +39,7 @@ class FrameChecker:
         for body in peek_bodies(frame):
             message = peek(body)
             kind = type(message)
-            if kind in _TERMLESS or (kind is RequestVote or kind is VoteResponse) and message.pre_vote:
+            if "term" not in kind._fields or (kind is RequestVote or kind is VoteResponse) and message.pre_vote:
                 continue
             if message.term > term:
                 raise Violation("durable before sent", f"{sender} sent {message}; on disk {disk_model.hard_state}")

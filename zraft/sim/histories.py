@@ -142,7 +142,7 @@ class Histories:
     def _stop_other_clusters(self, restored: list[str]) -> None:
         """Check that the restored nodes wait for those that run another cluster. Then stop both, as an operator would.
 
-        A survivor that is still founding a cluster from the same backup cannot be told apart, and keeps running.
+        A survivor that is still bootstrapping from the same backup cannot be told apart, and keeps running.
         """
         site = self.site
         others = [name for name in self._names if name not in restored and raft_of(site.machines[name])]

@@ -19,8 +19,6 @@ from zraft.sim.frames import FrameChecker
 from zraft.sim.reference import Reference
 from zraft.sim.violation import Violation
 
-_CONFIG = int(EntryKind.CONFIG)
-
 
 class CheckedState:
     """The state of one incarnation of consensus when it was last checked."""
@@ -83,7 +81,7 @@ class Invariants:
         log = raft.log
         state = (
             raft.applying.delivered_index, raft.commit_index, raft.current_term, raft.role, log.last_index,
-            log._run_term[-1], log.durable_index, log._run_first[0], raft.snapshot, raft.configs[-1][0],
+            log.last_term, log.durable_index, log.base_index, raft.snapshot, raft.config_index,
             raft.is_snapshot_lost,
         )  # fmt: skip
         if state == seen.state:
@@ -203,7 +201,7 @@ class Invariants:
                 known = self._entries.get((index, term))
                 if known is None:
                     known = self._entries[index, term] = (entry, before)
-                    if entry.kind == _CONFIG:
+                    if entry.kind == EntryKind.CONFIG:
                         self.configurations.saw(index, term, entry)
                 if known[0] is not entry and known != (entry, before):
                     raise Violation("log matching", f"{name}: {entry} after {before} at {index}, elsewhere {known}")
@@ -298,7 +296,7 @@ class Invariants:
                 self.committed_in.append(raft.current_term)
                 self.committed_us.append(now_us)
                 self.reference.take(index, entry)
-                if entry.kind == _CONFIG:
+                if entry.kind == EntryKind.CONFIG:
                     self.configurations.on_committed(index, entry, now_us)
             for term, leader_log in self._leader_runs.items():
                 if term > raft.current_term:

@@ -8,9 +8,9 @@ and stays busy for the duration of its disk operations. Its outgoing messages ar
 from __future__ import annotations
 
 import traceback
-from collections import deque
 from collections.abc import Callable
 from functools import partial
+from random import Random
 from typing import Any, Protocol
 
 from zraft.actors.frontend.actor import Frontend
@@ -80,7 +80,7 @@ class SimProcess:
         self.slots: dict[str, SimSlot] = {}
         for spec in specs:
             disk = machine.disk if spec.name in DISK_OWNERS else None
-            self.slots[spec.name] = SimSlot(machine.name, spec, disk, spec.name in WATCHED)
+            self.slots[spec.name] = SimSlot(machine.name, spec, disk, self.deliver)
         host_of = {name: f"host of {name}" for name in self.slots}
         self._hosts = {host: name for name, host in host_of.items()}
         names = list(self.slots)
@@ -88,7 +88,7 @@ class SimProcess:
         def make_supervisor(context: Context) -> Actor:
             return Supervisor(context, names, host_of, self.start_thread)
 
-        self.slots["supervisor"] = SimSlot(machine.name, ActorSpec("supervisor", make_supervisor), None, False)
+        self.slots["supervisor"] = SimSlot(machine.name, ActorSpec("supervisor", make_supervisor), None, self.deliver)
         self._start_actor(self.slots["supervisor"], StartActor("supervisor", 1, {}))
         supervisor = self.slots["supervisor"].actor
         assert isinstance(supervisor, Supervisor)
@@ -113,11 +113,7 @@ class SimProcess:
         """Deliver a message to an actor, to a host, or to the main thread."""
         slot = self.slots.get(to)
         if slot is not None:
-            queue = slot.mailbox.get(envelope.sender)
-            if queue is None:
-                slot.mailbox[envelope.sender] = queue = deque()
-            queue.append(envelope)
-            slot.latest = queue
+            slot.mailbox[envelope.sender].append(envelope)
             slot.waiting += 1
             self.wake(slot)
         elif to == "main" and type(envelope.message) is Probe:
@@ -135,11 +131,7 @@ class SimProcess:
 
     def notify_supervisor(self, slot: SimSlot, message: BusMessage) -> None:
         """Send a message to the supervisor, as the host of this actor does."""
-        envelope = control_envelope(f"host of {slot.name}", message)
-        if slot.outbox is not None:
-            slot.outbox.append(("supervisor", envelope))
-        else:
-            self.deliver("supervisor", envelope)
+        slot.send("supervisor", control_envelope(f"host of {slot.name}", message))
 
     # --- running
 
@@ -186,7 +178,7 @@ class SimProcess:
             self._end_work(slot)
         if slot.waiting or actor.wakeup_ms is not None or (slot.port is not None and slot.port.inbox):
             self._reschedule(slot)
-        if slot.watched:
+        if slot.name in WATCHED:
             self._observer.after_run(self, actor)
 
     def _begin_work(self, slot: SimSlot) -> None:
@@ -215,10 +207,6 @@ class SimProcess:
     def _read_mailbox(self, slot: SimSlot, actor: Actor) -> None:
         context = slot.context
         assert context is not None
-        if slot.waiting == 1 == len(slot.latest):  # the usual case
-            slot.waiting = 0
-            context.deliver(actor, slot.latest.popleft())
-            return
         queues = [queue for queue in slot.mailbox.values() if queue]
         for _ in range(MAX_BATCH):
             if not queues:
@@ -269,7 +257,7 @@ class SimProcess:
 
     def _start_actor(self, slot: SimSlot, message: StartActor) -> None:
         now_ms = self.machine.now_ms if slot.disk is None else partial(self._time_of_disk_owner_ms, slot)
-        slot.context = SimContext(slot, self.slots, message, self.seed, self.deliver, self.watch_reads, now_ms)
+        slot.context = SimContext(slot, self.slots, message, self.seed, self.watch_reads, now_ms)
         kill_at = self.machine.kill_at_start.pop(slot.name, None)
         if kill_at is not None:
             slot.context.kill(kill_at)
@@ -335,7 +323,7 @@ class SimProcess:
             if slot.name not in self.broken_hosts:
                 slot.paused_until_us = 0
             self.wake(slot)
-        self._retry_control(None)  # an unanswered probe would count as a stall
+        self._retry_control(None)  # an outstanding probe would count as a stall
 
     def stop(self, reason: str) -> None:
         """Ask for a clean stop, as a signal does."""
@@ -362,12 +350,13 @@ class SimMachine:
         observer: Observer,
         specs_for: Callable[[SimMachine], list[ActorSpec]],
         name: str,
-        disk: SimDisk,
         joins: bool,
     ) -> None:
         self.name = name
         self.joins = joins  # its config has `join: true`: it waits to be added to a cluster
-        self.disk = disk
+        self.disk = SimDisk(
+            shared.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts
+        )
         self.process: SimProcess | None = None
         self.processes = 0
         self.cpu_us = 0  # the CPU time that faults have charged to the process; its handlers take none

@@ -16,8 +16,7 @@ from zraft.chaos.checker.linearizability import Verdict, check, explain
 from zraft.client.core import term_check
 from zraft.errors import ZraftError
 from zraft.protocol.wire import parts
-from zraft.raft import preferred_quorum as preferred_quorum
-from zraft.raft import progress
+from zraft.raft import preferred_quorum, progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
@@ -120,12 +119,9 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
         small_sizes(options.chunk_bytes, options.large_bytes),
         recipes_in_virtual_time(),
         mutated(plan.mutant),
-        _quiet_log() as package_log,
+        _quiet_log(trace, lambda: cluster.scheduler.now_us),
     ):
         cluster = SimCluster(plan.seed, options, trace)
-        if trace.recording:
-            package_log.addHandler(NotesHandler(trace, lambda: cluster.scheduler.now_us))
-            package_log.setLevel(logging.INFO)
         try:
             if options.former_ms:
                 quiet = options._replace(faults_ms=options.former_ms, fault_interval_ms=NEVER_MS, programs=0)
@@ -158,12 +154,9 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
 
 def _run_histories(plan: SimPlan, nodes: int, trace: Trace) -> SimResult:
     invariant = what = ""
-    with mutated(plan.mutant), _quiet_log() as package_log:
+    with mutated(plan.mutant), _quiet_log(trace, lambda: scheduler.now_us):
         histories = Histories(plan.seed, nodes, trace)
         scheduler, counts = histories.site.scheduler, histories.site.shared.counts
-        if trace.recording:
-            package_log.addHandler(NotesHandler(trace, lambda: scheduler.now_us))
-            package_log.setLevel(logging.INFO)
         try:
             histories.run()
         except Violation as violation:
@@ -205,24 +198,24 @@ def small_sizes(chunk_bytes: int, large_bytes: int = 0) -> AbstractContextManage
 
 
 @contextmanager
-def _quiet_log() -> Iterator[logging.Logger]:
-    """Route actor logs only to handlers that the caller adds, and suspend garbage collection."""
+def _quiet_log(trace: Trace, now_us: Callable[[], int]) -> Iterator[None]:
+    """Route actor logs only to the transcript, and suspend garbage collection."""
     package_log = logging.getLogger("zraft")
-    saved = package_log.handlers[:], package_log.level, package_log.propagate
-    package_log.handlers, package_log.propagate = [logging.NullHandler()], False
-    package_log.setLevel(logging.CRITICAL)
+    handlers, level, propagate = package_log.handlers[:], package_log.level, package_log.propagate
+    package_log.handlers, package_log.propagate = [NotesHandler(trace, now_us)], False
+    package_log.setLevel(logging.INFO if trace.recording else logging.CRITICAL)
     was_enabled = gc.isenabled()
     gc.disable()
     gc.freeze()  # limits `collect` to the objects that the run creates
     try:
-        yield package_log
+        yield
     finally:
         if was_enabled:
             gc.enable()
             gc.collect()
         gc.unfreeze()
-        package_log.handlers, _, package_log.propagate = saved
-        package_log.setLevel(saved[1])
+        package_log.handlers, package_log.propagate = handlers, propagate
+        package_log.setLevel(level)
 
 
 def transcript_tail(lines: list[str], limit: int) -> list[str]:

@@ -18,23 +18,17 @@ class Scheduler:
     def __init__(self) -> None:
         self.now_us = 0
         self.events = 0
-        self.queue: list[Event] = []  # a heap of (time, sequence number, action, argument)
-        self.numbers = count()
+        self._queue: list[Event] = []  # a heap of (time, sequence number, action, argument)
+        self._numbers = count()
 
     def at(self, time_us: int, action: Callable[[Any], None], argument: Any) -> None:
         """Call action(argument) at time_us, or now if that has passed."""
-        now_us = self.now_us
-        heappush(self.queue, (time_us if time_us > now_us else now_us, next(self.numbers), action, argument))
+        heappush(self._queue, (max(time_us, self.now_us), next(self._numbers), action, argument))
 
     def run_until(self, end_us: int) -> None:
         """Handle all events up to end_us."""
-        queue, pop = self.queue, heappop
-        handled = 0
-        try:
-            while queue and queue[0][0] <= end_us:
-                self.now_us, _, action, argument = pop(queue)
-                handled += 1
-                action(argument)
-        finally:  # also if an invariant is violated
-            self.events += handled
+        while self._queue and self._queue[0][0] <= end_us:
+            self.now_us, _, action, argument = heappop(self._queue)
+            self.events += 1
+            action(argument)
         self.now_us = max(self.now_us, end_us)

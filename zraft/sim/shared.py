@@ -34,6 +34,7 @@ class Shared:
         self.initial_membership = Membership(0, {name: self.addresses[name] for name in initial_members})
         self.endpoint_of = {name: at.client for name, at in self.addresses.items()}
         self.node_at = {at.client: name for name, at in self.addresses.items()}
+        self.peer_at = {at.peer: name for name, at in self.addresses.items()}
         self.settings = Settings(
             options.election_timeout_ms,
             options.heartbeat_ms,

@@ -25,7 +25,6 @@ from zraft.node.offline.data_directory import State, new_store_id, write_files
 from zraft.node.offline.new_cluster import forced_state, newest_state
 from zraft.raft import Membership
 from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, START_UNIX_US, EagerPolicy
-from zraft.sim.disk import SimDisk
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.shared import Shared
@@ -50,11 +49,9 @@ class Site:
         self.network = SimNetwork(shared, self._deliver_response, lambda: None)
         self.machines = self.network.machines
         self._clients: dict[str, ClientCore] = {}
-        self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
         self._hashes: dict[tuple[int, int], str] = {}  # by (cluster id, index)
         for name in shared.initial_membership.voters:
-            disk = SimDisk(self.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts)
-            self.machines[name] = SimMachine(shared, self, self._specs_for, name, disk, joins=False)
+            self.machines[name] = SimMachine(shared, self, self._specs_for, name, joins=False)
             shared.invariants.add(name)
 
     def unix_us(self) -> int:
@@ -157,7 +154,7 @@ class Site:
             return opened[kind]
 
         def to_peer(to: str, frame: bytes, bulky: bool = False) -> bool:
-            receiver = self._peer_at.get(peers.peers.get(to, ""))
+            receiver = self.shared.peer_at.get(peers.peers.get(to, ""))
             return receiver is not None and self.network.send_peer(name, receiver, frame, bulky)
 
         def to_client(connection: bytes, frame: bytes) -> bool:

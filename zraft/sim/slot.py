@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any
@@ -35,12 +35,7 @@ class SimPort:
         return 0
 
     def drain(self, limit: int) -> list[Any]:
-        inbox = self.inbox
-        if len(inbox) <= limit:
-            frames = list(inbox)
-            inbox.clear()
-            return frames
-        return [inbox.popleft() for _ in range(limit)]
+        return [self.inbox.popleft() for _ in range(min(limit, len(self.inbox)))]
 
     def set_peers(self, addresses: dict[str, str]) -> None:
         self.peers = addresses
@@ -49,8 +44,8 @@ class SimPort:
 class SimContext(Incarnation):
     """The Context of one incarnation of a simulated actor.
 
-    `seed` identifies its process, and `now_ms` is the machine's clock. `deliver_to` delivers a message immediately, and
-    `watch_reads` is called for each read message that the actor sends.
+    `seed` identifies its process, and `now_ms` is the machine's clock. `watch_reads` is called for each read message
+    that the actor sends.
     """
 
     def __init__(
@@ -59,7 +54,6 @@ class SimContext(Incarnation):
         slots: Mapping[str, SimSlot],
         start: StartActor,
         seed: str,
-        deliver_to: Callable[[str, Envelope], None],
         watch_reads: Callable[[Read | ReadInTerm | ReadAt], None],
         now_ms: Callable[[], int],
     ) -> None:
@@ -67,7 +61,6 @@ class SimContext(Incarnation):
         self.ports: Mapping[str, Any] = slot.ports
         self.rng = Random(f"{seed} {slot.name} {start.incarnation}")
         self.now_ms = now_ms
-        self._deliver_to = deliver_to
         self._watch_reads = watch_reads
         self._slot = slot
         self._slots = slots
@@ -76,11 +69,7 @@ class SimContext(Incarnation):
         message = envelope.message
         if type(message) is Read or type(message) is ReadInTerm or type(message) is ReadAt:
             self._watch_reads(message)
-        outbox = self._slot.outbox
-        if outbox is None:
-            self._deliver_to(to, envelope)
-        else:
-            outbox.append((to, envelope))
+        self._slot.send(to, envelope)
 
     def has_credit(self, to: str) -> bool:
         return len(self._slots[to].mailbox.get(self.name, ())) < MAX_BACKLOG
@@ -93,22 +82,17 @@ class SimSlot:
     """Holds one actor of a simulated process. The mailbox and ports survive actor restarts."""
 
     def __init__(
-        self,
-        machine: str,
-        spec: ActorSpec,
-        disk: SimDisk | None,
-        watched: bool,
+        self, machine: str, spec: ActorSpec, disk: SimDisk | None, deliver: Callable[[str, Envelope], None]
     ) -> None:
         self.machine = machine
         self.name, self.factory, ports = spec
         self.label = f" {machine} {spec.name} "  # for the transcript
-        self.watched = watched  # whether the invariants are checked after it has run
+        self._deliver = deliver
         self.ports = ports
         self.port_name = next(iter(ports), "")  # no actor has more than one
         self.port = ports.get(self.port_name)
         self.disk = disk
-        self.mailbox: dict[str, deque[Envelope]] = {}
-        self.latest: deque[Envelope] = deque()  # the queue in `mailbox` that got the last message
+        self.mailbox: defaultdict[str, deque[Envelope]] = defaultdict(deque)  # by sender
         self.waiting = 0  # messages in the mailbox
         self.actor: Actor | None = None
         self.context: SimContext | None = None
@@ -118,3 +102,9 @@ class SimSlot:
         self.paused_until_us = 0
         # Buffers outgoing messages during disk operations, and is None otherwise.
         self.outbox: list[tuple[str, Envelope]] | None = None
+
+    def send(self, to: str, envelope: Envelope) -> None:
+        if self.outbox is None:
+            self._deliver(to, envelope)
+        else:
+            self.outbox.append((to, envelope))

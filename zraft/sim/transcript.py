@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import logging
+from collections.abc import Callable
 from typing import Any
 
 from zraft.messages import AppendEntries
 from zraft.protocol.wire.peers import unpack_peer, unpack_peer_frame
-
-BUFFERED_EVENTS = 500
 
 
 class Trace:
@@ -23,28 +22,19 @@ class Trace:
         self.lines: list[str] = []
         self.where = ""  # the machine whose actor runs
         self._hash = hashlib.sha256()
-        self._buffer: list[str] = []  # one character per byte, because strings are faster to join
-        self._append = self._buffer.append
 
     def digest(self) -> str:
         """Return the SHA-256 of all events so far, in hexadecimal digits."""
-        self._flush()
         return self._hash.hexdigest()
-
-    def _flush(self) -> None:
-        self._hash.update("".join(self._buffer).encode("latin-1"))
-        self._buffer.clear()
 
     def step(self, now_us: int, label: str, waiting: int, machine: str) -> None:
         """Record that the actor `label` runs with `waiting` messages in its mailbox."""
-        self._append(f"{now_us}{label}{waiting}\n")
+        self._hash.update(f"{now_us}{label}{waiting}\n".encode())
         if self.recording:
             self.where = machine
 
     def frame(self, now_us: int, sender: str, receiver: str, fate: str, frame: bytes) -> None:
-        self._append(f"{now_us} {sender}>{receiver} {fate} {frame.decode('latin-1')}\n")
-        if len(self._buffer) > BUFFERED_EVENTS:
-            self._flush()
+        self._hash.update(f"{now_us} {sender}>{receiver} {fate} ".encode() + frame + b"\n")
         if self.recording:
             suffix = "" if fate == "sent" else f" ({fate})"
             for text in describe_frame(frame):
@@ -52,9 +42,7 @@ class Trace:
 
     def event(self, now_us: int, text: str) -> None:
         """Record a general event, such as a fault, a completed operation or a node exit."""
-        self._append(f"{now_us} {text.encode().decode('latin-1')}\n")
-        if len(self._buffer) > BUFFERED_EVENTS:
-            self._flush()
+        self._hash.update(f"{now_us} {text}\n".encode())
         if self.recording:
             self._add(now_us, text)
 
@@ -92,7 +80,7 @@ def describe_message(message: Any) -> str:
 class NotesHandler(logging.Handler):
     """Puts the log lines of actors into the transcript."""
 
-    def __init__(self, trace: Trace, now_us: Any) -> None:
+    def __init__(self, trace: Trace, now_us: Callable[[], int]) -> None:
         super().__init__()
         self._trace = trace
         self._now_us = now_us

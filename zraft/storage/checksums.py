@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from zlib import crc32
 
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import is_unreadable
 
 BLOCK_BYTES = 32 * 1024
@@ -58,3 +58,13 @@ def read_readable(disk: Disk, handle: int, offset: int, length: int) -> bytes:
     if middle >= end:
         return b"\xff" * (end - offset)  # zeros would look like the unused end of a segment
     return read_readable(disk, handle, offset, middle - offset) + read_readable(disk, handle, middle, end - middle)
+
+
+def read_file(disk: Disk, path: str, length: int | None = None) -> bytes | None:
+    """Read a file, or its first `length` bytes, as `read_readable` does. Return None if it is missing."""
+    try:
+        handle = disk.open(path)
+    except FileNotFoundError:
+        return None
+    with closing_file(disk, handle):
+        return read_readable(disk, handle, 0, disk.size(handle) if length is None else length)

@@ -6,8 +6,8 @@ import errno
 import logging
 import os
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Protocol, TypeVar
 
 from zraft.storage.sync import sync_all, sync_data
@@ -85,6 +85,14 @@ class Disk(Protocol):
 
     def unlink(self, path: str) -> None:
         """Remove the name from its directory."""
+
+
+@contextmanager
+def closing_file(disk: Disk, handle: int) -> Iterator[int]:
+    try:
+        yield handle
+    finally:
+        disk.close(handle)
 
 
 def _open(path: str, flags: int) -> int:
@@ -181,8 +189,6 @@ class RealDisk:
         if length > LARGE_READ_BYTES:  # pread allocates the whole length, which may come from a corrupt file
             length = max(0, min(length, self.size(handle) - offset))
         data = os.pread(handle, length, offset)
-        if len(data) == length:
-            return data
         parts = [data]
         have = len(data)
         while data and have < length:
@@ -192,7 +198,7 @@ class RealDisk:
         return b"".join(parts)
 
     def write(self, handle: int, offset: int, parts: Sequence[bytes]) -> None:
-        data = parts[0] if len(parts) == 1 else b"".join(parts)
+        data = b"".join(parts)
         written = os.pwrite(handle, data, offset)
         while written < len(data):
             written += os.pwrite(handle, memoryview(data)[written:], offset + written)

@@ -7,8 +7,8 @@ import os
 from typing import Any
 from zlib import crc32
 
-from zraft.storage.checksums import read_readable
-from zraft.storage.disk import Disk
+from zraft.storage.checksums import read_file
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import corrupt
 
 _MAX_BYTES = 64 * 1024
@@ -16,14 +16,9 @@ _MAX_BYTES = 64 * 1024
 
 def load_document(disk: Disk, path: str) -> dict[str, Any] | None:
     """Return the fields of a file, or None if it is missing. Raises `CorruptLog` or `OSError`."""
-    try:
-        handle = disk.open(path)
-    except FileNotFoundError:
+    data = read_file(disk, path, _MAX_BYTES)
+    if data is None:
         return None
-    try:
-        data = read_readable(disk, handle, 0, _MAX_BYTES)
-    finally:
-        disk.close(handle)
     try:
         fields: dict[str, Any] = json.loads(data)
         is_intact = fields.pop("crc32") == _checksum(fields)
@@ -37,12 +32,9 @@ def load_document(disk: Disk, path: str) -> dict[str, Any] | None:
 def save_document(disk: Disk, path: str, fields: dict[str, Any]) -> None:
     """Replace a file atomically and durably. Raises `OSError` on failure."""
     unfinished = f"{path}.unfinished"
-    handle = disk.create(unfinished)
-    try:
+    with closing_file(disk, disk.create(unfinished)) as handle:
         disk.write(handle, 0, [json.dumps({**fields, "crc32": _checksum(fields)}, indent=1).encode() + b"\n"])
         disk.sync(handle)
-    finally:
-        disk.close(handle)
     disk.rename(unfinished, path)
     disk.sync_directory(os.path.dirname(path))
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from zraft.errors import StorageError
 from zraft.storage.errors import DiskFull, SyncFailed, is_full
 
@@ -22,9 +25,18 @@ class DiskErrorGuard:
         if self.stop_reason:
             raise SyncFailed(f"{self._what} is no longer usable: {self.stop_reason}")
 
-    def __call__(self, doing: str, path: str, if_full: str = "") -> GuardedBlock:
-        """Return a context manager that converts an `OSError` with `failure`."""
-        return GuardedBlock(self, doing, path, if_full)
+    @contextmanager
+    def __call__(self, doing: str, path: str, if_full: str = "") -> Iterator[None]:
+        """Convert an `OSError` in the block with `failure`."""
+        try:
+            yield
+        except StorageError:
+            raise
+        except OSError as error:
+            raise self.failure(error, doing, path, if_full) from error
+        except BaseException:
+            self.stop_reason = f"interrupted while {doing} {path}"
+            raise
 
     def failure(self, error: OSError, doing: str, path: str, if_full: str = "") -> StorageError:
         """Convert `error` into `SyncFailed` and disable the store.
@@ -38,25 +50,3 @@ class DiskErrorGuard:
         return SyncFailed(
             f"{self.stop_reason}: stopping, because the on-disk state is unknown: check the disk and restart the node"
         )
-
-
-class GuardedBlock:
-    """The context manager returned by `DiskErrorGuard`. Unlike a generator-based one, it is reusable."""
-
-    __slots__ = ("_doing", "_guard", "_if_full", "_path")
-
-    def __init__(self, guard: DiskErrorGuard, doing: str, path: str, if_full: str) -> None:
-        self._guard = guard
-        self._doing = doing
-        self._path = path
-        self._if_full = if_full
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
-        if error is None or isinstance(error, StorageError):
-            return
-        if isinstance(error, OSError):
-            raise self._guard.failure(error, self._doing, self._path, self._if_full) from error
-        self._guard.stop_reason = f"interrupted while {self._doing} {self._path}"

@@ -20,13 +20,13 @@ class ReadOnlyDisk(RealDisk):
     def open(self, path: str) -> int:
         return os.open(path, os.O_RDONLY)
 
-    def _refuse(self, path: str, *_: object) -> NoReturn:
+    def _reject(self, path: str, *_: object) -> NoReturn:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), path)
 
-    make_directory = lock = create = unlink = _refuse
+    make_directory = lock = create = unlink = _reject
 
     def rename(self, source: str, target: str) -> None:
-        self._refuse(source)
+        self._reject(source)
 
 
 def is_in_use(directory: str) -> bool:

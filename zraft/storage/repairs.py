@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zraft.errors import StorageError
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptLog, UnsupportedVersion
 from zraft.storage.log.format import Batch
 from zraft.storage.log.meta import Meta
@@ -145,11 +145,8 @@ class Repairs:
         return None
 
     def _size(self, path: str) -> int:
-        handle = self._disk.open(path)
-        try:
+        with closing_file(self._disk, self._disk.open(path)) as handle:
             return self._disk.size(handle)
-        finally:
-            self._disk.close(handle)
 
     def _remove_copy(self) -> None:
         for path in files_set_aside(self._disk, self.directory):

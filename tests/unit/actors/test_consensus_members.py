@@ -18,7 +18,7 @@ from tests.unit.actors.consensus_scene import (
     stored,
 )
 from tests.wording import mentions
-from zraft.actors.consensus.join_check import ADMISSION_TIMEOUT_MS
+from zraft.actors.consensus.join_check import JOIN_CHECK_TIMEOUT_MS
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
@@ -91,7 +91,7 @@ def test_an_unsuitable_node_is_rejected_with_a_reason(found, why):
 def test_an_unreachable_node_is_rejected_after_a_timeout():
     scene = adding(Scene().lead())
     scene.peers_say(("n2", Heartbeat(0, 0, 0)))
-    for _ in range(ADMISSION_TIMEOUT_MS // 100 + 1):
+    for _ in range(JOIN_CHECK_TIMEOUT_MS // 100 + 1):
         scene.peers_say(("n2", AppendResponse(1, True, 1, 0, 0)), ("n3", AppendResponse(1, True, 1, 0, 0)))
         responses = scene.responses()
         if responses:

@@ -39,7 +39,7 @@ class Server:
         """Handle pending ZAP requests, and return the received frames."""
         for question in self.zap.drain(10) if self.answers else []:
             self.questions.append(question)
-            self.zap.answer(question, question.key in self.known)
+            self.zap.respond(question, question.key in self.known)
         return self.router.drain(10)
 
     def close(self):

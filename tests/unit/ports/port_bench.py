@@ -71,7 +71,7 @@ class Scene(ExitStack):
 
     def authenticate(self):
         for request in self.zap.drain(100):
-            self.zap.answer(request, True)
+            self.zap.respond(request, True)
 
     def serve(self):
         self.authenticate()

@@ -16,7 +16,7 @@ THREE, FIVE = (Membership(1, {f"n{n}": Address(f"c{n}", f"p{n}") for n in range(
 def after_answers(quorum, *answers, members=THREE, held=1):
     """Return the preferred quorum once these followers have answered a heartbeat, in this order."""
     for peer in answers:
-        quorum.on_answer(peer, held, quorum.heartbeat_round)
+        quorum.on_response(peer, held, quorum.heartbeat_round)
     quorum.on_heartbeat("n1", members, quorum.heartbeat_round + 1, 1)
     return quorum.members
 
@@ -59,7 +59,7 @@ def test_an_unresponsive_follower_is_replaced_immediately():
 def test_an_answer_to_an_older_heartbeat_or_without_all_entries_does_not_count():
     quorum = PreferredQuorum(50, 1)
     after_answers(quorum)
-    quorum.on_answer("n3", 1, quorum.heartbeat_round - 1)
+    quorum.on_response("n3", 1, quorum.heartbeat_round - 1)
     assert after_answers(quorum, "n2", held=0) == ()
 
 

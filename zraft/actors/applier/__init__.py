@@ -1,1 +1,1 @@
-"""The actor that owns the state machine, takes and loads snapshots, and answers watches. Start with `actor`."""
+"""The actor that owns the state machine, takes and loads snapshots, and serves watches. Start with `actor`."""

@@ -22,11 +22,13 @@ from zraft.messages import (
     Applied,
     Apply,
     CancelReads,
+    Entry,
     EntryKind,
     NeedSnapshot,
     Read,
     ReadAt,
     Recover,
+    ResponseRow,
     Responses,
     RestoreSnapshot,
     SnapshotFailed,
@@ -51,10 +53,9 @@ ANNOUNCED_RUNS = MAX_APPLYING_RUNS // 2
 CREDIT_RETRY_MS = 10
 """Responses to reads and watches can be large, so they wait while the frontend's mailbox is full."""
 
-_COMMAND = int(EntryKind.COMMAND)
-_CONFIG = int(EntryKind.CONFIG)
-_OK = int(ResponseStatus.OK)
-_time_and_kind, _data = itemgetter(1, 2), itemgetter(3)  # of an entry
+_OK = int(ResponseStatus.OK)  # it is in the response to every command
+_time_and_kind = itemgetter(*map(Entry._fields.index, ("time_ms", "kind")))
+_data = itemgetter(Entry._fields.index("data"))
 
 log = logging.getLogger(__name__)
 
@@ -77,14 +78,14 @@ class Applier(Actor):
         self.history_bytes = history_bytes
         self.term = 0  # of the last applied entry
         self.config = b""  # the data of the last applied CONFIG entry
-        self.responses: list[tuple[int, int, bytes]] = []  # shared with `reads` and `taker`
+        self.responses: list[ResponseRow] = []  # shared with `reads` and `taker`
         self.reads = Reads(context, self.responses, self.step_keys)
         self.watches = Watches()
         self.watches_deferred = False  # for lack of credit
         self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.responses)
-        self.unanswered = 0  # outstanding Recover and RestoreSnapshot requests
+        self.outstanding = 0  # Recover and RestoreSnapshot requests
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
         self.announced_snapshot = 0  # the snapshot in progress that was last reported to consensus, or 0
@@ -127,23 +128,23 @@ class Applier(Actor):
             text = "loaded the snapshot of the first %d entries: %d keys"
             log.info(text, loaded.header.index, self.machine.key_count)
         if self.loader.loading is None:
-            self.answer_consensus()
+            self.respond_to_consensus()
             self.reads.answer(self.machine)
-            self.answer_watches()
+            self.serve_watches()
 
     def on_restore_snapshot(self, sender: str, message: RestoreSnapshot) -> None:
         """Load the leader's snapshot, unless the current state is at least as recent."""
-        self.unanswered += 1
+        self.outstanding += 1
         loading = self.loader.loading
         if loading is not None:
             if loading.index < message.index:
                 self.loader.begin()
         elif self.machine.last_applied >= message.index:
-            self.answer_consensus()
+            self.respond_to_consensus()
         else:
             self.taker.stop("the leader's snapshot replaces this node's state")
             self.reads.restart()
-            self.loader.discard(self.machine)
+            self.loader.discarded.append(self.machine)
             self.use_machine(StateMachine(self.history_bytes))
             self.watches.recheck_all()
             self.loader.begin()
@@ -153,22 +154,24 @@ class Applier(Actor):
     def on_recover(self, sender: str, message: Recover) -> None:
         """Report the applied index after either actor has restarted, and drop the reads queued before the restart."""
         self.reads.forget()
-        self.unanswered += 1
-        self.answer_consensus()
+        self.outstanding += 1
+        self.respond_to_consensus()
 
-    def answer_consensus(self) -> None:
-        """Answer Recover and RestoreSnapshot, unless a snapshot is being loaded."""
-        if self.unanswered and self.loader.loading is None:
-            unanswered, self.unanswered = self.unanswered, 0
-            self.announce(unanswered)
+    def respond_to_consensus(self) -> None:
+        """Respond to Recover and RestoreSnapshot, unless a snapshot is being loaded."""
+        if self.outstanding and self.loader.loading is None:
+            outstanding, self.outstanding = self.outstanding, 0
+            self.announce(outstanding)
 
-    def announce(self, answers: int) -> None:
-        """Report progress to consensus. `answers` is the number of its requests that this report responds to."""
+    def announce(self, responds_to: int) -> None:
+        """Report progress to consensus. The report is the response to `responds_to` of its requests."""
         self.unannounced_runs = 0
         machine = self.machine
         lease_ms = self.announced_lease_ms = machine.next_lease_expiry_ms or 0
         snapshot = self.announced_snapshot = self.taker.taking_index
-        applied = Applied(machine.last_applied, machine.log_time_ms, answers, self.taker.trimmable, lease_ms, snapshot)
+        applied = Applied(
+            machine.last_applied, machine.log_time_ms, responds_to, self.taker.trimmable, lease_ms, snapshot
+        )
         self.context.send("consensus", applied)
 
     @property
@@ -192,7 +195,7 @@ class Applier(Actor):
         for (time_ms, kind), group in groupby(entries, _time_and_kind):
             if time_ms >= self.hashes.due_ms:
                 self.hashes.take(machine, time_ms)
-            if kind == _COMMAND:
+            if kind == EntryKind.COMMAND:
                 results += machine.apply_all(time_ms, [*map(_data, group)])
                 continue
             for data in map(_data, group):
@@ -200,18 +203,18 @@ class Applier(Actor):
                 results.append(b"")
         self.responses += [(token, _OK, results[at - index]) for at, token in message.tokens if at >= index]
         if entries:
-            self.term = entries[-1][0]
+            self.term = Entry._make(entries[-1]).term
         self.taker.on_applied(machine, len(message.entries))
         self.unannounced_runs += 1
         if self.watches:
-            self.answer_watches()
+            self.serve_watches()
         if self.reads.waiting:
             self.reads.answer(machine)
 
     def skip(self, time_ms: int, kind: int, data: bytes) -> None:
         """Apply an entry that is not a command."""
         machine = self.machine
-        if kind == _CONFIG:
+        if kind == EntryKind.CONFIG:
             machine.skip(machine.last_applied + 1, time_ms, level_of(data), epoch_of(data), base_revision_of(data))
             machine.set_quota(quota_of(data))
             self.config = data
@@ -219,7 +222,7 @@ class Applier(Actor):
             machine.skip(machine.last_applied + 1, time_ms)
 
     def on_read_at(self, sender: str, message: ReadAt) -> None:
-        """Answer reads as soon as their index is applied."""
+        """Serve reads as soon as their index is applied."""
         self.reads.add(message, self.machine if self.loader.loading is None else None)
         self.reads.answer(self.machine)
 
@@ -227,7 +230,7 @@ class Applier(Actor):
         """Register watch requests. An empty message redirects all watchers to the new leader."""
         if message.watches:
             self.responses += self.watches.add(message.watches)
-            self.answer_watches()
+            self.serve_watches()
         else:
             self.responses += self.watches.dismiss(message.leader)
 
@@ -236,7 +239,7 @@ class Applier(Actor):
         self.reads.cancel(message.tokens)
         self.responses += self.watches.cancel(message.tokens)
 
-    def answer_watches(self) -> None:
+    def serve_watches(self) -> None:
         """Respond to watch requests that have matching changes or have timed out."""
         self.watches_deferred = not self.context.has_credit("frontend")
         if self.loader.loading is not None:
@@ -261,7 +264,7 @@ class Applier(Actor):
         elif name == "frontend":
             self.taker.requests.clear()
         elif name == "consensus":
-            self.unanswered = 0
+            self.outstanding = 0
         if name in ("frontend", "consensus"):
             self.responses += self.watches.dismiss("")
 
@@ -272,14 +275,14 @@ class Applier(Actor):
         self.taker.on_wakeup(now_ms)
         self.loader.discard_slice()
         if self.watches:
-            self.answer_watches()
+            self.serve_watches()
 
     def end_batch(self) -> None:
         """Start a snapshot if one is due, send this batch's responses and schedule the next wakeup."""
         machine, is_complete = self.machine, self.loader.loading is None
         self.reads.end_batch()
         if self.watches_deferred:
-            self.answer_watches()
+            self.serve_watches()
         if is_complete and self.config and self.taker.is_due(machine):
             self.taker.begin(machine, SnapshotHeader(machine.last_applied, self.term, self.config))
         if is_complete and self.taker.taking_index != self.announced_snapshot:

@@ -33,7 +33,7 @@ class SnapshotLoader:
         self.context = context
         self.history_bytes = history_bytes
         self.loading: SnapshotLoadJob | None = None
-        self.discarded: list[StateMachine | StateDecoder] = []
+        self.discarded: list[StateMachine | StateDecoder] = []  # replaced states, to be freed incrementally
 
     def begin(self) -> None:
         """Start loading the newest snapshot, aborting any load in progress."""
@@ -49,9 +49,8 @@ class SnapshotLoader:
 
     def take(self, message: SnapshotRead) -> LoadedSnapshot | None:
         """Process a chunk. Return the loaded state after the last chunk, otherwise None."""
-        _, index, offset, data, size, free_bytes = message
-        loading = self.loading
-        if loading is None or offset != loading.offset or loading.index not in (0, index or loading.index):
+        index, size, loading = message.index, message.size, self.loading
+        if loading is None or message.offset != loading.offset or loading.index not in (0, index or loading.index):
             return None  # a stale response
         if not size:
             if loading.index:
@@ -61,7 +60,7 @@ class SnapshotLoader:
             return None
         loading.index = index
         try:
-            loading.feed(data)
+            loading.feed(message.data)
             if not loading.parser.complete:
                 self.read_more()
                 return None
@@ -77,11 +76,7 @@ class SnapshotLoader:
                 "the snapshot's state does not match its header", header=header, state=machine.last_applied
             )
         self.loading = None
-        return LoadedSnapshot(machine, header, size, loading.began_ms, free_bytes)
-
-    def discard(self, machine: StateMachine) -> None:
-        """Schedule a replaced state to be freed incrementally."""
-        self.discarded.append(machine)
+        return LoadedSnapshot(machine, header, size, loading.began_ms, message.free_bytes)
 
     def discard_slice(self) -> None:
         """Free the next slice of the replaced states, if there are any."""

@@ -10,7 +10,15 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.state_transfer import SnapshotWriteJob
 from zraft.bus.actor import Context, earliest
 from zraft.errors import impossible
-from zraft.messages import NeedSnapshot, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot, VolumeMeasured
+from zraft.messages import (
+    NeedSnapshot,
+    ResponseRow,
+    SnapshotFailed,
+    SnapshotSaved,
+    SnapshotWritten,
+    TakeSnapshot,
+    VolumeMeasured,
+)
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
@@ -28,8 +36,6 @@ MAX_REQUESTS = 1_000
 APPLIED_COUNTS = 64
 """The number of (index, command count) samples retained. They span twice `SnapshotPolicy.keep` commands."""
 
-_OK, _REFUSED = int(ResponseStatus.OK), int(ResponseStatus.REFUSED)
-
 log = logging.getLogger(__name__)
 
 
@@ -38,17 +44,17 @@ class SnapshotTaker:
 
     Attributes:
         taking: The snapshot in progress, or None.
-        replies: The list that client responses are appended to, as in `messages.Responses`.
+        responses: The list that client responses are appended to, as in `messages.Responses`.
         trimmable: How far the log may be compacted, as in `messages.Applied`.
     """
 
-    def __init__(self, context: Context, policy: SnapshotPolicy, responses: list[tuple[int, int, bytes]]) -> None:
+    def __init__(self, context: Context, policy: SnapshotPolicy, responses: list[ResponseRow]) -> None:
         self.context = context
         self.policy = self.configured_policy = policy
         self.volume = Volume()
         self.responses = responses
         self.taking: SnapshotWriteJob | None = None
-        self.requests: list[tuple[int, int]] = []  # (token, minimum revision)
+        self.requests: list[TakeSnapshot] = []
         self.trimmable = 0
         # The newest snapshot and the log growth since. Commands are counted from the state machine's creation.
         self.snapshot_index = self.snapshot_bytes = self.snapshot_commands = 0
@@ -121,7 +127,7 @@ class SnapshotTaker:
             return False
         if self.is_retry_due or 0 < self.needed_index <= machine.last_applied:
             return True
-        if self.requests and any(revision <= machine.revision for _, revision in self.requests):
+        if self.requests and any(request.revision <= machine.revision for request in self.requests):
             return True
         is_waiting = machine.last_applied < self.retry_index and machine.commands < self.retry_commands
         if is_waiting and self.log_bytes < self.retry_log_bytes:
@@ -140,7 +146,7 @@ class SnapshotTaker:
         self.has_failed = self.is_retry_due = False
         is_needed = 0 < self.needed_index <= machine.last_applied
         if machine.last_applied == self.snapshot_index and not is_needed:
-            self.answer_requests(machine.revision)
+            self.complete_requests(machine.revision)
             return
         # All nodes apply the same entries, so without jitter all disks would be busy at the same time.
         self.jitter = 1 - self.context.rng.random() / 4
@@ -191,7 +197,7 @@ class SnapshotTaker:
         self.stop("" if taking.index == message.index else f"superseded by the snapshot at index {message.index}")
         self.log_bytes -= taking.log_bytes
         self.snapshot_commands = taking.commands
-        self.answer_requests(taking.revision)  # a newer snapshot serves them as well
+        self.complete_requests(taking.revision)  # a newer snapshot serves them as well
 
     def on_failed(self, message: SnapshotFailed, machine: StateMachine) -> None:
         """Handle a full disk: reject the pending requests, and retry after more entries or with more space."""
@@ -203,7 +209,7 @@ class SnapshotTaker:
         self.retry_index, self.retry_commands = machine.last_applied + wait, machine.commands + wait
         self.retry_log_bytes = self.log_bytes + self.policy.bytes // 4
         text = f"no snapshot was taken: {message.reason}".encode()
-        self.responses += [(token, _REFUSED, text) for token, _ in self.requests]
+        self.responses += [(request.token, ResponseStatus.REFUSED, text) for request in self.requests]
         self.requests.clear()
 
     def on_needed(self, message: NeedSnapshot) -> None:
@@ -214,13 +220,14 @@ class SnapshotTaker:
 
     def request(self, message: TakeSnapshot) -> None:
         """Queue a client's request for a snapshot that includes a given revision."""
-        self.requests.append((message.token, message.revision))
+        self.requests.append(message)
         if len(self.requests) > MAX_REQUESTS:
-            token, revision = self.requests.pop(0)
-            self.responses.append((token, _REFUSED, f"revision {revision} has not been applied yet".encode()))
+            oldest = self.requests.pop(0)
+            text = f"revision {oldest.revision} has not been applied yet".encode()
+            self.responses.append((oldest.token, ResponseStatus.REFUSED, text))
 
-    def answer_requests(self, revision: int) -> None:
+    def complete_requests(self, revision: int) -> None:
         """Complete the requests that are satisfied by the newest snapshot, whose state is at `revision`."""
         body = json.dumps({"index": self.snapshot_index, "bytes": self.snapshot_bytes}).encode()
-        self.responses += [(token, _OK, body) for token, minimum in self.requests if minimum <= revision]
-        self.requests = [(token, minimum) for token, minimum in self.requests if minimum > revision]
+        self.responses += [(each.token, ResponseStatus.OK, body) for each in self.requests if each.revision <= revision]
+        self.requests = [each for each in self.requests if each.revision > revision]

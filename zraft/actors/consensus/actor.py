@@ -16,7 +16,7 @@ from zraft.actors.consensus.addresses import AddressBook, Announcer
 from zraft.actors.consensus.applier_progress import BARRIER, ApplierProgress
 from zraft.actors.consensus.catch_up import CatchUp
 from zraft.actors.consensus.member_changes import MemberChanges
-from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, ResponseBuffer, Transfers, Watchers
+from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, Responder, Transfers, Watchers
 from zraft.actors.consensus.quotas import Quotas
 from zraft.actors.consensus.reachability import Reachability
 from zraft.actors.consensus.recovery import durable_from, log_from, unpack_runs
@@ -126,7 +126,7 @@ class Consensus(Actor):
         self.initial_membership = initial_membership
         self.settings = settings
         self.unix_us = unix_us
-        self.raft: Raft | None = None  # None until log_writer and snapshot_writer have answered
+        self.raft: Raft | None = None  # None until log_writer and snapshot_writer have responded
         self.repair: Repair | None = None
         self.recovered: Recovered | Damaged | None = None
         self.snapshot: SavedSnapshot | None = None
@@ -138,12 +138,12 @@ class Consensus(Actor):
         self.announcer = Announcer(context, self.addresses, initial_membership)
         self.applier = ApplierProgress(context)
         self.conditions = Conditions()
-        self.answers = ResponseBuffer(context, self.addresses)
-        self.proposals = Proposals(self.answers)
-        self.watchers = Watchers(context, self.answers)
-        self.transfers = Transfers(self.answers)
+        self.responder = Responder(context, self.addresses)
+        self.proposals = Proposals(self.responder)
+        self.watchers = Watchers(context, self.responder)
+        self.transfers = Transfers(self.responder)
         self.hand_over = HandOverRequest(context)
-        self.changes = MemberChanges(context, self.answers)
+        self.changes = MemberChanges(context, self.responder)
         # After each batch, `advance` is called on each of these that has pending requests.
         self.advancing = (self.proposals, self.watchers, self.transfers, self.hand_over, self.changes)
         self.undecodable, self.reachability = 0, Reachability()
@@ -219,7 +219,7 @@ class Consensus(Actor):
         else:
             self.raft.on_snapshot_saved(saved)
             if self.raft.output.restore:
-                self.applier.answer = None  # stale: a RestoreSnapshot is about to be sent
+                self.applier.response = None  # stale: a RestoreSnapshot is about to be sent
 
     def maybe_begin(self) -> None:
         """Create the Raft core once both log_writer and snapshot_writer have responded."""
@@ -243,7 +243,7 @@ class Consensus(Actor):
         last = raft.log.last_index
         text = "starting in term %d with a snapshot of the first %d entries and %d in the log, up to entry %d"
         log.info(text, raft.current_term, snapshot.index, last - raft.log.base_index, last)
-        self.applier.check_answer(raft)
+        self.applier.check_response(raft)
         self.announcer.announce(raft)
         self.arm(raft)
 
@@ -266,10 +266,10 @@ class Consensus(Actor):
         elif name == "snapshot_writer":
             self.context.send("snapshot_writer", Recover())
             if raft is not None:
-                self.applier.check_answer(raft)
+                self.applier.check_response(raft)
         elif name == "frontend":
-            for waiting in (self.proposals, self.transfers, self.changes):
-                waiting.forget()
+            for part in (self.proposals, self.transfers, self.changes):
+                part.waiting.clear()  # their tokens mean nothing to a restarted frontend
         elif name == "election_timer" and raft is not None:
             self.arm(raft)
         if raft is not None:
@@ -381,23 +381,23 @@ class Consensus(Actor):
         tokens, commands = zip(*message.proposals, strict=True)
         raft = self.raft
         if not self.context.has_credit("log_writer"):
-            self.answers.refuse(raft, tokens)
+            self.responder.reject(raft, tokens)
             return
         try:
             now_ms = self.context.now_ms() if message.level > LEVEL_1 else 0
             first = raft.propose(commands, message.level, now_ms) if raft is not None else None
-        except ChangeRejected as refusal:
-            self.answers.add(ResponseStatus.REFUSED, tokens, str(refusal).encode())
+        except ChangeRejected as rejection:
+            self.responder.add(ResponseStatus.REFUSED, tokens, str(rejection).encode())
             return
         if raft is None or first is None:
-            self.answers.refuse(raft, tokens)
+            self.responder.reject(raft, tokens)
         else:
             self.proposals.add(first, tokens, raft.current_term)
 
     def on_read(self, sender: str, message: Read | ReadInTerm) -> None:
         """Start linearizable reads, or reject them if this node is not the leader."""
         if self.raft is None or not self.raft.read(message.reads):
-            self.answers.refuse(self.raft, [token for token, _ in message.reads])
+            self.responder.reject(self.raft, [token for token, _ in message.reads])
 
     def on_read_in_term(self, sender: str, message: ReadInTerm) -> None:
         """Serve term reads without a heartbeat round if possible, otherwise fall back to `on_read`."""
@@ -409,7 +409,7 @@ class Consensus(Actor):
     def on_term_request(self, sender: str, message: TermRequest) -> None:
         """Respond with this node's term. The response is empty until the term is durable (durable-before-said)."""
         body = state_term(self.raft, self.announcer.cluster_id, self.announcer.store_id)
-        self.answers.add(ResponseStatus.OK, message.tokens, body)
+        self.responder.add(ResponseStatus.OK, message.tokens, body)
 
     def on_node_found(self, sender: str, message: NodeFound) -> None:
         if self.raft is not None:
@@ -445,8 +445,7 @@ class Consensus(Actor):
                     part.advance(raft)
             if raft.configs[-1] is not self.announcer.settled_config:
                 self.announcer.announce(raft)
-        if self.answers.responses:
-            self.answers.send()
+        self.responder.send()
 
     def send_output(self, output: Output) -> None:
         """Dispatch the Raft core's output. The log write goes first so that it overlaps with replication."""
@@ -477,7 +476,7 @@ class Consensus(Actor):
         for read_index, time_ms, reads in output.reads_ready:
             self.context.send("applier", ReadAt(read_index, tuple(reads), b"", time_ms))
         if output.reads_rejected:
-            self.answers.refuse(self.raft, [token for token, _ in output.reads_rejected])
+            self.responder.reject(self.raft, [token for token, _ in output.reads_rejected])
 
     def packed(self, messages: Iterable[tuple[str, PeerMessage]]) -> tuple[OutboundBody, ...]:
         """Encode messages to peers, as in `messages.Outbound`."""

@@ -18,47 +18,47 @@ class ApplierProgress:
 
     def __init__(self, context: Context) -> None:
         self.context = context
-        self.unanswered = 0  # outstanding requests to the applier's current incarnation
-        self.answer: Applied | None = None  # the response to the last request, until it is delivered
+        self.outstanding = 0  # requests to the applier's current incarnation
+        self.response: Applied | None = None  # the response to the last request, until it is delivered
         self.is_known = False
 
     def ask(self, message: Recover | RestoreSnapshot) -> None:
         """Query the applier. Earlier responses are discarded, because using them would apply entries twice."""
         self.is_known = False
-        self.answer = None
-        self.unanswered += 1
+        self.response = None
+        self.outstanding += 1
         self.context.send("applier", message)
 
     def ask_new_applier(self) -> None:
         """Query a restarted applier. Requests to its previous incarnation are lost."""
-        self.unanswered = 0
+        self.outstanding = 0
         self.ask(Recover())
 
     def on_applied(self, message: Applied, raft: Raft | None) -> None:
         """Handle a response or an unsolicited progress report from the applier."""
-        self.unanswered -= message.responds_to
+        self.outstanding -= message.responds_to
         if not message.responds_to:
             if raft is not None and self.is_known:
                 raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms, message.snapshot_index)
-        elif not self.unanswered:
-            self.answer = message
+        elif not self.outstanding:
+            self.response = message
             if raft is not None and not raft.output.restore:  # a pending restore makes this response stale
-                self.check_answer(raft)
+                self.check_response(raft)
 
-    def check_answer(self, raft: Raft) -> None:
+    def check_response(self, raft: Raft) -> None:
         """Deliver the applier's response, unless it has applied entries beyond the commit index.
 
         In that case the applier has loaded a snapshot whose SnapshotSaved message is still in transit, or lost. A dummy
         read from snapshot_writer serves as a barrier: its response arrives after any such message.
         """
-        if self.answer is not None and self.answer.last_applied > raft.commit_index:
+        if self.response is not None and self.response.last_applied > raft.commit_index:
             self.context.send("snapshot_writer", ReadSnapshot(BARRIER, 0, 0, 1))
         else:
             self.deliver(raft)
 
     def deliver(self, raft: Raft) -> None:
         """Let the Raft core resume from the applier's last applied index."""
-        answer, self.answer = self.answer, None
-        if answer is not None:
+        response, self.response = self.response, None
+        if response is not None:
             self.is_known = True
-            raft.on_applier_restarted(answer.last_applied, answer.time_ms, answer.lease_ends_ms)
+            raft.on_applier_restarted(response.last_applied, response.time_ms, response.lease_ends_ms)

@@ -9,7 +9,7 @@ from zraft.messages import NodeFound
 from zraft.raft import Membership
 from zraft.raft.change import ChangeRejected, MembershipChange
 
-ADMISSION_TIMEOUT_MS = 3_000  # the timeout for joining nodes to respond
+JOIN_CHECK_TIMEOUT_MS = 3_000  # the timeout for joining nodes to respond
 PROBE_INTERVAL_MS = 50
 OLD_ADDRESS_MS = 500  # how long the old address of a moving member must stay silent
 
@@ -23,7 +23,7 @@ class JoinCheck:
         self.stores: dict[str, int] = {}  # the store ID of each node that has responded
         self._missing = {at.peer: (node, at.client) for node, at in change.joining.items()}
         self._is_replacing = bool(change.replaced)
-        self._deadline_ms = now_ms + ADMISSION_TIMEOUT_MS
+        self._deadline_ms = now_ms + JOIN_CHECK_TIMEOUT_MS
         self._ask_at_ms = now_ms
 
     @property
@@ -36,8 +36,8 @@ class JoinCheck:
         if now_ms >= self._deadline_ms:
             address, (node, _) = next(iter(self._missing.items()))
             raise ChangeRejected(
-                f"{node}: no node answers at {address} within {ADMISSION_TIMEOUT_MS // 1000} s: check that the node is "
-                "running this version and that this is its peer address"
+                f"{node}: no node answers at {address} within {JOIN_CHECK_TIMEOUT_MS // 1000} s: check that the node "
+                "is running this version and that this is its peer address"
             )
         if now_ms < self._ask_at_ms:
             return []

@@ -6,7 +6,7 @@ import json
 from typing import NamedTuple
 
 from zraft.actors.consensus.join_check import JoinCheck, MoveCheck
-from zraft.actors.consensus.pending_requests import ResponseBuffer
+from zraft.actors.consensus.pending_requests import Responder
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
 from zraft.protocol.wire.clients import ResponseStatus
@@ -26,16 +26,16 @@ class ProposedChange(NamedTuple):
 class MemberChanges:
     """Pending membership changes. Each waits for the joining nodes to respond, then for its first entry to commit."""
 
-    def __init__(self, context: Context, answers: ResponseBuffer) -> None:
+    def __init__(self, context: Context, responder: Responder) -> None:
         self.context = context
-        self.answers = answers
+        self.responder = responder
         self.waiting: list[JoinCheck | ProposedChange] = []
 
     def request(self, raft: Raft | None, message: ChangeMembers) -> None:
         """Handle a request. An invalid change is rejected immediately, without contacting any node."""
         leader = None if raft is None else raft.leader
         if raft is None or leader is None or leader.transferee or not leader.knows_commit_index:
-            self.answers.refuse(raft, [message.token])
+            self.responder.reject(raft, [message.token])
             return
         if is_finalize_upgrade(message.change):
             self._finalize_upgrade(raft, message.token)
@@ -46,8 +46,8 @@ class MemberChanges:
                 return
             change = parse_change(raft.membership, message.change)
             first_step(raft.membership, change, {})
-        except ChangeRejected as refusal:
-            self._refuse(message.token, refusal)
+        except ChangeRejected as rejection:
+            self._reject(message.token, rejection)
             return
         if change.moving:
             self.waiting.append(MoveCheck(message.token, message.change, change, raft.membership, raft.now_ms))
@@ -58,43 +58,43 @@ class MemberChanges:
     def _finalize_upgrade(self, raft: Raft, token: int) -> None:
         try:
             index = raft.finalize_upgrade()
-        except ChangeRejected as refusal:
-            self._refuse(token, refusal)
+        except ChangeRejected as rejection:
+            self._reject(token, rejection)
         else:
             self._await_commit(raft, index, token, raft.membership.level)
 
     def _await_commit(self, raft: Raft, index: int | None, token: int, level: int = 0) -> None:
         """Respond once the entry at `index` is committed. If there is none yet, make the client retry."""
         if index is None:
-            self.answers.refuse(raft, [token])
+            self.responder.reject(raft, [token])
         else:
             self.waiting.append(ProposedChange(index, raft.current_term, token, level))
 
     def on_found(self, raft: Raft, cluster_id: int, found: NodeFound) -> None:
         """Validate a joining node's response against each pending change."""
-        for admission in self._admissions():
+        for check in self._checks():
             try:
-                admission.on_found(cluster_id, raft.membership.level, found)
-            except ChangeRejected as refusal:
-                self.waiting.remove(admission)
-                self._refuse(admission.token, refusal)
+                check.on_found(cluster_id, raft.membership.level, found)
+            except ChangeRejected as rejection:
+                self.waiting.remove(check)
+                self._reject(check.token, rejection)
         self._begin_complete(raft)
 
-    def _admissions(self) -> list[JoinCheck]:
+    def _checks(self) -> list[JoinCheck]:
         return [request for request in self.waiting if isinstance(request, JoinCheck)]
 
     def _begin_complete(self, raft: Raft) -> None:
         """Propose the changes whose joining nodes have all been validated."""
-        for admission in [each for each in self._admissions() if each.is_complete and raft.leader is not None]:
-            self.waiting.remove(admission)
+        for check in [each for each in self._checks() if each.is_complete and raft.leader is not None]:
+            self.waiting.remove(check)
             if _is_recording_quotas(raft):  # no operator started that change, so the client should just retry
-                self.answers.refuse(raft, [admission.token])
+                self.responder.reject(raft, [check.token])
                 continue
             try:
-                index = raft.change_members(parse_change(raft.membership, admission.data), admission.stores)
-                self.waiting.append(ProposedChange(index, raft.current_term, admission.token))
-            except ChangeRejected as refusal:
-                self._refuse(admission.token, refusal)
+                index = raft.change_members(parse_change(raft.membership, check.data), check.stores)
+                self.waiting.append(ProposedChange(index, raft.current_term, check.token))
+            except ChangeRejected as rejection:
+                self._reject(check.token, rejection)
 
     def advance(self, raft: Raft) -> None:
         """Probe unresponsive nodes again, and complete the changes that committed or whose outcome is unknown."""
@@ -105,24 +105,20 @@ class MemberChanges:
                         for address in request.due_probes(raft.now_ms):
                             self.context.send("transport", FindNode(address))
                         continue
-                    self.answers.refuse(raft, [request.token])
-                except ChangeRejected as refusal:
-                    self._refuse(request.token, refusal)
+                    self.responder.reject(raft, [request.token])
+                except ChangeRejected as rejection:
+                    self._reject(request.token, rejection)
             elif raft.leader is None or raft.current_term != request.term:
-                self.answers.add(ResponseStatus.UNKNOWN, [request.token])
+                self.responder.add(ResponseStatus.UNKNOWN, [request.token])
             elif raft.commit_index >= request.index:
                 response = {"index": request.index} | ({"feature_level": request.level} if request.level else {})
-                self.answers.add(ResponseStatus.OK, [request.token], json.dumps(response).encode())
+                self.responder.add(ResponseStatus.OK, [request.token], json.dumps(response).encode())
             else:
                 continue
             self.waiting.remove(request)
 
-    def forget(self) -> None:
-        """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
-        self.waiting.clear()
-
-    def _refuse(self, token: int, refusal: ChangeRejected) -> None:
-        self.answers.add(ResponseStatus.REFUSED, [token], str(refusal).encode())
+    def _reject(self, token: int, rejection: ChangeRejected) -> None:
+        self.responder.add(ResponseStatus.REFUSED, [token], str(rejection).encode())
 
 
 def _is_recording_quotas(raft: Raft) -> bool:

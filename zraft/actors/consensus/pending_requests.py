@@ -16,19 +16,19 @@ from zraft.protocol.wire.clients import ResponseStatus
 from zraft.raft import Raft
 
 
-class ResponseBuffer:
+class Responder:
     """Buffers client responses, so that the frontend gets one message per batch."""
 
     def __init__(self, context: Context, addresses: AddressBook) -> None:
         self.context = context
         self.addresses = addresses
-        self.responses: list[ResponseRow] = []
+        self._rows: list[ResponseRow] = []
 
     def add(self, status: ResponseStatus, tokens: Iterable[int], body: bytes = b"") -> None:
         """Queue the same response for each of these requests."""
-        self.responses += [(token, status, body) for token in tokens]
+        self._rows += [(token, status, body) for token in tokens]
 
-    def refuse(self, raft: Raft | None, tokens: Iterable[int]) -> None:
+    def reject(self, raft: Raft | None, tokens: Iterable[int]) -> None:
         """Reject requests with BUSY if this node is the leader, otherwise with a redirect to the leader."""
         if raft is not None and raft.leader is not None:
             self.add(ResponseStatus.BUSY, tokens)
@@ -36,17 +36,17 @@ class ResponseBuffer:
             self.add(ResponseStatus.NOT_LEADER, tokens, self.addresses.of_leader(raft).encode())
 
     def send(self) -> None:
-        if self.responses:
-            responses = tuple(self.responses)
-            self.responses.clear()
+        if self._rows:
+            responses = tuple(self._rows)
+            self._rows.clear()
             self.context.send("frontend", Responses(responses))
 
 
 class Proposals:
     """Commands that this leader has appended in its current term but not yet sent to the applier."""
 
-    def __init__(self, answers: ResponseBuffer) -> None:
-        self.answers = answers
+    def __init__(self, responder: Responder) -> None:
+        self.responder = responder
         self.waiting: deque[tuple[int, Sequence[int]]] = deque()  # (first index, tokens), ascending
         self.term = 0
 
@@ -71,26 +71,22 @@ class Proposals:
     def advance(self, raft: Raft) -> None:
         """Respond with UNKNOWN after losing leadership, because the entries may or may not commit."""
         if raft.leader is None or raft.current_term != self.term:
-            self.answers.add(ResponseStatus.UNKNOWN, [token for _, tokens in self.waiting for token in tokens])
+            self.responder.add(ResponseStatus.UNKNOWN, [token for _, tokens in self.waiting for token in tokens])
             self.waiting.clear()
-
-    def forget(self) -> None:
-        """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
-        self.waiting.clear()
 
 
 class Watchers:
     """Routes watch requests to the leader's applier. `waiting` is True while the applier may hold any."""
 
-    def __init__(self, context: Context, answers: ResponseBuffer) -> None:
+    def __init__(self, context: Context, responder: Responder) -> None:
         self.context = context
-        self.answers = answers
+        self.responder = responder
         self.waiting = False
 
     def add(self, raft: Raft | None, message: Watch) -> None:
         """Forward watch requests to the applier, or reject them if this node is not the leader."""
         if raft is None or raft.leader is None:
-            self.answers.refuse(raft, [token for token, _ in message.watches])
+            self.responder.reject(raft, [token for token, _ in message.watches])
         else:
             self.waiting = True
             self.context.send("applier", message)
@@ -99,24 +95,24 @@ class Watchers:
         """After losing leadership, make the applier redirect its watchers to the new leader."""
         if raft.leader is None:
             self.waiting = False
-            self.context.send("applier", Watch((), self.answers.addresses.of_leader(raft)))
+            self.context.send("applier", Watch((), self.responder.addresses.of_leader(raft)))
 
 
 class Transfers:
     """Client requests that are waiting for a leadership transfer to finish."""
 
-    def __init__(self, answers: ResponseBuffer) -> None:
-        self.answers = answers
+    def __init__(self, responder: Responder) -> None:
+        self.responder = responder
         self.waiting: list[int] = []
 
     def begin(self, raft: Raft | None, token: int, target: str) -> None:
         """Start a leadership transfer to `target`, or to the most up-to-date peer if `target` is empty."""
         if raft is None or raft.leader is None:
-            self.answers.refuse(raft, [token])
-        elif refusal := raft.transfer_leadership(target):
-            self.answers.add(ResponseStatus.REFUSED, [token], refusal.encode())
+            self.responder.reject(raft, [token])
+        elif rejection := raft.transfer_leadership(target):
+            self.responder.add(ResponseStatus.REFUSED, [token], rejection.encode())
         elif target == raft.id:
-            self.answers.add(ResponseStatus.OK, [token])
+            self.responder.add(ResponseStatus.OK, [token])
         else:
             self.waiting.append(token)
 
@@ -125,16 +121,12 @@ class Transfers:
         if raft.leader is None:
             if raft.leader_id is None:
                 return
-            self.answers.add(ResponseStatus.OK, self.waiting, raft.leader_id.encode())
+            self.responder.add(ResponseStatus.OK, self.waiting, raft.leader_id.encode())
         elif raft.leader.transferee is None:
             text = b"the successor did not take over in time; this node remains the leader"
-            self.answers.add(ResponseStatus.REFUSED, self.waiting, text)
+            self.responder.add(ResponseStatus.REFUSED, self.waiting, text)
         else:
             return
-        self.waiting.clear()
-
-    def forget(self) -> None:
-        """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
         self.waiting.clear()
 
 

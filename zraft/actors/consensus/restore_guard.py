@@ -1,7 +1,7 @@
-"""Keeps a restored node from founding a cluster while another member runs one (no-second-founding).
+"""Keeps a restored node from bootstrapping a cluster while another member runs one (no-second-founding).
 
-That member may hold the only copy of the writes since the backup. Until the node is admitted or has founded a cluster,
-it therefore asks its peers for their cluster IDs, with the identity probe that every version answers.
+That member may hold the only copy of the writes since the backup. Until the node is admitted or has bootstrapped a
+cluster, it therefore asks its peers for their cluster IDs, with the identity probe that every version supports.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zraft.raft import Raft
 
 MIN_INTERVAL_MS = 100
 MIN_PATIENCE_MS = 2_000
-"""How long a silent peer delays the founding, at least. The probe and its response each need a new connection."""
+"""How long a silent peer delays the bootstrap, at least. The probe and its response each need a new connection."""
 
 log = logging.getLogger(__name__)
 

@@ -84,5 +84,5 @@ def report_of(
 
 
 def _available_level(raft: Raft) -> int:
-    """Return the level after `finalize-upgrade`, which is refused unless all members support the leader's."""
+    """Return the level after `finalize-upgrade`, which is rejected unless all members support the leader's."""
     return raft.settings.level if raft.supported_level == raft.settings.level else raft.membership.level

@@ -10,10 +10,10 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from zraft.actors.monitor.health import why_not_alive, why_not_ready
 from zraft.actors.monitor.metrics import expose
 from zraft.bus.actor import Actor, Context, earliest
-from zraft.bus.status_gatherer import StatusGatherer
+from zraft.bus.status_gatherer import DISK_OWNERS, StatusGatherer
+from zraft.diagnosis import diagnose_self
 from zraft.messages import Stalled, StatusResponse
 from zraft.protocol.status import NodeStatus, ProcessStatus
 
@@ -132,7 +132,7 @@ class Monitor(Actor):
                 self.tcp.finish(connection)
             elif len(request) > MAX_REQUEST_BYTES:
                 text = f"the request is larger than {MAX_REQUEST_BYTES} bytes\n"
-                self.answer(connection, "GET", "431 Request Header Fields Too Large", text)
+                self.respond(connection, "GET", "431 Request Header Fields Too Large", text)
             else:
                 self.requests[connection] = request
 
@@ -141,11 +141,11 @@ class Monitor(Actor):
         method, _, rest = head.partition(b"\n")[0].decode("latin-1").strip().partition(" ")
         path = rest.partition(" ")[0].partition("?")[0]
         if method not in ("GET", "HEAD"):
-            self.answer(
+            self.respond(
                 connection, method, "405 Method Not Allowed", f"unsupported method: use GET {' or '.join(PATHS)}\n"
             )
         elif path not in PATHS:
-            self.answer(connection, method, "404 Not Found", f"unknown path: use one of {', '.join(PATHS)}\n")
+            self.respond(connection, method, "404 Not Found", f"unknown path: use one of {', '.join(PATHS)}\n")
         else:
             self.pending.append(HttpRequest(connection, method, path, None, self.context.now_ms() + CATCH_UP_MS))
 
@@ -153,14 +153,14 @@ class Monitor(Actor):
         metrics = ""
         for request in pending:
             if request.path == "/readyz":
-                self.answer_readiness(request, fields, missing)
+                self.report_readiness(request, fields, missing)
             elif request.path == "/livez":
-                self.answer_health(request, why_not_alive(missing))
+                self.report_health(request, why_not_alive(missing))
             else:
                 metrics = metrics or expose({**fields, "disk_busy": "log_writer" in missing})
-                self.answer(request.connection, request.method, "200 OK", metrics, METRICS_TYPE)
+                self.respond(request.connection, request.method, "200 OK", metrics, METRICS_TYPE)
 
-    def answer_readiness(self, request: HttpRequest, fields: NodeStatus, missing: set[str]) -> None:
+    def report_readiness(self, request: HttpRequest, fields: NodeStatus, missing: set[str]) -> None:
         """Respond to `/readyz` once the node has caught up with the first reported commit index, or on timeout."""
         reason = why_not_ready(fields, missing)
         if not reason:
@@ -171,14 +171,14 @@ class Monitor(Actor):
                 return
             if behind > 0:
                 reason = f"{behind} entries committed {CATCH_UP_MS // 1000} s ago are not applied yet"
-        self.answer_health(request, reason)
+        self.report_health(request, reason)
 
-    def answer_health(self, request: HttpRequest, reason: str) -> None:
+    def report_health(self, request: HttpRequest, reason: str) -> None:
         """Respond with 503 if there is a failure reason, otherwise with 200."""
         status = "503 Service Unavailable" if reason else "200 OK"
-        self.answer(request.connection, request.method, status, f"{reason or 'ok'}\n")
+        self.respond(request.connection, request.method, status, f"{reason or 'ok'}\n")
 
-    def answer(
+    def respond(
         self, connection: int, method: str, status: str, text: str, kind: str = "text/plain; charset=utf-8"
     ) -> None:
         """Send the response and close the connection."""
@@ -188,3 +188,18 @@ class Monitor(Actor):
         self.asked.discard(connection)
         self.tcp.send(connection, head if method == "HEAD" else head + body)
         self.tcp.finish(connection)
+
+
+def why_not_alive(missing: set[str]) -> str:
+    """Return why the node needs a restart, or "". A restart would not fix a lost quorum or a hung disk."""
+    stuck = sorted(missing - DISK_OWNERS)
+    return f"{', '.join(stuck)} did not respond within 2 s" if stuck else ""
+
+
+def why_not_ready(status: NodeStatus, missing: set[str]) -> str:
+    """Return why the node cannot serve requests, or "". Having a leader implies that there is a quorum."""
+    problems = [problem for problem in diagnose_self(status) if problem.unready]
+    # An actor that did not respond leaves fields missing, which makes every other problem doubtful.
+    if (stuck := why_not_alive(missing)) and not any(problem.name == "stalled" for problem in problems):
+        return stuck
+    return problems[0].message if problems else ""

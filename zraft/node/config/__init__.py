@@ -1,20 +1,10 @@
 """Loads a node's YAML configuration file as an immutable, validated `Config`. See configs/ for examples."""
 
 from zraft.node.config.reader import load_config, parse_config
-from zraft.node.config.settings import (
-    ACTORS,
-    DEFAULT_THREADS,
-    NEWER_ACTORS,
-    Addresses,
-    Config,
-    parse_address,
-    parse_node_id,
-)
+from zraft.node.config.settings import ACTORS, Addresses, Config, parse_address, parse_node_id
 
 __all__ = [
     "ACTORS",
-    "DEFAULT_THREADS",
-    "NEWER_ACTORS",
     "Addresses",
     "Config",
     "load_config",

@@ -16,7 +16,7 @@ from zraft.node.offline.new_cluster import NoData, ignore_progress
 from zraft.node.offline.replacement import STAGING_NAME
 from zraft.storage import CorruptSnapshot, SnapshotHeader, SnapshotParser, UnsupportedVersion
 from zraft.storage.checksums import read_readable
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.log import meta as meta_file
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import identify, intact_meta
@@ -79,7 +79,7 @@ class Inspection:
     @property
     def last_entry(self) -> tuple[int, int]:
         """The (index, term) of the last entry of which the files have a trace, even if the entry itself is lost."""
-        ends = [file.header[:2] for file in self.snapshots if file.header is not None]
+        ends = [(file.header.index, file.header.term) for file in self.snapshots if file.header is not None]
         if self.scan is not None:
             ends += [(part.last_index, part.last_term) for part in self.scan.stretches if part.last_index][-1:]
             if self.scan.loss is not None and self.scan.tail.checkpoint is not None:
@@ -103,7 +103,8 @@ class Inspection:
 
 def recency(entry: tuple[int, int]) -> tuple[int, int]:
     """Return the key that orders the (index, term) of last entries as an election does."""
-    return entry[1], entry[0]
+    index, term = entry
+    return term, index
 
 
 @contextmanager
@@ -153,12 +154,9 @@ def _unfinished(names: list[str]) -> str:
 
 def blocks_of(disk: Disk, path: str) -> Iterator[bytes]:
     """Yield the contents of a file. Raises `OSError`."""
-    handle = disk.open(path)
-    try:
+    with closing_file(disk, disk.open(path)) as handle:
         for offset in range(0, disk.size(handle), READ_BYTES):
             yield read_readable(disk, handle, offset, READ_BYTES)
-    finally:
-        disk.close(handle)
 
 
 def _verify(disk: Disk, path: str, index: int) -> SnapshotFile:

@@ -18,6 +18,7 @@ from pathlib import Path
 from zraft.errors import StorageError
 from zraft.node.offline.data_directory import MARK_NAME, State, write_store
 from zraft.storage import RealDisk
+from zraft.storage.disk import closing_file
 from zraft.storage.log.meta import NAME as META_NAME
 from zraft.storage.log.opening import take_lock
 
@@ -157,12 +158,9 @@ def _move(disk: RealDisk, files: Iterable[Path], target: Path) -> None:
 
 
 def _write_file(disk: RealDisk, path: Path, data: bytes) -> None:
-    handle = disk.create(str(path))
-    try:
+    with closing_file(disk, disk.create(str(path))) as handle:
         disk.write(handle, 0, [data])
         disk.sync(handle)
-    finally:
-        disk.close(handle)
     disk.sync_directory(str(path.parent))
 
 

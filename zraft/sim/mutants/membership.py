@@ -29,9 +29,9 @@ def _change_before_noop(patch: Any) -> None:
 
     def why_no_change(leader: Leader) -> str:
         term_start, leader.term_start_index = leader.term_start_index, 0
-        refusal = original(leader)
+        rejection = original(leader)
         leader.term_start_index = term_start
-        return refusal
+        return rejection
 
     original_request = MemberChanges.request
 
@@ -52,8 +52,8 @@ def _change_before_noop(patch: Any) -> None:
 @instead_of(reconfiguration, "why_no_change")
 def _two_changes_at_once(original: Any, leader: Leader) -> str:
     """Begins the next configuration before the last one has committed."""
-    refusal = original(leader)
-    return "" if refusal.startswith("another change") else refusal
+    rejection = original(leader)
+    return "" if rejection.startswith("another change") else rejection
 
 
 @mutant("members-outlive-truncation", "one-change-at-a-time")
@@ -165,7 +165,7 @@ def _stores_ignored(patch: Any) -> None:
 @mutant("joiner-votes", "wiped-disk-does-not-vote")
 def _joiner_votes(patch: Any) -> None:
     """Lets a node vote under a member's name before it has joined the cluster."""
-    original, answer = Raft.step, election.on_request_vote
+    original, vote = Raft.step, election.on_request_vote
 
     def step(self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0) -> None:
         original(self, sender, message, store_id, meant_for if self.membership.voters else 0)
@@ -174,7 +174,7 @@ def _joiner_votes(patch: Any) -> None:
         waiting, configs = not node.membership.voters, node.configs
         if waiting:
             node.configs = [(0, node.membership._replace(voters={candidate: None}))]  # type: ignore[dict-item]
-        answer(node, candidate, request)
+        vote(node, candidate, request)
         node.configs = configs
 
     patch(Raft, "step", step)

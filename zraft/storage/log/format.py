@@ -69,7 +69,6 @@ _OFFSET = struct.Struct("<Q")
 _CHECKS = struct.Struct("<4sII")
 _RECORD = struct.Struct("<4sIIIQIB3x")
 _TAIL = struct.Struct("<IQIB3x")
-_BATCH_TAIL = struct.Struct("<IQIB3xQQII")
 _BATCH = struct.Struct("<QQII")
 _HARD_STATE = struct.Struct("<QH")
 _RESET = struct.Struct("<QQ")
@@ -77,7 +76,6 @@ _MARKED = 1
 # Older versions reject unknown flags, so they never replay entries of a higher feature level.
 _LEVEL_FLAGS = {LEVEL_2: 0b010, LEVEL_3: 0b110, LEVEL_4: 0b1110}
 _ZEROS = bytes(64 * 1024)
-_PADDING = (b"", b"\0" * 7, b"\0" * 6, b"\0" * 5, b"\0" * 4, b"\0" * 3, b"\0" * 2, b"\0")
 
 RECORD_HEADER_BYTES = _RECORD.size
 BATCH_BODY_BYTES = _BATCH.size
@@ -173,7 +171,7 @@ def first_seed(store_id: int) -> int:
 
 def encode_header(header: SegmentHeader) -> bytes:
     number, store_id, cluster_id, previous_end, seed, hard_state, file_bytes, has_checkpoint = header
-    term, vote_length, vote = (0, _NO_VOTE, b"") if hard_state is None else _split_hard_state(hard_state)
+    term, vote_length, vote = _split_hard_state(hard_state)
     known = hard_state is not None
     fields = _HEADER.pack(number, store_id, cluster_id, previous_end, seed, known, term, vote_length) + vote
     rest = fields.ljust(HEADER_BYTES - _PREAMBLE.size - _HEADER_END.size, b"\0")
@@ -204,7 +202,7 @@ def decode_header(block: bytes) -> SegmentHeader | None:
 
 def encode_checkpoint(checkpoint: Checkpoint, identity: int) -> bytes:
     end, crc, last, hard_state, is_sealed = checkpoint
-    term, vote_length, vote = (0, _NO_VOTE, b"") if hard_state is None else _split_hard_state(hard_state)
+    term, vote_length, vote = _split_hard_state(hard_state)
     fields = _CHECKPOINT.pack(end, crc, *last, is_sealed, hard_state is not None, term, vote_length) + vote
     return _CHECKPOINT_CHECK.pack(_CHECKPOINT_MAGIC, crc32(fields, identity)) + fields
 
@@ -231,7 +229,8 @@ def batch_record_bytes(payload_bytes: int) -> int:
 
 def hard_state_record_bytes(hard_state: HardState) -> int:
     """Return how many bytes a hard state takes in a segment, padding included."""
-    return (RECORD_HEADER_BYTES + _HARD_STATE.size + len(_split_hard_state(hard_state)[2]) + 7) & ~7
+    _, _, vote = _split_hard_state(hard_state)
+    return (RECORD_HEADER_BYTES + _HARD_STATE.size + len(vote) + 7) & ~7
 
 
 RESET_RECORD_BYTES = RECORD_HEADER_BYTES + _RESET.size
@@ -255,27 +254,23 @@ class Encoder:
 
     def add_batch(self, batch: Batch, level: int = LEVEL_1) -> None:
         first_index, count, term, payload, marked = batch
-        length = BATCH_BODY_BYTES + len(payload)
         flags = (_MARKED if marked else 0) | (_LEVEL_FLAGS[level] if level > LEVEL_1 else 0)
-        tail = _BATCH_TAIL.pack(length, self._durable, self._attempt, Kind.BATCH, first_index, term, count, flags)
-        self.crc = crc = crc32(payload, crc32(tail, self.crc))
-        check = crc32(tail[: _TAIL.size], crc ^ self._identity)
-        self.parts += (_CHECKS.pack(_RECORD_MAGIC, check, crc), tail, payload, _PADDING[length & 7])
-        self.end += (RECORD_HEADER_BYTES + length + 7) & ~7
+        self._add(Kind.BATCH, _BATCH.pack(first_index, term, count, flags), payload)
 
     def add_hard_state(self, hard_state: HardState) -> None:
         term, vote_length, vote = _split_hard_state(hard_state)
-        self._add(Kind.HARD_STATE, _HARD_STATE.pack(term, vote_length) + vote)
+        self._add(Kind.HARD_STATE, _HARD_STATE.pack(term, vote_length), vote)
 
     def add_reset(self, index: int, term: int) -> None:
         self._add(Kind.RESET, _RESET.pack(index, term))
 
-    def _add(self, kind: Kind, body: bytes) -> None:
-        tail = _TAIL.pack(len(body), self._durable, self._attempt, kind)
-        self.crc = crc = crc32(body, crc32(tail, self.crc))
+    def _add(self, kind: Kind, fields: bytes, payload: bytes = b"") -> None:
+        length = len(fields) + len(payload)
+        tail = _TAIL.pack(length, self._durable, self._attempt, kind)
+        self.crc = crc = crc32(payload, crc32(tail + fields, self.crc))
         check = crc32(tail, crc ^ self._identity)
-        self.parts += (_CHECKS.pack(_RECORD_MAGIC, check, crc), tail, body, _PADDING[len(body) & 7])
-        self.end += (RECORD_HEADER_BYTES + len(body) + 7) & ~7
+        self.parts += (_CHECKS.pack(_RECORD_MAGIC, check, crc), tail, fields, payload, bytes(-length % 8))
+        self.end += (RECORD_HEADER_BYTES + length + 7) & ~7
 
 
 def record_header_at(data: bytes, offset: int, identity: int) -> Record | None:
@@ -338,8 +333,8 @@ def hard_state_of(data: bytes, record: Record) -> HardState:
     return _join_hard_state(term, vote_length, data[begin : record.body + record.length])
 
 
-def _split_hard_state(hard_state: HardState) -> tuple[int, int, bytes]:
-    term, voted_for = hard_state
+def _split_hard_state(hard_state: HardState | None) -> tuple[int, int, bytes]:
+    term, voted_for = hard_state or (0, None)
     if voted_for is None:
         return term, _NO_VOTE, b""
     vote = voted_for.encode()

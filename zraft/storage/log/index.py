@@ -59,7 +59,7 @@ class BatchIndex:
 
     def add(self, place: BatchLocation) -> None:
         """Append the batch, which replaces everything from its first index on. A gap raises `ImpossibleState`."""
-        first_index, count = place[:2]
+        first_index, count = place.first_index, place.count
         if not self.base[0] < first_index <= self.last_index + 1 or count < 1:
             raise impossible("gap in the log", first=first_index, count=count, last=self.last_index, base=self.base[0])
         if first_index <= self.last_index:

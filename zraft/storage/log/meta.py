@@ -37,7 +37,8 @@ def load_meta(disk: Disk, directory: str) -> Meta | None:
     if not fields.keys() >= {"format", *Meta._fields}:
         raise corrupt(path, 0, "missing fields")
     meta = Meta(*(fields[name] for name in Meta._fields))
-    if type(meta.node_id) is not str or not all(type(number) is int and 0 <= number < 1 << 64 for number in meta[1:]):
+    ids = meta.store_id, meta.cluster_id
+    if type(meta.node_id) is not str or not all(type(number) is int and 0 <= number < 1 << 64 for number in ids):
         raise corrupt(path, 0, "invalid node, store or cluster id")
     return meta
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptLog, DirectoryInUse, WrongNode, corrupt
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
@@ -34,11 +34,8 @@ def take_lock(disk: Disk, directory: str) -> int:
     try:
         return disk.lock(path)
     except BlockingIOError as error:
-        handle = disk.open(path)
-        try:
+        with closing_file(disk, disk.open(path)) as handle:
             holder = disk.read(handle, 0, 20).decode("ascii", "replace").strip()
-        finally:
-            disk.close(handle)
         owner = f"process {holder}" if holder.isdigit() else "another process"
         raise DirectoryInUse(
             f"{directory}: in use by {owner}: stop that process, or give this node another data directory"
@@ -109,11 +106,8 @@ def _is_new(disk: Disk, directory: str) -> bool:
         return False
     if not numbers:
         return True
-    handle = disk.open(segment_path(directory, 1))
-    try:
+    with closing_file(disk, disk.open(segment_path(directory, 1))) as handle:
         data = disk.read(handle, 0, disk.size(handle))
-    finally:
-        disk.close(handle)
     header = layout.decode_header(data[: layout.HEADER_BYTES])
     return header is not None and header.number == 1 and not data[DATA_START:].strip(b"\0")
 

@@ -1,14 +1,15 @@
-"""Reads and verifies batches, so that a corrupt entry never reaches a peer or the state machine."""
+"""Reads and verifies the files of an open log, so that a corrupt entry never reaches a peer or the state machine."""
 
 from __future__ import annotations
 
-from zraft.storage.checksums import read_readable
-from zraft.storage.disk import Disk
-from zraft.storage.errors import MISSING, RECORD_DAMAGED, corrupt
+from zraft.storage.checksums import BlockChecksums, read_readable
+from zraft.storage.disk import Disk, closing_file
+from zraft.storage.errors import MISSING, RECORD_DAMAGED, TRUNCATED, corrupt
 from zraft.storage.log import format as layout
-from zraft.storage.log.format import Batch
+from zraft.storage.log.format import CHECKPOINT_START, DATA_START, HEADER_BYTES, Batch
 from zraft.storage.log.index import BatchLocation
 from zraft.storage.log.segment import Tail, segment_path
+from zraft.storage.scrub import STEP_BYTES
 
 
 class Reader:
@@ -51,3 +52,30 @@ class Reader:
             self._handle = self._disk.open(segment_path(self._directory, number))
             self._number = number
         return self._handle
+
+
+def verify_slice(disk: Disk, path: str, identity: int, checksums: BlockChecksums, offset: int) -> None:
+    """Verify the records at `offset` against the checksums in memory, and with the first the blocks before them.
+
+    The file is opened by its name, which is what the next start will do. Raises `CorruptLog` or `OSError`.
+    """
+    try:
+        handle = disk.open(path)
+    except FileNotFoundError:
+        raise corrupt(path, 0, MISSING) from None
+    with closing_file(disk, handle):
+        disk.uncache(handle)
+        if offset == DATA_START:
+            _verify_start(path, identity, read_readable(disk, handle, 0, DATA_START), disk.size(handle))
+        if checksums.read(disk, handle, offset, STEP_BYTES) is None:
+            raise corrupt(path, offset, RECORD_DAMAGED)
+
+
+def _verify_start(path: str, identity: int, data: bytes, size: int) -> None:
+    header = layout.decode_header(data[:HEADER_BYTES])
+    if header is None or layout.identity_of(header.store_id, header.number) != identity:
+        raise corrupt(path, 0, "the segment's header is damaged")
+    if size < header.file_bytes:
+        raise corrupt(path, size, TRUNCATED)
+    if header.has_checkpoint and layout.decode_checkpoint(data[CHECKPOINT_START:], identity) is None:
+        raise corrupt(path, CHECKPOINT_START, "the segment's checkpoint is damaged")

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from zraft.errors import ImpossibleState
-from zraft.storage.checksums import BlockChecksums, read_readable
+from zraft.storage.checksums import BlockChecksums, read_file
 from zraft.storage.disk import Disk
 from zraft.storage.errors import MISSING, RECORD_DAMAGED, TRUNCATED, CorruptLog, UnsupportedVersion, corrupt
 from zraft.storage.log import format as layout
@@ -47,18 +47,7 @@ class Segment(NamedTuple):
 
 def read_header(disk: Disk, path: str) -> SegmentHeader | None:
     """Return the header of a segment, or None if it is missing or damaged. Raises `OSError`."""
-    return layout.decode_header(_read(disk, path, layout.HEADER_BYTES) or b"")
-
-
-def _read(disk: Disk, path: str, length: int | None = None) -> bytes | None:
-    try:
-        handle = disk.open(path)
-    except FileNotFoundError:
-        return None
-    try:
-        return read_readable(disk, handle, 0, disk.size(handle) if length is None else length)
-    finally:
-        disk.close(handle)
+    return layout.decode_header(read_file(disk, path, layout.HEADER_BYTES) or b"")
 
 
 class Scan:
@@ -149,12 +138,13 @@ class Scan:
 
     def _own(self, header: SegmentHeader | None, number: int) -> SegmentHeader | None:
         meta = self._meta
-        is_own = header is not None and header[:2] == (number, meta.store_id)
-        return header if header is not None and is_own and header.cluster_id in (0, meta.cluster_id) else None
+        if header is None or (header.number, header.store_id) != (number, meta.store_id):
+            return None
+        return header if header.cluster_id in (0, meta.cluster_id) else None
 
     def _load(self, number: int) -> Segment:
         path, identity = segment_path(self._directory, number), layout.identity_of(self._meta.store_id, number)
-        data = _read(self._disk, path) or b""
+        data = read_file(self._disk, path) or b""
         found = layout.decode_header(data[: layout.HEADER_BYTES])
         header = self._own(found, number)
         if found is None:
@@ -168,7 +158,8 @@ class Scan:
         """Take over the state in a segment's header, which must continue exactly where the previous segment ended."""
         if (header := segment.header) is not None:
             hard_state = self.hard_state if self._knows_hard_state else header.hard_state
-            if self._is_chained and header[3:6] != (self.end, self.crc, hard_state):
+            continues = (header.previous_end, header.seed, header.hard_state) == (self.end, self.crc, hard_state)
+            if self._is_chained and not continues:
                 self._lose(segment.number, 0, "the segment does not continue the one before it")
             self.crc, self.hard_state = header.seed, header.hard_state
             self._is_chained = self._knows_hard_state = True
@@ -221,7 +212,7 @@ class Scan:
         if record is not None:
             self.end, self.crc = record.end, record.crc
         elif segment.checkpoint is not None and segment.checkpoint.end > self.end:
-            self.end, self.crc = segment.checkpoint[:2]
+            self.end, self.crc = segment.checkpoint.end, segment.checkpoint.crc
         else:
             return False
         self._is_chained = True

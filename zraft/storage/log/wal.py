@@ -12,7 +12,7 @@ from contextlib import suppress
 from zraft.errors import StorageError, impossible
 from zraft.protocol.levels import LEVEL_1
 from zraft.storage.checksums import BlockChecksums
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import MISSING, CorruptLog, DirectoryLost, DiskFull, WrongCluster, corrupt, is_full
 from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.log import format as layout
@@ -29,12 +29,11 @@ from zraft.storage.log.format import (
 )
 from zraft.storage.log.index import BatchLocation
 from zraft.storage.log.opening import LOCK_NAME, Opened, intact_meta, load_or_create, take_lock
-from zraft.storage.log.reader import Reader
+from zraft.storage.log.reader import Reader, verify_slice
 from zraft.storage.log.recovery import recover_tail
 from zraft.storage.log.scan import Progress, Scan
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
-from zraft.storage.log.verify import verify_slice
 from zraft.storage.scrub import STEP_BYTES
 
 SEGMENT_BYTES = 16 * 1024 * 1024
@@ -73,7 +72,6 @@ class WriteAheadLog:
         self._reader = Reader(disk, directory, meta.store_id)
         self._attempt = 0
         self._guard = DiskErrorGuard(f"{directory}: the log")
-        self._appending = self._guard("appending to", directory)
 
     @classmethod
     def open(
@@ -197,7 +195,7 @@ class WriteAheadLog:
         if not batches and hard_state is None and reset is None:
             return
         size = self._check(batches, hard_state, reset)
-        with self._appending:
+        with self._guard("appending to", self._directory):
             if self._spare.prepared_bytes < self._tail.end - DATA_START:
                 self._keep_spare_in_step()
             if self._tail.end + size > self._tail.capacity or self._damaged_through == self._tail.number:
@@ -404,16 +402,13 @@ class WriteAheadLog:
             )
             encoder.add_batch(batch, level)
         data = b"".join(encoder.parts)
-        # This is the hot path, and `with self._guard(...)` would cost five extra calls.
         try:
             self._disk.write(tail.handle, tail.end, [data])
         except OSError as error:
             self._attempt += 1
             raise self._guard.failure(error, "writing", tail.path, _NOTHING_APPENDED) from error
-        try:
+        with self._guard("syncing", tail.path):
             self._disk.sync(tail.handle)
-        except OSError as error:
-            raise self._guard.failure(error, "syncing", tail.path) from error
         tail.end = encoder.end
         tail.crc = encoder.crc
         self._checksums[tail.number].add(data)
@@ -444,13 +439,10 @@ class WriteAheadLog:
         path = segment_path(self._directory, number)
         with self._guard("sealing", path, _NOTHING_APPENDED), suppress(FileNotFoundError):  # it may be compacted
             if self._seal is not None:
-                handle = self._disk.open(path)
-                try:
+                with closing_file(self._disk, self._disk.open(path)) as handle:
                     identity = layout.identity_of(self.store_id, number)
                     self._disk.write(handle, CHECKPOINT_START, [encode_checkpoint(self._seal, identity)])
                     self._disk.sync(handle)
-                finally:
-                    self._disk.close(handle)
         self._seal = None
 
     def _keep_spare_in_step(self) -> None:

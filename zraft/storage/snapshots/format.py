@@ -33,8 +33,6 @@ _CHUNK = struct.Struct("<II")
 _LENGTH = struct.Struct("<I")
 _END_RECORD = struct.Struct("<IQQ")
 
-_CRC_BYTES = _CRC.size
-
 
 class SnapshotHeader(NamedTuple):
     """A snapshot's last included index and term, and the membership at that index.
@@ -60,11 +58,8 @@ class SnapshotEncoder:
 
     def begin(self) -> bytes:
         index, term, config = self._header
-        parts = [
-            self._with_crc(_PREAMBLE.pack(_MAGIC, VERSION)),
-            self._with_crc(_HEADER.pack(index, term, len(config))),
-        ]
-        return b"".join((*parts, self._with_crc(config)))
+        parts = _PREAMBLE.pack(_MAGIC, VERSION), _HEADER.pack(index, term, len(config)), config
+        return b"".join(map(self._with_crc, parts))
 
     def add(self, chunk: bytes) -> bytes:
         """Return `chunk` framed with its length and checksums. It must not exceed `MAX_CHUNK_BYTES`."""
@@ -141,7 +136,7 @@ class SnapshotParser:
         data = self._take_verified(_PREAMBLE.size, "the preamble")
         if data is None:
             return False
-        version = _PREAMBLE.unpack(data)[1]
+        _, version = _PREAMBLE.unpack(data)
         if version != VERSION:
             raise UnsupportedVersion(
                 f"snapshot of format version {version}, but this zraft supports only {VERSION}: "
@@ -219,14 +214,14 @@ class SnapshotParser:
 
         With `advance`, their CRC becomes the seed of the next one.
         """
-        framed = self._peek(length + _CRC_BYTES)
+        framed = self._peek(length + _CRC.size)
         if framed is None:
             return None
         data = framed[:length]
         crc = crc32(data, self._crc)
         if framed[length:] != _CRC.pack(crc):
             raise self._damaged(f"checksum mismatch in {what}")
-        self._begin += length + _CRC_BYTES
+        self._begin += length + _CRC.size
         if advance:
             self._crc = crc
         return data

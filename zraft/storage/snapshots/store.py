@@ -21,7 +21,7 @@ from typing import Literal, NamedTuple
 
 from zraft.errors import StorageError, impossible
 from zraft.storage.checksums import BlockChecksums, read_readable
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import MISSING, CorruptSnapshot, DiskFull, UnsupportedVersion
 from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.scrub import STEP_BYTES
@@ -274,15 +274,13 @@ class SnapshotStore:
         except FileNotFoundError:
             self._discard(index, MISSING)
             return
-        try:
+        with closing_file(self._disk, handle):
             checksums = self._checksums[index]
             self._disk.uncache(handle)
             if self._disk.size(handle) != checksums.end:
                 self._discard(index, f"the file no longer has {checksums.end} bytes")
             elif checksums.read(self._disk, handle, offset, STEP_BYTES) is None:
                 self._discard(index, f"checksum mismatch after byte {offset}")
-        finally:
-            self._disk.close(handle)
 
     def _discard(self, index: int, what: str) -> None:
         """Stop using a damaged file. It stays on the disk until an intact snapshot replaces it."""
@@ -296,8 +294,7 @@ class SnapshotStore:
     def _check(self, index: int, on_progress: Progress | None) -> SnapshotInfo:
         """Read and verify a whole file. Raises `CorruptSnapshot`, `UnsupportedVersion`, `OSError`."""
         parser, checksums = SnapshotParser(), BlockChecksums()
-        handle = self._disk.open(self._path(index))
-        try:
+        with closing_file(self._disk, self._disk.open(self._path(index))) as handle:
             size = self._disk.size(handle)
             for offset in range(0, size, VERIFY_BYTES):
                 if on_progress is not None:
@@ -305,8 +302,6 @@ class SnapshotStore:
                 data = read_readable(self._disk, handle, offset, VERIFY_BYTES)
                 parser.feed(data)
                 checksums.add(data)
-        finally:
-            self._disk.close(handle)
         if on_progress is not None:
             on_progress(size, size)
         info = _complete_info(parser, index, size)

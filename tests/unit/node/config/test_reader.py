@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from tests.wording import facts, mentions
 from zraft.errors import ConfigError
-from zraft.node.config import ACTORS, DEFAULT_THREADS, NEWER_ACTORS, Addresses, Config, load_config
+from zraft.node.config import ACTORS, Addresses, Config, load_config
+from zraft.node.config.settings import DEFAULT_THREADS, NEWER_ACTORS
 
 ROOT = Path(__file__).resolve().parents[4]
 THREE = {f"n{i}": {"client": f"tcp://127.0.0.1:710{i}", "peer": f"tcp://127.0.0.1:720{i}"} for i in (1, 2, 3)}
