@@ -51,7 +51,6 @@ class Incarnation:
         self.incarnation = incarnation
         self.neighbours = neighbours
         self.push = push
-        self.dropped = 0  # messages from, or to, older incarnations
         self.kill_points_left: int | None = None  # None unless a kill was requested
 
     def kill_point(self) -> None:
@@ -74,7 +73,6 @@ class Incarnation:
         self.kill_point()
         known = self.neighbours.get(sender, 0)
         if to_incarnation != self.incarnation or incarnation < known:
-            self.dropped += 1
             return
         if type(message) is ActorRestarted:
             self._learn_incarnation(actor, message.actor, message.incarnation)

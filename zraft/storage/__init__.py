@@ -4,19 +4,8 @@ All I/O goes through an injected `Disk`, so that tests can crash at every disk o
 data is lost.
 """
 
-from zraft.errors import StorageError
 from zraft.storage.disk import Disk, RealDisk
-from zraft.storage.errors import (
-    CorruptLog,
-    CorruptSnapshot,
-    DirectoryInUse,
-    DirectoryLost,
-    DiskFull,
-    SyncFailed,
-    UnsupportedVersion,
-    WrongCluster,
-    WrongNode,
-)
+from zraft.storage.errors import CorruptLog, CorruptSnapshot, DirectoryInUse, DiskFull, UnsupportedVersion
 from zraft.storage.log.format import MAX_PAYLOAD_BYTES, Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.snapshots.format import MAX_CHUNK_BYTES, SnapshotEncoder, SnapshotHeader, SnapshotParser

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from dataclasses import dataclass
 
 from zraft.errors import StorageError
 from zraft.storage.errors import DiskFull, SyncFailed, is_full
@@ -25,18 +24,9 @@ class DiskErrorGuard:
         if self.stop_reason:
             raise SyncFailed(f"{self._what} is no longer usable: {self.stop_reason}")
 
-    @contextmanager
-    def __call__(self, doing: str, path: str, if_full: str = "") -> Iterator[None]:
-        """Convert an `OSError` in the block with `failure`."""
-        try:
-            yield
-        except StorageError:
-            raise
-        except OSError as error:
-            raise self.failure(error, doing, path, if_full) from error
-        except BaseException:
-            self.stop_reason = f"interrupted while {doing} {path}"
-            raise
+    def __call__(self, doing: str, path: str, if_full: str = "") -> GuardedBlock:
+        """Return a context manager that converts an `OSError` with `failure`."""
+        return GuardedBlock(self, doing, path, if_full)
 
     def failure(self, error: OSError, doing: str, path: str, if_full: str = "") -> StorageError:
         """Convert `error` into `SyncFailed` and disable the store.
@@ -50,3 +40,23 @@ class DiskErrorGuard:
         return SyncFailed(
             f"{self.stop_reason}: stopping, because the on-disk state is unknown: check the disk and restart the node"
         )
+
+
+@dataclass(slots=True)
+class GuardedBlock:
+    """Every log write enters several of these, and a generator-based context manager is much slower."""
+
+    guard: DiskErrorGuard
+    doing: str
+    path: str
+    if_full: str
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
+        if error is None or isinstance(error, StorageError):
+            return
+        if isinstance(error, OSError):
+            raise self.guard.failure(error, self.doing, self.path, self.if_full) from error
+        self.guard.stop_reason = f"interrupted while {self.doing} {self.path}"

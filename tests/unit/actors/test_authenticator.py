@@ -14,7 +14,7 @@ from zraft.protocol.kinds import Role
 
 
 class FakeZapPort(FakePort):
-    def answer(self, request, is_known):
+    def respond(self, request, is_known):
         self.sent.append((request.asker, is_known))
 
 

@@ -9,8 +9,9 @@ import pytest
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import Script, contents_of, open_log, payload
 from tests.wording import facts, mentions
-from zraft.storage import Batch, DirectoryInUse, DirectoryLost, HardState, WriteAheadLog, checksums, scrub
+from zraft.storage import Batch, DirectoryInUse, HardState, WriteAheadLog, checksums, scrub
 from zraft.storage.checksums import BlockChecksums, read_readable
+from zraft.storage.errors import DirectoryLost
 
 FIRST, SECOND = "/data/0000000000000001.wal", "/data/0000000000000002.wal"
 

@@ -13,16 +13,8 @@ from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.snapshot_model import DIRECTORY, bytes_of, info_of, open_store, path_of, put, read_all
 from tests.wording import facts, mentions
 from zraft.errors import ImpossibleState, StorageError
-from zraft.storage import (
-    CorruptSnapshot,
-    RealDisk,
-    SnapshotEncoder,
-    SnapshotHeader,
-    SnapshotStore,
-    SyncFailed,
-    WriteAheadLog,
-)
-from zraft.storage.errors import UnsupportedVersion
+from zraft.storage import CorruptSnapshot, RealDisk, SnapshotEncoder, SnapshotHeader, SnapshotStore, WriteAheadLog
+from zraft.storage.errors import SyncFailed, UnsupportedVersion
 from zraft.storage.snapshots.store import MAX_INDEX, SYNC_EVERY_BYTES, VERIFY_BYTES
 
 

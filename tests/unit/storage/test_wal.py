@@ -9,19 +9,9 @@ import pytest
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import Script, open_log, payload
 from tests.wording import facts
-from zraft.errors import ImpossibleState, ZraftError
-from zraft.storage import (
-    MAX_PAYLOAD_BYTES,
-    Batch,
-    DirectoryInUse,
-    HardState,
-    RealDisk,
-    StorageError,
-    SyncFailed,
-    WriteAheadLog,
-    WrongCluster,
-    WrongNode,
-)
+from zraft.errors import ImpossibleState, StorageError, ZraftError
+from zraft.storage import MAX_PAYLOAD_BYTES, Batch, DirectoryInUse, HardState, RealDisk, WriteAheadLog
+from zraft.storage.errors import SyncFailed, WrongCluster, WrongNode
 from zraft.storage.log import format as layout
 
 

@@ -54,7 +54,7 @@ class SnapshotTaker:
         self.volume = Volume()
         self.responses = responses
         self.taking: SnapshotWriteJob | None = None
-        self.requests: list[TakeSnapshot] = []
+        self.requests: list[tuple[int, int]] = []  # (token, minimum revision)
         self.trimmable = 0
         # The newest snapshot and the log growth since. Commands are counted from the state machine's creation.
         self.snapshot_index = self.snapshot_bytes = self.snapshot_commands = 0
@@ -127,7 +127,7 @@ class SnapshotTaker:
             return False
         if self.is_retry_due or 0 < self.needed_index <= machine.last_applied:
             return True
-        if self.requests and any(request.revision <= machine.revision for request in self.requests):
+        if self.requests and any(revision <= machine.revision for _, revision in self.requests):
             return True
         is_waiting = machine.last_applied < self.retry_index and machine.commands < self.retry_commands
         if is_waiting and self.log_bytes < self.retry_log_bytes:
@@ -209,7 +209,7 @@ class SnapshotTaker:
         self.retry_index, self.retry_commands = machine.last_applied + wait, machine.commands + wait
         self.retry_log_bytes = self.log_bytes + self.policy.bytes // 4
         text = f"no snapshot was taken: {message.reason}".encode()
-        self.responses += [(request.token, ResponseStatus.REFUSED, text) for request in self.requests]
+        self.responses += [(token, ResponseStatus.REFUSED, text) for token, _ in self.requests]
         self.requests.clear()
 
     def on_needed(self, message: NeedSnapshot) -> None:
@@ -220,14 +220,14 @@ class SnapshotTaker:
 
     def request(self, message: TakeSnapshot) -> None:
         """Queue a client's request for a snapshot that includes a given revision."""
-        self.requests.append(message)
+        self.requests.append((message.token, message.revision))
         if len(self.requests) > MAX_REQUESTS:
-            oldest = self.requests.pop(0)
-            text = f"revision {oldest.revision} has not been applied yet".encode()
-            self.responses.append((oldest.token, ResponseStatus.REFUSED, text))
+            token, revision = self.requests.pop(0)
+            text = f"revision {revision} has not been applied yet".encode()
+            self.responses.append((token, ResponseStatus.REFUSED, text))
 
     def complete_requests(self, revision: int) -> None:
         """Complete the requests that are satisfied by the newest snapshot, whose state is at `revision`."""
         body = json.dumps({"index": self.snapshot_index, "bytes": self.snapshot_bytes}).encode()
-        self.responses += [(each.token, ResponseStatus.OK, body) for each in self.requests if each.revision <= revision]
-        self.requests = [each for each in self.requests if each.revision > revision]
+        self.responses += [(token, ResponseStatus.OK, body) for token, minimum in self.requests if minimum <= revision]
+        self.requests = [(token, minimum) for token, minimum in self.requests if minimum > revision]

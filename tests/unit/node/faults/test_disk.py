@@ -7,7 +7,8 @@ import pytest
 
 from zraft.node.faults.disk import POLL_MS, FaultyDisk
 from zraft.node.faults.state import Faults
-from zraft.storage import Batch, DiskFull, SyncFailed, WriteAheadLog
+from zraft.storage import Batch, DiskFull, WriteAheadLog
+from zraft.storage.errors import SyncFailed
 
 
 class Scene:
