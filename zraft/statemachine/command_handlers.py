@@ -34,7 +34,7 @@ def _delete(writes: WriteSet, key: bytes) -> Values:
 
 
 def _cas(writes: WriteSet, key: bytes, expected: bytes | None, new: bytes) -> Values:
-    is_expected = field_of(key, writes.find(key), Field.VALUE) == expected
+    is_expected = field_of(writes.find(key), Field.VALUE) == expected
     if is_expected:
         admit_set(writes, key, new)
         writes.set_all((key,), (new,))

@@ -26,10 +26,8 @@ _UNPACK: dict[int, Callable[[bytes], tuple[int, ...]]] = {
 _first = itemgetter(0)
 
 
-def field_of(key: bytes, record: bytes | None, field: int) -> Any:
-    """Return a field of a key's entry. The value of an absent key is None, and its numbers are 0."""
-    if field == Field.KEY:
-        return key
+def field_of(record: bytes | None, field: int) -> Any:
+    """Return a field of a record. The value of an absent key is None, and its numbers are 0."""
     if record is None:
         return None if field == Field.VALUE else 0
     if field == Field.VALUE:
@@ -39,7 +37,7 @@ def field_of(key: bytes, record: bytes | None, field: int) -> Any:
 
 def satisfies(record: bytes | None, field: int, operator: int, operand: bytes | int) -> bool:
     """Evaluate a condition for one record, which is None for an absent key."""
-    found = field_of(b"", record, field)
+    found = field_of(record, field)
     return found is not None and OPERATORS[operator](found, operand)
 
 

@@ -82,7 +82,7 @@ class RangeBounds:
         holds = True if bounds.prove(operator, operand) else None
         is_tight = True
         for number, key in (bounds.lowest, bounds.highest):
-            if key not in records or field_of(key, records[key], compared) != number:
+            if key not in records or field_of(records[key], compared) != number:
                 is_tight = False
             elif key not in staged and not OPERATORS[operator](number, operand):
                 holds = False
