@@ -125,10 +125,10 @@ class Transaction(NamedTuple):
     otherwise: tuple[Any, ...]
 
 
-_COMPARED = frozenset(Field) - {Field.KEY}
-_CONDITIONS = _COMPARED - {Field.COUNT}
-_ORDERS = _CONDITIONS - {Field.VALUE} | {Field.KEY}  # sorting by value would copy all values
-_OPERATORS = frozenset(Operator)
+_COMPARED = frozenset(map(int, Field)) - {int(Field.KEY)}
+_CONDITIONS = _COMPARED - {int(Field.COUNT)}
+_ORDERS = _CONDITIONS - {int(Field.VALUE)} | {int(Field.KEY)}  # sorting by value would copy all values
+_OPERATORS = frozenset(map(int, Operator))
 _BOUNDS = ((bytes,), (bytes, NoneType))
 _CONDITION = ((int,), (int,), (bytes, int))
 _SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {

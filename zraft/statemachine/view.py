@@ -22,6 +22,7 @@ from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_
 # The size of an entry in a response, excluding key and value: its integers and the msgpack headers.
 ENTRY_OVERHEAD_BYTES = 60
 
+_KEY = int(Field.KEY)  # looking it up each time slows a read of one key
 _FIRST_CHUNK_KEYS = 64  # chunks start small, because many scans end early
 
 Chunk = tuple[list[bytes], list[bytes], int]
@@ -123,7 +124,7 @@ class View:
     def read_in_steps(self, read: Read, capacity: Capacity, whole: bool, step: int) -> Work[Page]:
         """Like `read`, in steps of about `step` keys."""
         total = self.count(read.start, read.end)
-        is_sorted = read.order != Field.KEY
+        is_sorted = read.order != _KEY
         if is_sorted or read.conditions:
             capacity.look_up(total)
         chunks = self._matching(read, step)
@@ -147,7 +148,7 @@ class View:
         weight = 1 + sum([max(map(match_units, operands)) for operands in groups.values()])
         size = max(1, step // weight)
         first_size = min(size, _FIRST_CHUNK_KEYS, size if limit is None else limit + 1)
-        for keys, records, units in self.chunks(start, end, descending and order == Field.KEY, first_size, size):
+        for keys, records, units in self.chunks(start, end, descending and order == _KEY, first_size, size):
             for (field, operator), operands in groups.items():
                 selected = list(matches_all(records, field, operator, operands))
                 keys, records = list(compress(keys, selected)), list(compress(records, selected))
@@ -198,7 +199,7 @@ def _fill_page(
         if whole:
             capacity.respond(size_bytes)
         elif size_bytes > capacity.response_bytes and entries:
-            if read.order == Field.KEY:
+            if read.order == _KEY:
                 return True
             raise LimitExceeded(
                 "a read sorted by another field than the key must fit into one answer: it needs a limit"
