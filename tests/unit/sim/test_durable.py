@@ -1,14 +1,14 @@
 """The disk model: which writes are durable or in doubt, and which states recovery may find."""
 
 from zraft.sim.durable import DiskModel
-from zraft.storage import HardState
+from zraft.storage import Batch, HardState
 
 VOTE = HardState(1, "n1")
 
 
 def disk_model():
     model = DiskModel([])
-    model.begin(0, [VOTE, (1, 2, 1)])
+    model.begin(0, [VOTE, Batch(1, 2, 1, b"")])
     model.complete(100)
     return model
 
@@ -50,9 +50,9 @@ def test_recovered_state_is_durable_only_after_its_sync():
 
 def test_a_failed_append_is_in_doubt_until_the_next_succeeds():
     model = disk_model()
-    model.begin(200, [(3, 1, 1)])  # the disk was full
+    model.begin(200, [Batch(3, 1, 1, b"")])  # the disk was full
     assert ([1, 1, 1], VOTE) in model.possible()
-    model.begin(300, [(2, 1, 2)])
+    model.begin(300, [Batch(2, 1, 2, b"")])
     model.complete(400)
     model.settle(400)
     assert model.possible() == [([1, 2], VOTE)]

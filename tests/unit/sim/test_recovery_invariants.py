@@ -10,7 +10,7 @@ from zraft.raft import Address, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
 from zraft.sim.invariants import Invariants
 from zraft.sim.violation import Violation
-from zraft.storage import HardState
+from zraft.storage import Batch, HardState
 
 
 def entries(*terms):
@@ -28,7 +28,7 @@ def check(on_disk, log):
     invariants = Invariants(Membership(0, {"n1": Address("c", "p")}), Counter())
     invariants.add("n1")
     disk_model = invariants.disk_models["n1"]
-    disk_model.begin(0, [HardState(9, None), *((index, 1, term) for index, term in enumerate(on_disk, 1))])
+    disk_model.begin(0, [HardState(9, None), *(Batch(index, 1, term, b"") for index, term in enumerate(on_disk, 1))])
     disk_model.complete(100)
     raft = SimpleNamespace(current_term=9, voted_for=None, log=log, snapshot=SavedSnapshot())
     invariants._check_recovered_state("n1", raft, 200)
