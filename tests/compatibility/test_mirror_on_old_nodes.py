@@ -17,7 +17,7 @@ def test_a_load_replays_writes_between_its_pages(released_code, monkeypatch):
         return interrupted
 
     monkeypatch.setattr(pages, "PAGE_ENTRIES", 1)
-    for name in ("_page", "_old_page"):
+    for name in ("page_request", "_old_page"):
         monkeypatch.setattr(pages, name, interrupt(getattr(pages, name)))
     with Cluster(released_code, nodes=1) as cluster:
         cluster.start()

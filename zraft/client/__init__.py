@@ -5,10 +5,10 @@ through these layers:
 
 - The API: `sync` and `aio` define `Client` and `AsyncClient`. They share `operations`, `attempt` (for `transact`) and
   `watch`. `endpoints` and `credentials` resolve the settings. `contention` makes conflicting callers take turns, and
-  `waiting` suspends either a thread or a task.
+  `waiting` suspends either a thread or a task. `adapters` is the interface for the rest of zraft.
 - Requests: `requests`, `txn`, `leases` and `pages` build and validate them, and `values` defines the results. `writes`
-  implements `ttl=` and `fence=`, `durations` validates times, and `clock` accounts for system suspend.
+  implements `ttl=` and `fence=`, and `durations` validates times.
 - Runners: `thread` (with `polling`) and `event_loop` pass requests to the core and frames to `sockets`. `survey`
   collects the status of all nodes, and `connection_log` logs lost and regained connections.
-- The core: `protocol` handles routing, batching, retries and sessions.
+- The core: `core` handles routing, batching, retries and sessions.
 """

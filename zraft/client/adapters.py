@@ -12,7 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from zraft.client.aio import AsyncClient, AsyncWatch
 from zraft.client.contention import Turns
-from zraft.client.leases import Guard, HeldLease
+from zraft.client.leases import GuardedKey, HeldLease
 from zraft.client.operations import Step, Steps
 from zraft.client.requests import Data, Request
 from zraft.client.sync import Client, Watch
@@ -148,7 +148,7 @@ def guard(lease: HeldLease, key: bytes, create_revision: int) -> None:
     """Treat `lease` as lost as soon as its `key` is deleted. The client watches the key in the background.
 
     A lease guards one key at a time. To delete that key and keep the lease, first set `lease.kept.guard = None`."""
-    lease.kept.guard = Guard(key, create_revision)
+    lease.kept.guard = GuardedKey(key, create_revision)
     lease._keep()
 
 

@@ -14,7 +14,6 @@ from math import inf
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from zraft.client.attempt import Attempt, until_committed
-from zraft.client.clock import slept
 from zraft.client.contention import Turns
 from zraft.client.core.core import ClientCore
 from zraft.client.credentials import find_credentials
@@ -23,12 +22,12 @@ from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import AsyncResponse, EventLoopRunner
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
-from zraft.client.requests import Change, Data, Request
+from zraft.client.requests import Data, Request
 from zraft.client.sockets import Sockets
 from zraft.client.survey import STATUS_SECONDS
 from zraft.client.txn import Keys
-from zraft.client.values import ChangeBatch, KeyValue
-from zraft.client.waiting import TASKS
+from zraft.client.values import Change, ChangeBatch, KeyValue
+from zraft.client.waiting import TASKS, slept
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.protocol.query_schema import WatchDetails

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from zraft.client.core.link import WATCH_SECONDS, Call, OnDone
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.requests import Request, command, query, watch
-from zraft.client.values import Change, ChangeBatch
+from zraft.client.values import Change, ChangeBatch, KeyValue, key_value
 from zraft.errors import InvalidRequest, PermissionDenied, ZraftError
 from zraft.protocol.codec import Op, Query
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, MAX_TTL_MS, MIN_TTL_MS
@@ -70,7 +70,7 @@ def grant(ttl: Duration, wanted_id: int) -> Request:
 
 
 def _to_granted(result: tuple[Any, ...]) -> LeaseState:
-    _, lease, ttl_ms, revision = result[:4]
+    _, lease, ttl_ms, revision, *_ = result
     return LeaseState(lease, ttl_ms / 1000, ttl_ms / 1000, revision)
 
 
@@ -88,7 +88,7 @@ def show(lease: int) -> Request:
     """Look up a lease; the response is a `LeaseState` with its keys."""
 
     def convert(result: tuple[Any, ...]) -> LeaseState:
-        _, ttl_ms, left_ms, keys, revision = result[:5]
+        _, ttl_ms, left_ms, keys, revision, *_ = result
         return LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision, list(keys))
 
     return query("show lease", convert, Query.LEASE, lease)
@@ -98,7 +98,7 @@ def page_of_leases(after: int | None, limit: int = PAGE_LEASES) -> Request:
     """List the leases with ids above `after`; the response is their states and whether more follow."""
 
     def convert(result: tuple[Any, ...]) -> tuple[list[LeaseState], bool]:
-        _, rows, more, revision = result[:4]
+        _, rows, more, revision, *_ = result
         return [LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision) for lease, ttl_ms, left_ms in rows], more
 
     return query("list leases", convert, Query.LEASES, after, limit)
@@ -119,7 +119,7 @@ class Loss(Enum):
     RELEASED = "it was released"
 
 
-class Guard:
+class GuardedKey:
     """A key without which a lease is worthless to its holder, such as the key of a lock.
 
     `since` is the revision up to which the key was intact, or None if changes may have been missed."""
@@ -139,9 +139,10 @@ class Guard:
         return query("get", self._to_batch, Query.READ, 0, MAX_RESPONSE_BYTES, *Read(start, end, keys_only=True))
 
     def _to_batch(self, result: tuple[Any, ...]) -> ChangeBatch:
-        _, entries, _, _, revision = result[:5]
-        created, _, version, lease = entries[0][2:6] if entries else (0, 0, 0, 0)
-        return ChangeBatch([Change(self.key, None, revision, created, version, lease)], revision)
+        _, entries, _, _, revision, *_ = result
+        found = key_value(entries[0]) if entries else KeyValue(self.key, b"", 0, 0, 0)
+        change = Change(self.key, None, revision, found.create_revision, found.version, found.lease)
+        return ChangeBatch([change], revision)
 
 
 class KeptLease:
@@ -152,7 +153,7 @@ class KeptLease:
             from a later moment, so the lease cannot expire earlier.
         on_lost: Called once, when `loss` is set.
         denial: The error message if the latest renewal was denied, which tells that apart from an outage.
-        slept: See `clock.slept`.
+        slept: See `waiting.slept`.
         unwanted: Stops the renewals, so that the lease expires. Any thread may set this.
         cleanup: For an unwanted lease, a request to send if the cluster can be reached before the lease expires.
     """
@@ -173,7 +174,7 @@ class KeptLease:
         self.renew_at = valid_until - ttl + ttl / RENEWALS
         self.renewal: Call | None = None
         self.unwanted = False
-        self.guard: Guard | None = None
+        self.guard: GuardedKey | None = None
         self.cleanup: Request | None = None
         self.loss: Loss | None = None
         self.denial = ""

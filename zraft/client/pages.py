@@ -6,10 +6,11 @@ from collections.abc import Callable, Generator
 from time import monotonic
 from typing import Any
 
-from zraft.client.requests import READ, READ_HERE, Request, query
+from zraft.client.requests import Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
 from zraft.protocol.codec import Query
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_RESPONSE_BYTES
 from zraft.protocol.txn_schema import Read
 
@@ -70,7 +71,7 @@ def page_request(read: Read, revision: int, max_bytes: int, found: int, stale: b
         left = PAGE_ENTRIES if read.limit is None else read.limit - found
         read = read._replace(limit=min(left, PAGE_ENTRIES))
     request = query(_name(read), _to_entries, Query.READ, revision, max_bytes, *read)
-    return request._replace(kind=READ_HERE if stale else READ, returns_revision=True)
+    return request._replace(kind=RequestKind.READ_HERE if stale else RequestKind.READ, returns_revision=True)
 
 
 _page = page_request  # TEMPORARY: until etcd/reader.py uses the new name
@@ -82,7 +83,8 @@ def _name(read: Read) -> str:
 
 
 def _to_entries(result: tuple[Any, ...]) -> Entries:
-    return Entries(map(key_value, result[1]), *result[2:5])
+    _, rows, total, more, revision, *_ = result
+    return Entries(map(key_value, rows), total, more, revision)
 
 
 def _old_page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
@@ -91,4 +93,5 @@ def _old_page(read: Read, revision: int, max_bytes: int, found: int, stale: bool
 
 
 def _to_old_entries(result: tuple[Any, ...]) -> Entries:
-    return Entries(map(key_value, result[1]), 0, *result[2:4])
+    _, rows, more, revision, *_ = result
+    return Entries(map(key_value, rows), 0, more, revision)

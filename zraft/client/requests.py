@@ -82,14 +82,6 @@ class Request(NamedTuple):
     accepted_code: int = 0
 
 
-WRITE = RequestKind.WRITE
-COMMAND = RequestKind.COMMAND
-READ = RequestKind.READ
-READ_HERE = RequestKind.READ_HERE
-WATCH = RequestKind.WATCH
-_SET, _DELETE, _CAS = int(Op.SET), int(Op.DELETE), int(Op.CAS)  # plain ints hash faster than enums
-
-
 def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = False) -> ZraftError:
     """Return the error for an abandoned request. `closed` means that the caller closed the client."""
     has_effect = request.kind.has_effect
@@ -109,7 +101,7 @@ def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
     if code == ResultCode.BAD_COMMAND:
         return invalid(request.name, value)
     if code == ResultCode.FORGOTTEN:
-        return Compacted(value) if request.kind == WATCH else RevisionCompacted(value)
+        return Compacted(value) if request.kind == RequestKind.WATCH else RevisionCompacted(value)
     if code == ResultCode.FUTURE:
         return FutureRevision(value)
     if code == ResultCode.KEY_UNKNOWN:
@@ -124,7 +116,11 @@ def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
 
 
 _first = itemgetter(1)
-_new = tuple.__new__
+
+
+def _json(result: tuple[Any, ...]) -> Any:
+    _, body = result
+    return json.loads(body)
 
 
 def _nothing(result: tuple[Any, ...]) -> None:
@@ -132,14 +128,10 @@ def _nothing(result: tuple[Any, ...]) -> None:
 
 
 def checked_key(data: Data) -> bytes:
-    if type(data) is bytes and len(data) <= MAX_KEY_BYTES:
-        return data
     return _checked("key", data, MAX_KEY_BYTES)
 
 
 def checked_value(data: Data) -> bytes:
-    if type(data) is bytes and len(data) <= MAX_LARGE_VALUE_BYTES:
-        return data
     return _checked("value", data, MAX_LARGE_VALUE_BYTES)
 
 
@@ -167,38 +159,38 @@ def command(name: str, op: Op, arguments: tuple[Any, ...], convert: Callable[[tu
         check_arguments(op, arguments)
     except CodecError as error:
         raise invalid(name, str(error)) from None
-    return Request(name, COMMAND, convert, op=int(op), arguments=arguments)
+    return Request(name, RequestKind.COMMAND, convert, op=op, arguments=arguments)
 
 
 def query(name: str, convert: Callable[[tuple[Any, ...]], Any], kind: Query, *arguments: Any) -> Request:
     """Build a linearizable query. Raises `InvalidRequest` if the arguments are invalid."""
     try:
-        return Request(name, READ, convert, encode_query(kind, *arguments))
+        return Request(name, RequestKind.READ, convert, encode_query(kind, *arguments))
     except CodecError as error:
         raise invalid(name, str(error)) from None
 
 
 # ---- writes ------------------------------------------------------------------------------------------------------
 
-OPEN_SESSION = Request("open session", WRITE, _first, encode_command(0, 0, 0, Op.OPEN_SESSION))
-CLOSE_SESSION = Request("close session", WRITE, _nothing, op=int(Op.CLOSE_SESSION))
+OPEN_SESSION = Request("open session", RequestKind.WRITE, _first, encode_command(0, 0, 0, Op.OPEN_SESSION))
+CLOSE_SESSION = Request("close session", RequestKind.WRITE, _nothing, op=Op.CLOSE_SESSION)
 
 
 def set_key(key: Data, value: Data) -> Request:
     """Set `key`; the response is the new revision. Raises `InvalidRequest` if the key or value is too large."""
-    # This is the hottest write path, and `tuple.__new__` is faster than the NamedTuple constructor.
-    arguments = checked_key(key), checked_value(value)
-    return _new(Request, ("set", WRITE, _first, b"", _SET, arguments, True, False, None, (), 0))
+    return Request("set", RequestKind.WRITE, _first, op=Op.SET, arguments=(checked_key(key), checked_value(value)))
 
 
 def delete_key(key: Data) -> Request:
-    return Request("delete", WRITE, _first, op=_DELETE, arguments=(checked_key(key),))
+    return Request("delete", RequestKind.WRITE, _first, op=Op.DELETE, arguments=(checked_key(key),))
 
 
 def compare_and_set(key: Data, expected: Data | None, new: Data) -> Request:
     """Set `key` to `new` if its value is `expected` (None for a missing key); the response is whether it was set."""
     compared = None if expected is None else checked_value(expected)
-    return Request("cas", WRITE, _first, op=_CAS, arguments=(checked_key(key), compared, checked_value(new)))
+    return Request(
+        "cas", RequestKind.WRITE, _first, op=Op.CAS, arguments=(checked_key(key), compared, checked_value(new))
+    )
 
 
 def compact_history(revision: int) -> Request:
@@ -211,7 +203,7 @@ def compact_history(revision: int) -> Request:
 
 def get_value(key: Data) -> Request:
     """Read `key`; the response is its value, or None if it does not exist. Raises `InvalidRequest`."""
-    return Request("get", READ, _to_value, encode_query(Query.GET, checked_key(key)))
+    return Request("get", RequestKind.READ, _to_value, encode_query(Query.GET, checked_key(key)))
 
 
 def get_at_revision(key: Data) -> Request:
@@ -237,7 +229,7 @@ def watch(
     if details is not None and not details.established:
         more = more[: 4 if details.offset is None else 5]  # 0.2.0 nodes reject the later fields
     request = query("watch", _to_batch, kind, since, start, end, *more)
-    return request._replace(kind=WATCH, returns_revision=True, origin=origin or Origin())
+    return request._replace(kind=RequestKind.WATCH, returns_revision=True, origin=origin or Origin())
 
 
 class WatchFragment(NamedTuple):
@@ -249,13 +241,14 @@ class WatchFragment(NamedTuple):
 
 
 def _to_batch(result: tuple[Any, ...]) -> ChangeBatch | WatchFragment:
-    changes, revision = list(map(_to_change, result[1])), int(result[2])
-    return WatchFragment(changes, revision, int(result[3])) if len(result) > 3 else ChangeBatch(changes, revision)
+    _, rows, revision, *offset = result
+    changes = list(map(_to_change, rows))
+    return WatchFragment(changes, int(revision), int(offset[0])) if offset else ChangeBatch(changes, int(revision))
 
 
 def _to_change(fields: tuple[Any, ...]) -> Change:
     padded: tuple[Any, ...] = (*fields, 0, None)  # 0.1.0 nodes omit the lease and the previous entry
-    key, value, revision, create_revision, version, lease, previous = padded[:7]
+    key, value, revision, create_revision, version, lease, previous, *_ = padded
     if value is None and version:
         value = b""  # a `keys_only` put, not a deletion
     before = None if previous is None else key_value(previous)
@@ -271,7 +264,7 @@ def status() -> Request:
 
 
 def _to_status(result: tuple[Any, ...]) -> dict[str, Any]:
-    report = json.loads(result[1])
+    report = _json(result)
     if not isinstance(report, dict):
         raise ValueError("the status is not a JSON object")
     return report
@@ -335,17 +328,13 @@ def set_members(voters: Iterable[str], nodes: Mapping[str, Mapping[str, str]]) -
 def finalize_upgrade() -> Request:
     """Raise the feature level to the highest that the leader supports; the response is that level."""
     body = json.dumps({"op": "finalize-upgrade"}).encode()
-    return Request("finalize upgrade", RequestKind.MEMBERS, _to_level, body)
+    return Request("finalize upgrade", RequestKind.MEMBERS, lambda result: int(_json(result)["feature_level"]), body)
 
 
 def advance_revision(revision: int) -> Request:
     """Make the store's revision at least `revision`; the response is the index of a log entry that does so."""
     body = json.dumps({"op": "advance-revision", "revision": revision}).encode()
     return Request("advance revision", RequestKind.MEMBERS, _to_index, body)
-
-
-def _to_level(result: tuple[Any, ...]) -> int:
-    return int(json.loads(result[1])["feature_level"])
 
 
 def check_new_member(node: str, client: str, report: Mapping[str, Any] | None, needs: str = JOIN_SETTING) -> None:
@@ -380,7 +369,7 @@ def _addresses(node: str, given: Mapping[str, str]) -> dict[str, str]:
 
 
 def _to_index(result: tuple[Any, ...]) -> int:
-    return int(json.loads(result[1])["index"])
+    return int(_json(result)["index"])
 
 
 def inject_fault(fault: Mapping[str, Any]) -> Request:
@@ -407,7 +396,7 @@ def snapshot(revision: int) -> Request:
 
 
 def _to_saved_snapshot(result: tuple[Any, ...]) -> SavedSnapshot:
-    fields = json.loads(result[1])
+    fields = _json(result)
     return SavedSnapshot(int(fields["index"]), int(fields["bytes"]))
 
 
@@ -419,7 +408,7 @@ def read_snapshot(index: int, offset: int) -> Request:
 
 def record_backup() -> Request:
     """Tell one node that a backup has just been stored; the response is None."""
-    return Request("backup", RequestKind.BACKUP_SAVED, _nothing, b"")
+    return Request("backup", RequestKind.BACKUP_SAVED, _nothing)
 
 
 def _to_chunk(result: tuple[Any, ...]) -> tuple[bytes, int]:

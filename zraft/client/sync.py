@@ -14,19 +14,18 @@ from os import PathLike
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from zraft.client.attempt import Attempt, until_committed
-from zraft.client.clock import slept
 from zraft.client.contention import Turns
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
-from zraft.client.requests import Change, Data, Request
+from zraft.client.requests import Data, Request
 from zraft.client.survey import STATUS_SECONDS
 from zraft.client.thread import FOREVER_SECONDS, ClientThread, PendingResponse, run_in_thread
 from zraft.client.txn import Keys
-from zraft.client.values import ChangeBatch, KeyValue
-from zraft.client.waiting import THREADS, finish
+from zraft.client.values import Change, ChangeBatch, KeyValue
+from zraft.client.waiting import THREADS, finish, slept
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.protocol.query_schema import WatchDetails
@@ -261,7 +260,7 @@ class Client:
             step = next(steps)
             while True:
                 try:
-                    response = self._answer(step, deadline)
+                    response = self._execute(step, deadline)
                 except ZraftError as error:
                     step = steps.throw(error)
                 else:
@@ -270,7 +269,7 @@ class Client:
             result: T = end.value
             return result
 
-    def _answer(self, step: Step, deadline: float) -> Any:
+    def _execute(self, step: Step, deadline: float) -> Any:
         thread = self._serving()
         if isinstance(step, Request):
             return thread.ask(step, deadline)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -325,7 +326,8 @@ def range(
     fields = read(keys, limit=limit, order=order, descending=descending, keys_only=keys_only, where=where)
 
     def convert(result: Sequence[Any], revision: int) -> Entries:
-        return Entries(map(key_value, result[0]), result[1], result[2], revision)
+        rows, total, more, *_ = result
+        return Entries(map(key_value, rows), total, more, revision)
 
     return Operation(fields, convert)
 
@@ -395,9 +397,15 @@ def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
     return parts
 
 
+def to_result(operation: Operation, result: tuple[Any, ...]) -> Any:
+    """Convert the response to a transaction, which is the same for a command and a query."""
+    _, revision, *fields = result
+    return operation.convert(fields, revision)
+
+
 def transaction(operation: Operation, name: str = "txn") -> Request:
     """Build the request for an operation from `txn`. The response is a `TxnResult`. Raises `InvalidRequest`."""
     assert isinstance(operation.fields, txn_schema.Transaction)
     arguments = fields_of_transaction(operation.fields)
-    request = command(name, Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))
+    request = command(name, Op.TRANSACTION, arguments, partial(to_result, operation))
     return request._replace(fences=operation.fences) if operation.fences else request

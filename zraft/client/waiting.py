@@ -12,6 +12,14 @@ from zraft.client.thread import PendingResponse
 
 T = TypeVar("T")
 
+# On Linux and macOS, `time.monotonic` stops during suspend. These clocks keep running.
+_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+
+
+def slept() -> float:
+    """Return the seconds spent in system suspend, plus an arbitrary constant. Leases expire during that time."""
+    return 0.0 if _CLOCK is None else time.clock_gettime(_CLOCK) - time.monotonic()
+
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that blocks instead of suspending, in the calling thread."""
@@ -38,14 +46,14 @@ class _ThreadSignal:
     """Unlike `threading.Event`, it is safe in signal handlers and between greenlets and native threads."""
 
     def __init__(self) -> None:
-        self._answer = PendingResponse()
+        self._response = PendingResponse()
 
     def set(self) -> None:
         with suppress(RuntimeError):  # already set
-            self._answer(None, None)
+            self._response(None, None)
 
     async def wait(self, seconds: float) -> bool:
-        return self._answer.wait(seconds)
+        return self._response.wait(seconds)
 
 
 class _TaskSignal:

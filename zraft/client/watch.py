@@ -14,10 +14,11 @@ from __future__ import annotations
 from collections import deque
 
 from zraft.client import txn
-from zraft.client.requests import READ, Data, Origin, Request, WatchFragment, watch
+from zraft.client.requests import Data, Origin, Request, WatchFragment, watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Compacted, Unsupported, ZraftError
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.rejections import Reason, reason_of
 
@@ -47,7 +48,7 @@ class WatchPosition:
         if details is not None and self._offset is not None:
             details = details._replace(offset=self._offset)
         request = watch(self._next_since, self._keys.start, self._keys.end, self._origin, details)
-        return request._replace(kind=READ) if at_once else request
+        return request._replace(kind=RequestKind.READ) if at_once else request
 
     def take(self, batch: ChangeBatch | WatchFragment) -> None:
         """Buffer a response. No call separates the assignments, so a signal handler cannot leave a partial update."""

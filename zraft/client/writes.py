@@ -9,14 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from zraft.client import leases, txn
-from zraft.client.requests import READ, READ_HERE, Request, command, query, refusal
+from zraft.client.requests import Request, command, query, refusal
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
 from zraft.protocol.codec import Op, Query, ResultCode
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import is_read_only
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.protocol.txn_schema import Put, Transaction, fields_of_transaction
@@ -43,9 +45,12 @@ def read_or_commit(transaction: Operation, fence: Fence | None, stale: bool) -> 
         raise InvalidRequest("txn: `stale` needs a transaction without puts, deletes and checks of a lock")
     if is_query and (any(fields) or stale):  # an empty command is how callers raise the feature level
         arguments = fields_of_transaction(fields)
-        request = query("txn", lambda result: transaction.convert(result[2:], result[1]), Query.TRANSACTION, *arguments)
+        request = query("txn", partial(txn.to_result, transaction), Query.TRANSACTION, *arguments)
+        kind = RequestKind.READ_HERE if stale else RequestKind.READ
         with suppress(Unsupported):  # nodes before 0.3.0 have only the command
-            result: TxnResult = yield request._replace(kind=READ_HERE if stale else READ, returns_revision=True)
+            result: TxnResult = yield request._replace(
+                kind=kind, returns_revision=True
+            )
             return result
     return (yield from commit("txn", transaction, fence))
 
@@ -128,9 +133,10 @@ def _request(name: str, transaction: Operation, lease_ids: Mapping[Ttl, int]) ->
     request = txn.transaction(transaction._replace(fields=_with_leases(transaction.fields, lease_ids)), name)
 
     def convert(result: tuple[Any, ...]) -> Any:
-        if result[0] == ResultCode.OK:
+        code, lease, *_ = result
+        if code == ResultCode.OK:
             return request.convert(result)
-        return None if result[1] in lease_ids.values() else refusal(request, result[0], result[1])
+        return None if lease in lease_ids.values() else refusal(request, code, lease)
 
     return request._replace(convert=convert, accepted_code=ResultCode.LEASE_UNKNOWN)
 
@@ -153,8 +159,8 @@ def _with_leases(fields: Any, lease_ids: Mapping[Ttl, int]) -> Any:
     if isinstance(fields, Put) and isinstance(fields.lease, Ttl):
         return fields._replace(lease=lease_ids[fields.lease])
     if isinstance(fields, Transaction):
-        branches = [tuple([_with_leases(each, lease_ids) for each in branch]) for branch in fields[1:]]
-        return Transaction(fields.comparisons, *branches)
+        then = tuple(_with_leases(each, lease_ids) for each in fields.then)
+        return fields._replace(then=then, otherwise=tuple(_with_leases(each, lease_ids) for each in fields.otherwise))
     return fields
 
 

@@ -24,7 +24,7 @@ from zraft.recipes.waiting import Deadline
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
 
-Blocking = TypeVar("Blocking", bound="BlockingLine")
+Blocking = TypeVar("Blocking", bound="BlockingLockBase")
 Awaited = TypeVar("Awaited", bound="AsyncLockBase")
 
 
@@ -203,7 +203,7 @@ class LockBase:
         return True
 
 
-class BlockingLine(LockBase):
+class BlockingLockBase(LockBase):
     """The lock interface for `Client`."""
 
     acquire = sync_method(LockBase._acquire)

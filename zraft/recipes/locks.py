@@ -20,12 +20,12 @@ from zraft.recipes.acquisition import READER as READER
 from zraft.recipes.acquisition import UNLIMITED
 from zraft.recipes.acquisition import WRITER as WRITER
 from zraft.recipes.adapters import check_client
-from zraft.recipes.lock_base import AsyncLockBase, BlockingLine, LockBase
+from zraft.recipes.lock_base import AsyncLockBase, BlockingLockBase, LockBase
 
 AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 
 
-class Lock(BlockingLine):
+class Lock(BlockingLockBase):
     """A fair, non-reentrant distributed lock. Threads may share one object, as they would a `threading.Lock`.
 
     Example:
@@ -71,7 +71,7 @@ class _Semaphore(LockBase):
         self._share(int(limit))
 
 
-class Semaphore(_Semaphore, BlockingLine):
+class Semaphore(_Semaphore, BlockingLockBase):
     """A fair lock with up to `limit` holders. Threads may share one object, through which each holds one permit."""
 
 

@@ -13,8 +13,9 @@ from zraft.chaos.checker.history import RecordedOperation
 from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
-from zraft.client.requests import WRITE, Request
+from zraft.client.requests import Request
 from zraft.errors import OutcomeUnknown
+from zraft.protocol.kinds import RequestKind
 from zraft.sim import accounts
 from zraft.sim.accounts import ACCOUNTS
 from zraft.sim.leases import SimLease
@@ -176,7 +177,9 @@ class SimClient:
         balances = draw_balances(self._rng, self._options.accounts, known)
         request = accounts.move(known, balances)
         if dice < 0.2 + self._options.plain_transfers:
-            request = request._replace(kind=WRITE)  # must be rejected unless the feature level is already raised
+            request = request._replace(
+                kind=RequestKind.WRITE
+            )  # must be rejected until the feature level is raised
         return "cas", (known, balances), request
 
     def _on_done(self, pending: PendingOperation, burst: list[int], value: Any, error: Exception | None) -> None:

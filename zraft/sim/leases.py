@@ -44,7 +44,7 @@ class SimLease:
     def _reset(self) -> None:
         self._kept: KeptLease | None = None
         self._is_granting = self._is_revoked = self._auto_revoke = False
-        self._held_until_s = 0.0
+        self._held_until_seconds = 0.0
         self.next_us = self._shared.scheduler.now_us + self._rng.randrange(PAUSE_US)
 
     def run(self, stopping: bool) -> None:
@@ -54,7 +54,7 @@ class SimLease:
         now_us = self._shared.scheduler.now_us
         kept = self._kept
         if kept is not None:
-            self._held_until_s = max(self._held_until_s, kept.valid_until)
+            self._held_until_seconds = max(self._held_until_seconds, kept.valid_until)
         if now_us < self.next_us:
             return
         self.next_us = now_us + POLL_US
@@ -95,14 +95,14 @@ class SimLease:
         return f"l{self._name}-{lease}" if self._auto_revoke else f"l{self._name}"
 
     def _submit(
-        self, request: Request, on_done: Callable[[Any, Exception | None], None] = lambda *answer: None
+        self, request: Request, on_done: Callable[[Any, Exception | None], None] = lambda *response: None
     ) -> None:
         self._core.submit(request, self._shared.scheduler.now_us / 1_000_000 + TIMEOUT_SECONDS, on_done)
 
     def _check_expiry(self, kept: KeptLease) -> None:
         shared = self._shared
         ended_us = shared.invariants.committed_us[shared.invariants.reference.ended_leases[kept.id] - 1]
-        early_us = int(self._held_until_s * 1_000_000) - ended_us
+        early_us = int(self._held_until_seconds * 1_000_000) - ended_us
         allowed_us = ROUNDING_US + (int(1_000_000 * kept.ttl * (1 - 1 / FASTEST_CLOCK)) if self._drifts else 0)
         if early_us > allowed_us and not self._is_revoked:
             what = f"{self._name}'s lease {kept.id} of {kept.ttl} s expired {early_us} us early"

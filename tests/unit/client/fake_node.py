@@ -69,7 +69,7 @@ class FakeNode:
     def __init__(self, store=None, port=None, name="n1"):
         self.store = store or Store()
         self.name = name
-        self.life = 1
+        self.frontend_id = 1
         self.frames = 0
         self.items = []
         self.members = []
@@ -122,7 +122,7 @@ class FakeNode:
                     responses = [(request_id, ResponseStatus.OTHER_CLUSTER, body) for request_id, _, _ in items]
                 self.frames += len(self.items) > before
                 if responses:
-                    self._router.send_multipart([identity, pack_responses(self.life, responses)])
+                    self._router.send_multipart([identity, pack_responses(self.frontend_id, responses)])
         self._router.close()
         self._context.term()
 

@@ -78,7 +78,7 @@ class Script:
         self.asked = []
         self.held = None
         self.dropped = []
-        self.life = {A: 1, B: 2, C: 3}
+        self.frontend_id = {A: 1, B: 2, C: 3}
         self.sessions = iter(range(1000, 9000))
         self.cluster_at = {}
         self.spare = []
@@ -145,7 +145,9 @@ class Script:
         cluster = self.cluster_at.get(endpoint, CLUSTER)
         if cluster is not None:
             body = pack_term_report(TermReport(cluster, 1, 1)) if cluster else b""
-            frame = pack_responses(self.life.setdefault(endpoint, 9), [(request_id, int(ResponseStatus.OK), body)])
+            frame = pack_responses(
+                self.frontend_id.setdefault(endpoint, 9), [(request_id, int(ResponseStatus.OK), body)]
+            )
             self.core.on_frame(endpoint, frame, self.now)
             self.spare += self.core.dropped_endpoints()
 
@@ -158,7 +160,7 @@ class Script:
 
     def answer_endpoints(self, endpoint, request_id):
         answer = self.members_answer or (ResponseStatus.OK, json.dumps(self.members.get(endpoint, [])).encode())
-        frame = pack_responses(self.life.setdefault(endpoint, 9), [(request_id, int(answer[0]), answer[1])])
+        frame = pack_responses(self.frontend_id.setdefault(endpoint, 9), [(request_id, int(answer[0]), answer[1])])
         self.core.on_frame(endpoint, frame, self.now)
 
     def response(self, attempt, status=ResponseStatus.OK, body=b""):
@@ -168,12 +170,12 @@ class Script:
         """Deliver several responses from one endpoint in a single frame."""
         endpoint = answers[0][0].endpoint
         items = [(attempt.id, int(status), body) for attempt, status, body in answers]
-        self.core.on_frame(endpoint, pack_responses(self.life.setdefault(endpoint, 9), items), self.now)
+        self.core.on_frame(endpoint, pack_responses(self.frontend_id.setdefault(endpoint, 9), items), self.now)
 
     def sign_of_life(self, endpoint):
         """Deliver a response whose request id is higher than that of every pending attempt."""
         later = self.core._outbox.new_request_id()
-        self.core.on_frame(endpoint, pack_responses(self.life[endpoint], [(later << 10, 0, b"")]), self.now)
+        self.core.on_frame(endpoint, pack_responses(self.frontend_id[endpoint], [(later << 10, 0, b"")]), self.now)
 
     def elect(self, endpoint):
         """Keep the old leader silent until `endpoint` is probed and responds as leader. Return what is sent next."""

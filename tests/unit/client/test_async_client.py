@@ -99,7 +99,7 @@ async def test_canceling_a_call_does_not_affect_other_calls(node):
         await asyncio.to_thread(node.wait_for, RequestKind.WRITE, 5)
         waiting[1].cancel()
         node.intercept = held
-        node.life += 1
+        node.frontend_id += 1
         assert await asyncio.gather(waiting[0], waiting[2]) == [3, 4]
         with pytest.raises(asyncio.CancelledError):
             await waiting[1]

@@ -45,7 +45,7 @@ class Batches(Script):
         return item
 
     def answer(self, item, status, body=b"", endpoint=A):
-        frame = pack_responses(self.life[endpoint], [(item[0], int(status), body)])
+        frame = pack_responses(self.frontend_id[endpoint], [(item[0], int(status), body)])
         self.core.on_frame(endpoint, frame, self.now)
 
 

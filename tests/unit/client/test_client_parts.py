@@ -16,7 +16,7 @@ import zraft.client
 import zraft.client.core
 from zraft.client.core.session import MAX_CACHED_RESULTS, ClientSession
 from zraft.client.endpoints import DEFAULT_ENDPOINTS, is_endpoint, resolve_endpoints
-from zraft.client.requests import KeyValue
+from zraft.client.values import KeyValue
 from zraft.errors import ConfigError
 
 

@@ -9,7 +9,7 @@ from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Scr
 from zraft.client import requests, txn, writes
 from zraft.client.core.carry_over import REJECTION_SECONDS
 from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
-from zraft.client.core.link import REFUSED_GRACE_SECONDS
+from zraft.client.core.link import SEND_RETRY_SECONDS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import Op
@@ -29,7 +29,7 @@ class Clusters(Script):
         """Bootstrap a new cluster at these endpoints."""
         for endpoint in endpoints or (A, B, C):
             self.cluster_at[endpoint] = NEXT
-            self.life[endpoint] = self.life.setdefault(endpoint, 9) + 10
+            self.frontend_id[endpoint] = self.frontend_id.setdefault(endpoint, 9) + 10
 
     def is_refused(self, attempt):
         there = self.cluster_at.get(attempt.endpoint, CLUSTER)
@@ -93,7 +93,7 @@ def test_a_silent_endpoint_delays_the_cluster_check_only_briefly():
         script.get()
         began = script.now
         assert script.next_attempt().cluster == CLUSTER
-        assert script.now - began <= REFUSED_GRACE_SECONDS + 0.001
+        assert script.now - began <= SEND_RETRY_SECONDS + 0.001
 
 
 def test_calls_wait_for_a_cluster_to_bootstrap():

@@ -45,7 +45,7 @@ class Frame(NamedTuple):
     order: int
     endpoint: str
     connection: int
-    life: int | None
+    frontend_id: int | None
     items: Items
 
 
@@ -56,7 +56,7 @@ class Node:
         self.is_up = True
         self.is_paused = False
         self.is_far = False
-        self.life = 1
+        self.frontend_id = 1
         self.connection = 1
         self.rejection = NOT_LEADER
         self.hint = ""
@@ -95,7 +95,7 @@ class Simulation:
         elif kind == 1:
             node.is_paused = not node.is_paused
         elif kind == 2:
-            node.life += 1  # restarted
+            node.frontend_id += 1  # restarted
             node.connection += pick.randrange(2)
         elif kind == 3:
             node.connection += 1
@@ -182,22 +182,22 @@ class Simulation:
             else:
                 core.on_send_failed(outgoing, self.now)
 
-    def _send(self, endpoint, life, items):
+    def _send(self, endpoint, frontend_id, items):
         self.frames += 1
         node = self.nodes[endpoint]
         at = self.now + (0.15 if node.is_far else self.random.choice((0.0005, 0.005)))
-        heapq.heappush(self.network, Frame(at, self.frames, endpoint, node.connection, life, items))
+        heapq.heappush(self.network, Frame(at, self.frames, endpoint, node.connection, frontend_id, items))
 
     def _deliver(self, frame):
         node = self.nodes[frame.endpoint]
         if not node.is_up or node.connection != frame.connection:
             return
-        if frame.life is not None:
-            self.core.on_frame(frame.endpoint, pack_responses(frame.life, frame.items), self.now)
+        if frame.frontend_id is not None:
+            self.core.on_frame(frame.endpoint, pack_responses(frame.frontend_id, frame.items), self.now)
         elif not node.is_paused:
             answers = [(number, *self._answer(frame.endpoint, kind, body)) for number, kind, body in frame.items]
             kept = tuple(answer for answer in answers if answer[1] >= 0 and self.random.random() >= self.loss)
-            self._send(frame.endpoint, node.life, kept)
+            self._send(frame.endpoint, node.frontend_id, kept)
 
     def _answer(self, endpoint, kind, body):
         node = self.nodes[endpoint]

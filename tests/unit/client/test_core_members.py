@@ -13,7 +13,7 @@ from zraft.client.core.discovery import (
     ASK_IN_SEARCH_SECONDS,
     RESPONSE_SECONDS,
 )
-from zraft.client.core.link import PING_AFTER_SECONDS, REFUSED_GRACE_SECONDS, SILENT_AFTER_PING_SECONDS
+from zraft.client.core.link import PING_AFTER_SECONDS, SEND_RETRY_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.client.core.route import LAST_RESORT_SECONDS, MAX_HOLD_SECONDS, MAX_LINKS
 from zraft.errors import Unavailable
 from zraft.protocol.kinds import RequestKind
@@ -242,7 +242,7 @@ def test_a_late_frame_from_a_dropped_node_is_ignored():
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.dropped == [E]
-    script.life[E] = 5
+    script.frontend_id[E] = 5
     script.sign_of_life(E)
     script.core.on_writable(E, script.now)
     assert script.core.endpoints == [D, F]
@@ -300,7 +300,7 @@ def test_an_idle_client_survives_more_replacements_than_the_link_limit():
         assert len(script.core._route.links) <= MAX_LINKS + len(OLD)
     assert set(members) <= set(script.core.endpoints)
     script.get()
-    assert script.next_attempt(within=(MAX_LINKS + 3) * REFUSED_GRACE_SECONDS).endpoint in members
+    assert script.next_attempt(within=(MAX_LINKS + 3) * SEND_RETRY_SECONDS).endpoint in members
 
 
 def test_a_redirect_is_followed_at_the_link_limit():
@@ -345,7 +345,7 @@ def test_given_endpoints_are_the_last_resort():
     script = with_members(*NEW)
     script.down = set(NEW)
     script.get()
-    assert script.next_attempt(within=len(NEW) * REFUSED_GRACE_SECONDS + MAX_HOLD_SECONDS).endpoint in OLD
+    assert script.next_attempt(within=len(NEW) * SEND_RETRY_SECONDS + MAX_HOLD_SECONDS).endpoint in OLD
 
 
 def test_a_long_search_also_tries_the_configured_endpoints():

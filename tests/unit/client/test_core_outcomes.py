@@ -83,7 +83,7 @@ def test_a_failed_send_leaves_no_doubt(script):
 def test_an_attempt_sent_before_a_frontend_restart_stays_in_doubt(script):
     outcome = script.set(timeout=1.0)
     script.sent()
-    script.life[A] += 1
+    script.frontend_id[A] += 1
     script.sign_of_life(A)
     (again,) = script.sent()
     script.response(again, NOT_LEADER)
@@ -185,14 +185,14 @@ def test_a_whole_window_of_an_expired_session_opens_one_new_session(script):
     assert [attempt.command[:3] for attempt in again] == [(1001, number, 0) for number in range(1, 11)]
 
 
-@pytest.mark.parametrize("doubt", ["unknown", "silent", "new life"])
+@pytest.mark.parametrize("doubt", ["unknown", "silent", "new frontend_id"])
 def test_an_expired_session_with_an_attempt_in_doubt_is_an_unknown_outcome(script, doubt):
     outcome = script.set()
     (first,) = script.sent()
     if doubt == "unknown":
         script.response(first, UNKNOWN)
-    elif doubt == "new life":
-        script.life[A] += 1
+    elif doubt == "new frontend_id":
+        script.frontend_id[A] += 1
         script.sign_of_life(A)
     second = script.elect(B)[0] if doubt == "silent" else script.next_attempt()
     assert second.body == first.body
@@ -311,7 +311,7 @@ def test_a_transfer_in_doubt_is_not_repeated(script):
     assert isinstance(told.error, OutcomeUnknown)
     orphan = script.submit(requests.transfer_leadership(None))
     script.sent()
-    script.life[A] += 1
+    script.frontend_id[A] += 1
     script.sign_of_life(A)
     assert isinstance(orphan.error, OutcomeUnknown)
     silent = script.submit(requests.transfer_leadership(None), timeout=2.0)

@@ -86,7 +86,7 @@ class Cluster:
         if kind == 0:
             self.leader = pick.choice((*ENDPOINTS, None))
         elif kind == 1:
-            self.script.life[pick.choice(ENDPOINTS)] += 10
+            self.script.frontend_id[pick.choice(ENDPOINTS)] += 10
         elif kind == 2:
             self.script.down = {endpoint for endpoint in ENDPOINTS if pick.random() < 0.4}
         elif kind == 3:
@@ -101,7 +101,7 @@ class Cluster:
         self.cluster_id += 1
         for endpoint in ENDPOINTS:
             self.script.cluster_at[endpoint] = self.cluster_id
-            self.script.life[endpoint] += 10
+            self.script.frontend_id[endpoint] += 10
 
     def _end_sessions(self):
         for session in range(1, self.machine.last_applied + 1):

@@ -7,8 +7,8 @@ from tests.wording import mentions
 from zraft.client import requests
 from zraft.client.core.link import (
     PING_AFTER_SECONDS,
-    REFUSED_GRACE_SECONDS,
     REPEAT_AFTER_SECONDS,
+    SEND_RETRY_SECONDS,
     SILENT_AFTER_PING_SECONDS,
 )
 from zraft.client.core.route import BUSY_SECONDS, DEAD_SECONDS, MAX_HOLD_SECONDS, MIN_HOLD_SECONDS
@@ -166,15 +166,15 @@ def test_a_first_connection_that_is_slow_is_overtaken_by_the_next_endpoint():
     script = Script()
     script.down = {A}
     script.get()
-    assert script.sent(after=REFUSED_GRACE_SECONDS * 0.9) == []
-    assert [attempt.endpoint for attempt in script.sent(after=REFUSED_GRACE_SECONDS * 0.2)] == [B]
+    assert script.sent(after=SEND_RETRY_SECONDS * 0.9) == []
+    assert [attempt.endpoint for attempt in script.sent(after=SEND_RETRY_SECONDS * 0.2)] == [B]
 
 
 def test_the_first_endpoint_that_connects_is_asked():
     script = Script()
     script.down = {A, B, C}
     script.get()
-    assert script.sent(after=REFUSED_GRACE_SECONDS * 1.5) == []
+    assert script.sent(after=SEND_RETRY_SECONDS * 1.5) == []
     assert set(script.core.refused_endpoints()) == {A, B, C}
     script.down = {B, C}
     script.core.on_writable(A, script.now)
@@ -224,7 +224,7 @@ def test_a_full_send_queue_does_not_cause_failover(script):
     script.down = {A}  # a failed send with recent requests pending means that the queue is full
     script.set()
     script.set()
-    assert script.sent(after=REFUSED_GRACE_SECONDS * 0.9) == []
+    assert script.sent(after=SEND_RETRY_SECONDS * 0.9) == []
     script.down = set()
     script.response(attempt, body=ok(None, 1))
     assert [(attempt.endpoint, attempt.number) for attempt in script.sent()] == [(A, 2), (A, 3)]
@@ -259,7 +259,7 @@ def test_calls_on_a_silent_link_move_to_the_new_leader(script):
 
 
 def test_a_stale_read_leaves_silent_nodes_without_waiting_for_a_leader(script):
-    outcome = script.submit(requests.get_value(b"k")._replace(kind=requests.READ_HERE), timeout=60)
+    outcome = script.submit(requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE), timeout=60)
     attempts = [attempt for attempt in script.sent(after=1.5) if attempt.kind == RequestKind.READ_HERE]
     assert [attempt.endpoint for attempt in attempts] == [A, B, C], "once each, since the response may be large"
     script.response(attempts[-1], body=ok(None, 1))
@@ -345,7 +345,7 @@ def test_silence_before_the_request_does_not_count(script):
 def test_requests_are_retried_after_a_frontend_restart(script):
     outcomes = [script.set() for _ in range(3)]
     attempts = script.sent()
-    script.life[A] += 1
+    script.frontend_id[A] += 1
     script.response(attempts[1], body=ok(3))  # the restarted frontend received this request
     again = script.sent()
     assert [attempt.body for attempt in again] == [attempts[0].body, attempts[2].body]
@@ -449,7 +449,7 @@ def test_status_goes_to_the_endpoint_named_and_nowhere_else(script):
 def test_a_status_request_is_retried_on_the_same_node_after_a_frontend_restart(script):
     script.submit(requests.status(), endpoint=A)
     (attempt,) = script.sent()
-    script.life[A] += 1
+    script.frontend_id[A] += 1
     script.sign_of_life(A)
     assert [(again.endpoint, again.kind) for again in script.sent()] == [(A, attempt.kind)]
 
@@ -479,4 +479,4 @@ def test_a_pinned_call_to_a_failed_node_backs_off():
                 break
         now = core.next_wakeup(now) or now
     assert isinstance(outcome.error, Unavailable)
-    assert 1 < tries <= 2 + 1.0 / REFUSED_GRACE_SECONDS
+    assert 1 < tries <= 2 + 1.0 / SEND_RETRY_SECONDS

@@ -2,9 +2,9 @@
 
 import pytest
 
-from zraft.client.requests import COMMAND, READ, READ_HERE
 from zraft.client.writes import read_or_commit
 from zraft.errors import InvalidRequest, Unsupported
+from zraft.protocol.kinds import RequestKind
 from zraft.txn import get, key, put, txn
 
 
@@ -24,11 +24,11 @@ def test_only_a_read_only_transaction_skips_the_log(client, store, arguments, en
     assert (result.succeeded, result.revision, store.machine.last_applied) == (True, revision, index + entries)
 
 
-@pytest.mark.parametrize(("stale", "kind"), [(False, READ), (True, READ_HERE)])
+@pytest.mark.parametrize(("stale", "kind"), [(False, RequestKind.READ), (True, RequestKind.READ_HERE)])
 def test_an_older_node_gets_the_command(stale, kind):
     steps = read_or_commit(txn(then=[get("a")]), None, stale)
     assert next(steps).kind == kind
-    assert steps.throw(Unsupported("older version")).kind == COMMAND
+    assert steps.throw(Unsupported("older version")).kind == RequestKind.COMMAND
 
 
 def test_a_stale_transaction_cannot_write(client):

@@ -5,7 +5,7 @@ import pytest
 from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, ok
 from tests.unit.client.scripted_cluster import Script as ScriptedCluster
 from zraft.client.core import term_check
-from zraft.client.core.term_check import SKIP_SECONDS, STATEMENT_SECONDS, WORTHWHILE_READS
+from zraft.client.core.term_check import SKIP_SECONDS, TERM_REPORT_SECONDS, WORTHWHILE_READS
 from zraft.errors import Unavailable
 from zraft.protocol.codec import MAX_VALUE_BYTES
 from zraft.protocol.kinds import RequestKind
@@ -159,8 +159,8 @@ def test_a_partner_that_fails_a_check_is_skipped(script):
 def test_a_late_statement_is_not_waited_for(script):
     outcome, read, term = script.ask()
     script.answer(read, conditional(b"stale"))
-    assert script.sent(STATEMENT_SECONDS / 2) == []
-    (again,) = script.sent(STATEMENT_SECONDS)
+    assert script.sent(TERM_REPORT_SECONDS / 2) == []
+    (again,) = script.sent(TERM_REPORT_SECONDS)
     assert (again.endpoint, again.kind, outcome.times) == (A, READ, 0)
     script.response(term, body=statement(B))
     assert (script.sent(), outcome.times) == ([], 0)
@@ -262,10 +262,10 @@ def test_reads_that_begin_together_share_a_check(script):
 
 
 def test_a_read_can_time_out_while_waiting_for_a_statement(script):
-    outcome = script.get(timeout=STATEMENT_SECONDS / 2)
+    outcome = script.get(timeout=TERM_REPORT_SECONDS / 2)
     read, term = script.sent()
     script.answer(read, conditional(b"stale"))
-    script.sent(STATEMENT_SECONDS / 2)
+    script.sent(TERM_REPORT_SECONDS / 2)
     assert outcome.times == 1
     assert isinstance(outcome.error, Unavailable)
     script.response(term, body=statement(B))

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from zraft import Client
-from zraft.client.requests import READ, refusal
+from zraft.client.requests import refusal
 from zraft.errors import InvalidRequest, KeyNotFound, LeaseNotFound, LockLost, OutcomeUnknown
 from zraft.protocol.codec import Op, decode_result, encode_command
+from zraft.protocol.kinds import RequestKind
 from zraft.statemachine.machine import StateMachine
 from zraft.txn import key, put, txn
 
@@ -29,10 +30,10 @@ class DirectClient(Client):
         if expiry_ms is not None and expiry_ms <= self.machine.log_time_ms:
             self.advance(0)  # a leader appends no-ops while leases are overdue
 
-    def _answer(self, step, *_):
+    def _execute(self, step, *_):
         if isinstance(step, list):
-            return [self._answer(each) for each in step]
-        if step.kind == READ:
+            return [self._execute(each) for each in step]
+        if step.kind == RequestKind.READ:
             result = decode_result(self.machine.query(step.body))
         else:
             index = self.machine.last_applied + 1

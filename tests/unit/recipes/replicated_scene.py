@@ -7,7 +7,7 @@ import pytest
 import zraft
 from tests.unit.recipes.journal import Journal
 from zraft.recipes import AsyncReplicated, command
-from zraft.recipes.replicated.layout import Entry, Manifest
+from zraft.recipes.replicated.layout import CommandEntry, Manifest
 
 FULL = 1
 """A quota below any usage: freed space is gone at once, as if another client had taken it."""
@@ -53,7 +53,7 @@ async def published(node):
 
 async def entries(node):
     found = sorted(await node.client.range("j/live/log/"), key=lambda each: each.mod_revision)
-    return [Entry.decode(each.value) for each in found]
+    return [CommandEntry.decode(each.value) for each in found]
 
 
 async def loaded(node):

@@ -24,7 +24,7 @@ from tests.wording import facts
 from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.replicated.basic_values import pack
 from zraft.recipes.replicated.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
-from zraft.recipes.replicated.layout import Entry
+from zraft.recipes.replicated.layout import CommandEntry
 from zraft.txn import put
 
 pytestmark = pytest.mark.slow
@@ -58,7 +58,7 @@ EVERYWHERE, NOWHERE = release(*ERRORS), release()
 
 async def append(node, call, name="left"):
     """Append a call as a process that then dies."""
-    writes = [put(f"j/live/log/{name}", Entry(-1, b"", [call]).encode()), put("j/live/head", None)]
+    writes = [put(f"j/live/log/{name}", CommandEntry(-1, b"", [call]).encode()), put("j/live/head", None)]
     await node.client.txn([], writes)
 
 
@@ -231,7 +231,7 @@ async def test_a_replica_that_succeeded_too_late_follows_the_decision_or_stops_a
 async def test_the_hash_of_a_replica_that_missed_the_decision_is_ignored(node):
     async with opened(node, EVERYWHERE) as caller:
         assert await failure_of(caller.call.add("overflow")) is OSError
-        stale = Entry(1, b"with the call", [add("a")]).encode()
+        stale = CommandEntry(1, b"with the call", [add("a")]).encode()
         await node.client.txn([], [put("j/live/log/late", stale), put("j/live/head", None)])
         assert await caller.call.read() == ["a"]
 

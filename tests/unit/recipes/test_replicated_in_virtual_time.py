@@ -29,7 +29,7 @@ from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated import follower, lifecycle, loading
 from zraft.recipes.replicated.appender import GRACE_SECONDS
-from zraft.recipes.replicated.layout import Entry, Manifest
+from zraft.recipes.replicated.layout import CommandEntry, Manifest
 from zraft.recipes.replicated.model import Model
 from zraft.sim.programs import TIMEOUT_SECONDS
 
@@ -328,7 +328,7 @@ async def test_a_replica_stops_if_its_keys_are_changed_behind_its_back(node, cap
         elif damage == "head rewritten":
             await node.client.set("j/live/head", await node.client.get("j/live/head"))
         elif damage == "entry added":
-            await node.client.set("j/live/log/extra", Entry(-1, b"", []).encode())
+            await node.client.set("j/live/log/extra", CommandEntry(-1, b"", []).encode())
         else:
             node.holds_watches = True
             await node.client.delete_prefix("j/")

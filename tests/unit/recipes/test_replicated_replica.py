@@ -10,7 +10,7 @@ from tests.unit.recipes.journal import Journal
 from tests.wording import facts
 from zraft.recipes import Diverged, VersionMismatch, command, query
 from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.layout import Entry, Layout, Manifest, digest, head_value
+from zraft.recipes.replicated.layout import CommandEntry, Layout, Manifest, digest, head_value
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.replica import RECENT_HASHES, CallFailure, Replica
 
@@ -25,12 +25,12 @@ def new_replica(cls=Journal, checkpoint_every=1000, **models):
 
 def apply(replica, *calls, upgrade_to=0):
     encoded = [pack([name, list(arguments), {}]) for name, *arguments in calls]
-    entry = Entry(replica.position, replica.running_hash, encoded, upgrade_to)
+    entry = CommandEntry(replica.position, replica.running_hash, encoded, upgrade_to)
     return apply_stored(replica, entry.encode(), 100 + replica.position)
 
 
 def apply_stored(replica, data, revision, verify=True):
-    return replica.apply(Entry.decode(data), len(data), revision, verify)
+    return replica.apply(CommandEntry.decode(data), len(data), revision, verify)
 
 
 def checkpoint_positions(replica, entries):
@@ -51,7 +51,7 @@ def test_the_stored_formats_do_not_change():
     manifest = Manifest(5, 6, 7, state_hash=b"s" * 16)
     assert manifest.encode() == b"\x01" + numbers + b"s" * 16 + bytes(16)
     assert Manifest.decode(manifest.encode()) == manifest
-    assert Entry(1, b"h", [b"c"]).encode() == pack([1, b"h", [b"c"], 0])
+    assert CommandEntry(1, b"h", [b"c"]).encode() == pack([1, b"h", [b"c"], 0])
     assert (head_value(12), digest(b"x")) == (b"0000000012", sha256(b"x").digest()[:16])
     keys = Layout(b"j")
     assert [keys.head, keys.log, keys.request, keys.manifest, keys.diverged] == [
@@ -113,7 +113,7 @@ def test_eight_batched_calls_count_as_one_more_entry(calls, interval):
 
 def padded(size):
     """Return an entry of this size, without effect. Each entry counts as 256 bytes more."""
-    entries = (Entry(-1, b"", [pack(["ignore", [bytes(size - cut)], {}])]).encode() for cut in range(15, 40))
+    entries = (CommandEntry(-1, b"", [pack(["ignore", [bytes(size - cut)], {}])]).encode() for cut in range(15, 40))
     return next(entry for entry in entries if len(entry) == size)
 
 
@@ -153,7 +153,7 @@ def test_only_recent_positions_are_verified():
 
 
 def test_an_entry_is_verified_unless_the_object_is_recovering():
-    entry = Entry(0, b"other", []).encode()
+    entry = CommandEntry(0, b"other", []).encode()
     with pytest.raises(Diverged):
         apply_stored(new_replica(), entry, 1)
     assert apply_stored(new_replica(), entry, 1, verify=False) == []

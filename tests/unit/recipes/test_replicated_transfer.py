@@ -26,7 +26,7 @@ from zraft.errors import StorageError
 from zraft.recipes import AsyncReplicated, Diverged, ReplicaFailed, command
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.layout import Entry
+from zraft.recipes.replicated.layout import CommandEntry
 from zraft.recipes.replicated.transfer import Dump, Loader, _moved, locate
 from zraft.txn import put
 
@@ -173,11 +173,11 @@ async def test_a_loaded_object_is_still_guarded(node):
 @pytest.mark.parametrize("offset", [1, 200, 2**33])
 @pytest.mark.parametrize("is_extended", [False, True])
 def test_a_moved_entry_keeps_its_size(position, offset, is_extended):
-    entry = Entry(position, b"h", [b"c"], 0, is_extended, [] if is_extended else ())
+    entry = CommandEntry(position, b"h", [b"c"], 0, is_extended, [] if is_extended else ())
     once = _moved(entry.encode(), offset)
     twice = _moved(once, 1)
     assert len(twice) == len(once) == len(entry.encode())
-    assert Entry.decode(twice) == entry._replace(position=max(-1, position - offset - 1))
+    assert CommandEntry.decode(twice) == entry._replace(position=max(-1, position - offset - 1))
 
 
 @in_virtual_time
@@ -308,7 +308,7 @@ async def test_a_state_from_before_a_restore_is_not_published(node, part, item):
             node.holds_watches_below = node.restore(backup)
             await node.client.txn([], [put("j/live/log/new", other), put("j/live/head", None)])
 
-        other = Entry(-1, b"", [pack(["add", ["restored"], {}])]).encode()
+        other = CommandEntry(-1, b"", [pack(["add", ["restored"], {}])]).encode()
         undo = before_writes_to(node, part, restore)
         with suppress(zraft.ZraftError):
             await journal.call.store()

@@ -161,7 +161,7 @@ def test_a_decimal_is_exact_in_any_context():
     with localcontext() as context:
         context.prec, context.capitals = 2, 0
         assert model.encode_call("put", [value], {}) == call
-        assert model.decode_call(call)[1] == [value]
+        assert model._codec.unpack(call)[1] == [value]
 
 
 @pytest.mark.skipif("Europe/Berlin" not in available_timezones(), reason="needs the time zone database")
@@ -243,7 +243,7 @@ def nested(depth):
 
 def test_a_call_that_could_not_be_decoded_or_stored_is_not_encoded():
     model = Model(Box)
-    assert stored(model, model.decode_call(model.encode_call("put", [nested(MAX_ARGUMENT_DEPTH - 2)], {}))[1])
+    assert stored(model, model._codec.unpack(model.encode_call("put", [nested(MAX_ARGUMENT_DEPTH - 2)], {}))[1])
     for depth in (MAX_ARGUMENT_DEPTH, 1022, 1023, 2000):
         with pytest.raises(TypeError, match=r"Box\.put"):
             model.encode_call("put", [nested(depth)], {})

@@ -9,8 +9,9 @@ from __future__ import annotations
 from math import inf
 
 from zraft.client.core.link import Call, Link
-from zraft.client.requests import COMMAND, failure
+from zraft.client.requests import failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import Reason, classify, with_reason
 from zraft.protocol.wire.clients import ResponseStatus
 
@@ -56,7 +57,7 @@ class Calls:
             return
         if reason is Reason.UNKNOWN_REQUEST:
             text = f"{endpoint} runs an older version that does not support this request: upgrade it first"
-        elif call.request.kind != COMMAND or status != ResponseStatus.REFUSED:
+        elif call.request.kind != RequestKind.COMMAND or status != ResponseStatus.REFUSED:
             self.end(call)
             error = QuotaExceeded if reason is Reason.QUOTA_EXCEEDED else InvalidRequest
             if reason.is_denial:  # one command of a batch
@@ -64,7 +65,7 @@ class Calls:
             call.on_done(None, with_reason(error(f"{call.request.name}: {text}"), reason))
             return
         call.attempts_in_doubt -= 1
-        if call.attempts_in_doubt and call.request.kind == COMMAND:
+        if call.attempts_in_doubt and call.request.kind == RequestKind.COMMAND:
             self.give_up(call, text)  # an earlier attempt may still take effect under another leader
             return
         self.end(call)

@@ -16,7 +16,7 @@ from math import inf
 from typing import Any
 
 from zraft.client.core.calls import Calls
-from zraft.client.core.link import REFUSED_GRACE_SECONDS, Call, Link
+from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link
 from zraft.client.core.route import Route, last_error
 from zraft.client.requests import Origin, Request
 from zraft.errors import Compacted, ZraftError
@@ -51,7 +51,7 @@ class Round:
 
     Attributes:
         clusters: Maps each reported cluster id to an endpoint that reported it.
-        trouble: An error message if a node does not know its cluster id, otherwise "".
+        last_error: An error message if a node does not know its cluster id, otherwise "".
         due_at: The deadline for responses.
     """
 
@@ -68,7 +68,7 @@ class Round:
             if cluster_id:
                 if not self.clusters:
                     took_seconds = link.heard_at - call.sent_at
-                    self.due_at = link.heard_at + max(REFUSED_GRACE_SECONDS, ROUND_TRIP_FACTOR * took_seconds)
+                    self.due_at = link.heard_at + max(SEND_RETRY_SECONDS, ROUND_TRIP_FACTOR * took_seconds)
                 self.clusters.setdefault(cluster_id, link.endpoint)
             elif error is None:
                 self.last_error = last_error(link.endpoint, ResponseStatus.NOT_LEADER, "")
@@ -98,7 +98,7 @@ class ClusterCheck:
     Attributes:
         cluster_id: The id of the client's cluster, or 0 until it is known.
         is_agreed: Whether the endpoints agree on the id, so that calls may be sent.
-        trouble: The reason why calls cannot be sent, if it is known.
+        last_error: The reason why calls cannot be sent, if it is known.
         round: The round in progress.
         ask_at: When to start the next round.
         revision_cluster_id: The cluster that last returned a revision to the caller.

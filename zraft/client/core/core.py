@@ -31,23 +31,21 @@ from zraft.client.core.calls import CLOSED, Calls
 from zraft.client.core.carry_over import CarryOver, with_void_fences
 from zraft.client.core.cluster_check import ClusterCheck
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
-from zraft.client.core.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
+from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
 from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.core.route import Random, Route, describe_timeout, last_error
 from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.core.term_check import TermChecks
 from zraft.client.leases import KeptLeases
-from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
+from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import classify, reason_of, with_reason
 from zraft.protocol.wire.clients import ResponseStatus, unpack_responses
 from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
-
-_IN_TERM = int(ResponseStatus.IN_TERM)
-_OK, _OK_CODE = int(ResponseStatus.OK), int(ResultCode.OK)
 
 
 class ClientCore:
@@ -187,10 +185,10 @@ class ClientCore:
         """
         link = self._route.links[outgoing.endpoint]
         self._outbox.unsend(link, outgoing.calls)
-        link.refused_at, link.last_error = now, last_error
-        self._checks.on_refused(link)
+        link.send_failed_at, link.last_error = now, last_error
+        self._checks.on_send_failed(link)
         if any(call.pinned for call in outgoing.calls):
-            link.pinned_hold_until = now + REFUSED_GRACE_SECONDS
+            link.pinned_hold_until = now + SEND_RETRY_SECONDS
         if is_cut or not outgoing.calls or (link.connected and not link.pending):
             # A failed ping, or a failed send on an idle link, means that the link is down and not merely congested.
             self._fail_over(link, now)
@@ -206,7 +204,7 @@ class ClientCore:
 
     def refused_endpoints(self) -> list[str]:
         """Return the endpoints whose last send failed. The runner should report when they become writable."""
-        return [link.endpoint for link in self._route.links.values() if link.refused_at is not None]
+        return [link.endpoint for link in self._route.links.values() if link.send_failed_at is not None]
 
     def dropped_endpoints(self) -> set[str]:
         """Return and clear the set of endpoints whose sockets should be closed."""
@@ -226,7 +224,7 @@ class ClientCore:
         if link is None:
             return  # a late response on a dropped link
         try:
-            life, items = unpack_responses(frame)
+            frontend_id, items = unpack_responses(frame)
         except WireError as error:
             self._last_error = f"{endpoint} sent a malformed frame: {error}"
             self._route.hang_up(link)
@@ -245,13 +243,13 @@ class ClientCore:
             if count == 1:
                 self._on_response(link, request_id, status, body, now)
                 continue
-            bodies = split_results(body, count) if status == _OK else [body] * count
+            bodies = split_results(body, count) if status == ResponseStatus.OK else [body] * count
             for one, its_body in enumerate(bodies, start=request_id):
                 self._on_response(link, one, status, its_body, now)
         if now >= self._checks.due_at:
             self._settle_checks(now)
-        if life != link.life:
-            self._on_frontend_restart(link, life)
+        if frontend_id != link.frontend_id:
+            self._on_frontend_restart(link, frontend_id)
         if self._cluster.round is not None:
             self._settle_cluster(now)
 
@@ -259,22 +257,22 @@ class ClientCore:
         current = link.pending.pop(request_id, None) or link.watches.pop(request_id, None)
         call = current or link.lost.pop(request_id, None)
         if call is None:
-            return self._checks.on_statement(link, request_id, status, body)  # or a ping or completed call
+            return self._checks.on_term_report(link, request_id, status, body)  # or a ping or completed call
         if current is not None:
             call.link = None
         if request_id == call.in_term_id:
             self._on_response_in_term(call, link, status, body, current is not None, now)
-        elif status == _OK:
+        elif status == ResponseStatus.OK:
             self._on_ok(call, link, body, current is not None, now)
         else:
-            self._on_refusal(call, link, status, body, current is not None, now)
+            self._on_rejection(call, link, status, body, current is not None, now)
 
     def _on_response_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
         """Handle the response to a READ_IN_TERM. `current` is false if the call has been retried as a plain READ."""
-        if status == _IN_TERM:
+        if status == ResponseStatus.IN_TERM:
             if current and not self._checks.on_conditional(call, link, body, now):
                 self._outbox.put_back(call)
-        elif status == _OK:
+        elif status == ResponseStatus.OK:
             self._checks.pause(now)  # the leader prefers to confirm its leadership itself
             self._on_ok(call, link, body, current, now)
         elif status == ResponseStatus.INVALID:  # probably an older node; a truly invalid query fails as a READ too
@@ -282,13 +280,13 @@ class ClientCore:
             if current:
                 self._outbox.put_back(call)
         else:
-            self._on_refusal(call, link, status, body, current, now)
+            self._on_rejection(call, link, status, body, current, now)
 
     def _settle_checks(self, now: float) -> None:
         """Deliver the conditional responses that were confirmed, and retry the other reads."""
         valid, refuted = self._checks.take_settled(now)
-        for call, link, result in valid:
-            self._on_ok(call, link, result, True, now)
+        for held in valid:
+            self._on_ok(held.call, held.link, held.result, True, now)
         for call in reversed(refuted):
             self._outbox.put_back(call)
 
@@ -297,9 +295,9 @@ class ClientCore:
         try:
             if kind.uses_keys:
                 result = decode_result(body)
-                if kind != READ_HERE and self._route.settled(link):
+                if kind != RequestKind.READ_HERE and self._route.settled(link):
                     self._on_leader_found(link, now)
-                if result[0] != _OK_CODE and result[0] != call.request.accepted_code:
+                if result[0] not in (ResultCode.OK, call.request.accepted_code):
                     self._on_result(call, link.endpoint, result, current, now)
                     return
                 value = call.request.convert(result)
@@ -345,13 +343,14 @@ class ClientCore:
         call.session = None
         self._outbox.add(call)
 
-    def _on_refusal(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
-        """Handle a reply status other than OK. `current` is false if the call has already been retried."""
+    def _on_rejection(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
+        """Handle a response status other than OK. `current` is false if the call has already been retried."""
         text = body.decode(errors="replace")
         if status in (ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER):
             call.attempts_in_doubt -= 1
         elif status in (ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN):
-            self._route.refused(is_forbidden=status == ResponseStatus.FORBIDDEN and not classify(text).is_denial)
+            if status == ResponseStatus.FORBIDDEN and not classify(text).is_denial:
+                self._route.hang_up_idle()  # to pick up rotated credentials
             return self._calls.reject(call, text or "rejected by the node", link.endpoint, status)
         elif status != ResponseStatus.UNKNOWN or not call.request.repeatable:
             return self._calls.give_up(
@@ -377,10 +376,10 @@ class ClientCore:
             link.window.on_busy(call.request_id)
             self._route.busy(link, now)
 
-    def _on_frontend_restart(self, link: Link, life: int) -> None:
+    def _on_frontend_restart(self, link: Link, frontend_id: int) -> None:
         """Retry the calls that were sent before the node's frontend restarted, because it has lost them."""
-        link.life = life
-        orphans = [call for call in link.calls() if call.sent_life is not None and call.sent_life != life]
+        link.frontend_id = frontend_id
+        orphans = [call for call in link.calls() if call.sent_frontend_id not in (None, frontend_id)]
         self._retry(link, orphans, "was restarted")
 
     # ---- time ----------------------------------------------------------------------------------------------------
@@ -392,7 +391,7 @@ class ClientCore:
         if now >= self._calls.next_expiry:
             self._expire(now)
         target = self._route.target
-        unreachable = target.refused_at is not None and not target.pending and target.may_send(now)
+        unreachable = target.send_failed_at is not None and not target.pending and target.may_send(now)
         if unreachable and (self._outbox.ready or self._outbox.writes or self._outbox.renewals):
             self._fail_over(target, now)
         if now >= self._checks.due_at:
@@ -443,7 +442,7 @@ class ClientCore:
 
     def _moves_without_leader(self, call: Call) -> bool:
         # A stale read tries each node only once, because repeating a large response would congest a slow link.
-        may_move = call.request.kind == READ_HERE and len(call.earlier) + 1 < len(self.endpoints)
+        may_move = call.request.kind == RequestKind.READ_HERE and len(call.earlier) + 1 < len(self.endpoints)
         return may_move or call is self._probe
 
     def _retry(self, link: Link, calls: Sequence[Call], why: str) -> None:

@@ -16,7 +16,7 @@ from zraft.protocol.wire.clients import WATCH_MS
 OnDone = Callable[[Any, ZraftError | None], None]
 
 # How long to wait after a failed send before retrying the link or failing over.
-REFUSED_GRACE_SECONDS = 0.03
+SEND_RETRY_SECONDS = 0.03
 
 # A link with pending requests is pinged after the first interval of silence, and skipped after the second. Its node may
 # be down, or a large message may be in transit.
@@ -68,7 +68,7 @@ class Call:
         "request",
         "request_id",
         "sent_at",
-        "sent_life",
+        "sent_frontend_id",
         "session",
         "shortage",
         "size_bytes",
@@ -92,7 +92,7 @@ class Call:
         # These describe the latest attempt. For a pinned call, `link` is also set before it is sent.
         self.link: Link | None = None
         self.request_id = 0
-        self.sent_life: int | None = None
+        self.sent_frontend_id: int | None = None
         self.sent_at = 0.0
         self.in_term_id = 0
         """The id of the attempt that was sent as READ_IN_TERM, or 0. A call has at most one."""
@@ -102,7 +102,7 @@ class Call:
     def is_overdue(self, now: float) -> bool:
         """Return whether the latest attempt is old enough to be retried."""
         # A pinned call is retried when its frontend restarts. That goes unnoticed if the node had never responded.
-        may_retry = self.request.repeatable and (not self.pinned or self.sent_life is None)
+        may_retry = self.request.repeatable and (not self.pinned or self.sent_frontend_id is None)
         wait = REPEAT_AFTER_SECONDS + self.size_bytes // REPEATED_BYTES_A_SECOND
         return may_retry and now - self.sent_at >= wait * self.backoff_factor
 
@@ -126,7 +126,7 @@ class Link:
         "endpoint",
         "heard_at",
         "is_silent",
-        "life",
+        "frontend_id",
         "lost",
         "pending",
         "ping_due",
@@ -135,7 +135,7 @@ class Link:
         "pinned_hold_until",
         "quiet_since",
         "reached_id",
-        "refused_at",
+        "send_failed_at",
         "scan_at",
         "last_error",
         "watches",
@@ -156,15 +156,13 @@ class Link:
         self.pinned: deque[Call] = deque()
         """The unsent calls for this specific endpoint."""
         self.pinned_hold_until = 0.0
-        """When pinned calls may be retried after a failed send. Unlike `refused_at`, a leader search does not
-        reset it.
-        """
-        self.life: int | None = None
-        """The incarnation of the node's frontend, according to its last response."""
+        """When pinned calls may be retried after a failed send. A leader search resets only `send_failed_at`."""
+        self.frontend_id: int | None = None
+        """The random id of the incarnation of the node's frontend, according to its last response."""
         self.heard_at = -inf
         self.connected = False
         """Whether a connection was ever established. If so, a failed send suggests that it has been lost."""
-        self.refused_at: float | None = None
+        self.send_failed_at: float | None = None
         """The time of the last failed send, or None once the socket is writable again."""
         self.last_error = ""
         """The reason why connecting to the node fails, or "" if no failure is known."""
@@ -186,7 +184,7 @@ class Link:
         self.begin_waiting(now)
         self.heard_at = now
         self.dead_until = 0.0
-        self.refused_at = None
+        self.send_failed_at = None
         self.pinned_hold_until = 0.0
         self.connected = True
         self.last_error = ""
@@ -223,11 +221,11 @@ class Link:
 
     def may_send(self, now: float) -> bool:
         """Return whether the backoff after the last failed send has elapsed."""
-        return self.refused_at is None or now >= self.may_send_at()
+        return self.send_failed_at is None or now >= self.may_send_at()
 
     def may_send_at(self) -> float:
         """Return the time at which `may_send` becomes true."""
-        return 0.0 if self.refused_at is None else self.refused_at + REFUSED_GRACE_SECONDS
+        return 0.0 if self.send_failed_at is None else self.send_failed_at + SEND_RETRY_SECONDS
 
     def may_send_pinned_at(self) -> float:
         """Return the earliest time at which a pinned call may be sent."""

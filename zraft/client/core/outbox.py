@@ -12,7 +12,7 @@ from zraft.client.core.byte_window import SMALL_BYTES
 from zraft.client.core.link import Call, Link
 from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.core.term_check import MAX_CHECKED_READS, TermCheck
-from zraft.client.requests import COMMAND, OPEN_SESSION, WATCH, WRITE
+from zraft.client.requests import OPEN_SESSION
 from zraft.protocol.codec import (
     CodecError,
     Op,
@@ -22,7 +22,7 @@ from zraft.protocol.codec import (
     pack_batch,
     pack_command,
 )
-from zraft.protocol.kinds import RequestKind
+from zraft.protocol.kinds import Effect, RequestKind
 from zraft.protocol.limits import MAX_BATCH_COMMANDS
 from zraft.protocol.wire.clients import cluster_text, pack_requests
 
@@ -63,11 +63,8 @@ def split_results(body: bytes, count: int) -> Sequence[bytes]:
         return [b""] * count
 
 
-_READ_IN_TERM, _CLUSTER = RequestKind.READ_IN_TERM, RequestKind.CLUSTER
-_RENEW = int(Op.RENEW)
-
-Item = tuple[int, int, bytes]
-"""A request in the form that `wire.pack_requests` expects: id, kind and body."""
+RequestRow = tuple[int, int, bytes]
+"""The wire id, kind and body of a request. There is one per read, and msgpack packs it at once, so it is no record."""
 
 
 class Outgoing(NamedTuple):
@@ -100,17 +97,17 @@ class RequestOutbox:
         self.writes: deque[Call] = deque()
         self.renewals: deque[Call] = deque()
         self._cluster_id = cluster_id
-        self._heading: Item = (0, _CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
+        self._heading: RequestRow = (0, RequestKind.CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
 
     # ---- queues --------------------------------------------------------------------------------------------------
 
     def add(self, call: Call) -> None:
         """Append a call for the leader to the appropriate queue. Only writes that need a session wait for one."""
-        if call.request.kind in (WRITE, COMMAND) and call.session is None and call.request is not OPEN_SESSION:
-            (self.renewals if call.request.op == _RENEW else self.writes).append(call)
-        elif call.request.op == _RENEW:
+        if call.request.kind.effect is Effect.WRITE and call.session is None and call.request is not OPEN_SESSION:
+            (self.renewals if call.request.op == Op.RENEW else self.writes).append(call)
+        elif call.request.op == Op.RENEW:
             self.ready.appendleft(call)
-        elif call.request.kind == WATCH:
+        elif call.request.kind == RequestKind.WATCH:
             self.watches.append(call)
         else:
             self.ready.append(call)
@@ -119,7 +116,7 @@ class RequestOutbox:
         """Put a call at the front of its queue, for a retry."""
         if call.pinned and call.link is not None:
             call.link.pinned.appendleft(call)
-        elif call.request.kind == WATCH:
+        elif call.request.kind == RequestKind.WATCH:
             self.watches.appendleft(call)
         else:
             self.ready.appendleft(call)
@@ -229,7 +226,7 @@ class RequestOutbox:
             request_id += 1
             call.link = link
             call.request_id = request_id
-            call.sent_life = link.life
+            call.sent_frontend_id = link.frontend_id
             call.sent_at = now
             call.attempts_in_doubt += 1
             waiting[request_id] = call
@@ -270,13 +267,13 @@ def _size_of(argument: Any) -> int:
     return 5 + len(argument) if isinstance(argument, bytes) else 9
 
 
-def _frame(link: Link, items: list[Item], calls: Sequence[Call]) -> Outgoing:
+def _frame(link: Link, items: list[RequestRow], calls: Sequence[Call]) -> Outgoing:
     """Pack `items`, followed by `calls`, into one frame."""
     _add_calls(items, calls)
     return Outgoing(link.endpoint, pack_requests(items), calls)
 
 
-def _add_calls(items: list[Item], calls: Sequence[Call]) -> None:
+def _add_calls(items: list[RequestRow], calls: Sequence[Call]) -> None:
     """Encode `calls` and append them to `items`.
 
     Writes with consecutive sequence numbers are batched, because replicating a batch costs about as much as replicating
@@ -291,7 +288,7 @@ def _add_calls(items: list[Item], calls: Sequence[Call]) -> None:
         if session is None:
             body = request.body
             if call.in_term_id == call.request_id:
-                kind = _READ_IN_TERM
+                kind = RequestKind.READ_IN_TERM
         else:
             end = _end_of_batch(calls, begin)
             if end == begin + 1:

@@ -154,12 +154,12 @@ class Route:
 
     def writable(self, link: Link) -> None:
         """Record that `link` is connected, and make it the target if the current target has never connected."""
-        link.refused_at = None
+        link.send_failed_at = None
         link.pinned_hold_until = 0.0
         link.dead_until = 0.0
         link.connected = True
         known = link.endpoint in self._known or link.endpoint in self.given
-        if known and self.target.refused_at is not None and not self.target.connected:
+        if known and self.target.send_failed_at is not None and not self.target.connected:
             self.target = link
 
     def hold(self, now: float) -> None:
@@ -215,7 +215,7 @@ class Route:
 
     def _set_target(self, link: Link) -> None:
         self.target = link
-        link.refused_at = None  # always try a new target, even if its last send failed
+        link.send_failed_at = None  # always try a new target, even if its last send failed
 
     def known_links(self) -> list[Link]:
         """Return the links to the known members in round-robin order, starting after the target."""
@@ -294,9 +294,8 @@ class Route:
         """
         self.dropped.add(link.endpoint)
 
-    def refused(self, is_forbidden: bool) -> None:
-        """Handle a permanent rejection. If it was FORBIDDEN, reconnect idle links to pick up rotated credentials."""
-        for link in self.links.values() if is_forbidden else ():
+    def hang_up_idle(self) -> None:
+        for link in self.links.values():
             if not link.has_calls():
                 self.hang_up(link)
 
@@ -341,7 +340,7 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
     if call.shortage:
         return f"timed out; {call.shortage}", Reason.OTHER
     if call.pinned and call.link is not None:
-        reachable = call.link.connected and call.link.refused_at is None
+        reachable = call.link.connected and call.link.send_failed_at is None
         why = "does not respond" if reachable else call.link.last_error or "cannot be reached"
         return f"{call.link.endpoint} {why}", Reason.OTHER
     if not any(link.connected for link in route.links.values()):

@@ -3,10 +3,10 @@
 The leader responds immediately, on the condition that a specified voter is still in its term (`Condition`).
 If that voter confirms this in response to a request sent after the read began, no newer leader existed at the start of
 the read, so the leader had every acknowledged write. This is ReadIndex (dissertation 6.4) with the client as the relay.
-A statement requested before the read began, or by another client, proves nothing (read-joins-a-later-round).
+A term report requested before the read began, or by another client, proves nothing (read-joins-a-later-round).
 
-This pays off only for serial reads, since concurrent reads share one ReadIndex round. If the statement is late or has
-another term, the read is retried as an ordinary read.
+This pays off only for serial reads, since concurrent reads share one ReadIndex round. If the term report is late or
+has another term, the read is retried as an ordinary read.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from typing import NamedTuple
 
 from zraft.client.core.link import Call, Link
 from zraft.client.core.route import Route
-from zraft.client.requests import READ
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import Condition, ResponseStatus, TermReport, split_condition, unpack_term_report
 from zraft.protocol.wire.values import WireError
 
@@ -27,16 +28,25 @@ WORTHWHILE_READS = 16
 # The maximum number of reads that share one check.
 MAX_CHECKED_READS = 16
 
-# How long to wait for the statement after the leader's response, before retrying the read.
-STATEMENT_SECONDS = 0.005
+# How long to wait for the term report after the leader's response, before retrying the read.
+TERM_REPORT_SECONDS = 0.005
 
-# How long to skip a partner whose statement was late or failed the condition, and to pause all checks if the leader
+# How long to skip a partner whose term report was late or failed the condition, and to pause all checks if the leader
 # declines them. It is also the minimum interval between attempts to connect to a partner.
 SKIP_SECONDS = 1.0
 
 
+class HeldResponse(NamedTuple):
+    """The leader's result of a read, which is valid only if `condition` holds."""
+
+    call: Call
+    link: Link
+    condition: Condition
+    result: bytes
+
+
 class TermCheck:
-    """One term request to a `partner` node, and the leader's responses that are `held` until the partner replies.
+    """One term request to a `partner` node, and the leader's responses that are `held` until the partner responds.
 
     The reads in this check have the request ids that follow `request_id`.
     """
@@ -49,7 +59,7 @@ class TermCheck:
         self.said = False
         """Whether the partner has responded, failed or timed out."""
         self.term_report: TermReport | None = None
-        self.held: list[tuple[Call, Link, Condition, bytes]] = []
+        self.held: list[HeldResponse] = []
 
 
 class TermChecks:
@@ -74,7 +84,7 @@ class TermChecks:
 
     def begin(self, ready: list[Call], new_request_id: Callable[[], int], now: float) -> TermCheck | None:
         """Start a check for `ready`, the next calls for the leader. Return None if they should be sent normally."""
-        if not ready or any(call.request.kind != READ or call.in_term_id for call in ready):
+        if not ready or any(call.request.kind != RequestKind.READ or call.in_term_id for call in ready):
             return None
         if self._route.is_searching or self._route.target.pending or (self._current is not None and self._current.held):
             return None
@@ -102,12 +112,12 @@ class TermChecks:
             condition, result = split_condition(body)
         except WireError:
             return False
-        check.held.append((call, link, condition, result))
-        self.due_at = min(self.due_at, now if check.said else now + STATEMENT_SECONDS)
+        check.held.append(HeldResponse(call, link, condition, result))
+        self.due_at = min(self.due_at, now if check.said else now + TERM_REPORT_SECONDS)
         return True
 
-    def on_statement(self, link: Link, request_id: int, status: int, body: bytes) -> None:
-        """Handle a response that matches no call, and may therefore be the partner's statement."""
+    def on_term_report(self, link: Link, request_id: int, status: int, body: bytes) -> None:
+        """Handle a response that matches no call, and may therefore be the partner's term report."""
         check = self._current
         if check is None or request_id != check.request_id or link is not check.partner or check.said:
             return
@@ -118,27 +128,20 @@ class TermChecks:
             with suppress(WireError):
                 check.term_report = unpack_term_report(body)
 
-    def on_refused(self, link: Link) -> None:
-        """Stop waiting for a statement from `link`, because a send to it has failed."""
+    def on_send_failed(self, link: Link) -> None:
+        """Stop waiting for a term report from `link`, because a send to it has failed."""
         if self._current is not None and self._current.partner is link:
             self._current.said = True
 
-    def take_settled(self, now: float) -> tuple[list[tuple[Call, Link, bytes]], list[Call]]:
+    def take_settled(self, now: float) -> tuple[list[HeldResponse], list[Call]]:
         """Finish the check. Return the confirmed responses, and the reads that must be retried."""
         check = self._current
         assert check is not None
         check.said = True
-        held, check.held = check.held, []
+        held, check.held = [each for each in check.held if not each.call.done], []
         self.due_at = inf
-        valid: list[tuple[Call, Link, bytes]] = []
-        refuted: list[Call] = []
-        for call, link, condition, result in held:
-            if call.done:
-                continue
-            if condition.holds(check.term_report):
-                valid.append((call, link, result))
-            else:
-                refuted.append(call)
+        valid = [each for each in held if each.condition.holds(check.term_report)]
+        refuted = [each.call for each in held if not each.condition.holds(check.term_report)]
         if refuted:
             self._skipped_until[check.partner] = now + SKIP_SECONDS
         return valid, refuted

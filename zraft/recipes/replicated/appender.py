@@ -17,7 +17,7 @@ from zraft.client.txn import key, put
 from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated.errors import ResultLost
 from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import Entry, head_value
+from zraft.recipes.replicated.layout import CommandEntry, head_value
 from zraft.recipes.replicated.loading import read_status
 from zraft.recipes.replicated.outcome import Outcome
 from zraft.recipes.replicated.reserve import placeholder
@@ -39,7 +39,7 @@ class Superseded(ZraftError):
 
 
 @dataclass
-class Batch:
+class CallBatch:
     """The calls of one entry, and its progress."""
 
     version: int
@@ -59,11 +59,11 @@ class Appender:
         self._follower = follower
         self._on_full = on_full
         self.lock = threading.RLock()
-        self._queue: deque[Batch] = deque()
+        self._queue: deque[CallBatch] = deque()
         self._writer = 0
         self._sequence = 0
-        self._sent: deque[Batch] = deque()
-        self._unchecked: Batch | None = None  # the last batch, until the log has become quiet after it
+        self._sent: deque[CallBatch] = deque()
+        self._unchecked: CallBatch | None = None  # the last batch, until the log has become quiet after it
         self._quiet_seconds = QUIET_SECONDS
 
     async def call(self, version: int, call: bytes, deadline: float) -> Outcome:
@@ -73,7 +73,7 @@ class Appender:
         with self.lock:
             batch = self._queue[-1] if self._queue else None
             if batch is None or not self._fits(batch, version, call, deadline):
-                self._queue.append(batch := Batch(version, deadline))
+                self._queue.append(batch := CallBatch(version, deadline))
             index = len(batch.calls)
             batch.calls.append(call)
             batch.size += len(call)
@@ -87,7 +87,7 @@ class Appender:
         return batch.outcomes[index]
 
     @staticmethod
-    def _fits(batch: Batch, version: int, call: bytes, deadline: float) -> bool:
+    def _fits(batch: CallBatch, version: int, call: bytes, deadline: float) -> bool:
         is_compatible = batch.version == version and bool(batch.calls)
         return (
             is_compatible and batch.size + len(call) <= BATCH_BYTES and abs(deadline - batch.deadline) < GRACE_SECONDS
@@ -96,11 +96,11 @@ class Appender:
     async def checkpoint(self, version: int, deadline: float, upgrade_to: int = 0, extend: bool = False) -> None:
         """Append an entry without calls, at which replicas take a checkpoint after the upgrade, if any."""
         with self.lock:
-            self._queue.append(batch := Batch(version, deadline, upgrade_to, extend))
+            self._queue.append(batch := CallBatch(version, deadline, upgrade_to, extend))
         self._follower.changed.notify()
         await self._wait(batch)
 
-    async def _wait(self, batch: Batch) -> None:
+    async def _wait(self, batch: CallBatch) -> None:
         """Wait for the outcomes. Raises unless the entry is known to be committed."""
         follower = self._follower
 
@@ -168,7 +168,7 @@ class Appender:
             await follower.client.txn(conditions, [put(keys.checksum, checksum.encode())], timeout=timeout)
         follower.changed.notify()
 
-    async def _send(self, batch: Batch) -> None:
+    async def _send(self, batch: CallBatch) -> None:
         follower, keys = self._follower, self._follower.keys
         if not self._writer:
             result = await follower.client.txn(keys.writable(), [put(keys.ids, b"")])
@@ -183,7 +183,7 @@ class Appender:
             replica, in_history = follower.replica, follower.in_history()
             model = follower.models[batch.upgrade_to] if batch.upgrade_to else replica.model
             extend = not replica.is_extended and (batch.is_extended or replica.needs_extension)
-            entry = Entry(replica.position, replica.running_hash, batch.calls, batch.upgrade_to, extend).encode()
+            entry = CommandEntry(replica.position, replica.running_hash, batch.calls, batch.upgrade_to, extend).encode()
         with self.lock:
             follower.check()
             timeout = batch.deadline - follower.waiting.now()
@@ -214,7 +214,7 @@ class Appender:
         """The entry must not be applied here: entries of other replicas may precede it."""
         log.debug("%r (%d bytes) was committed at revision %d", key, len(entry), revision)
 
-    async def _rejection(self, batch: Batch) -> ZraftError:
+    async def _rejection(self, batch: CallBatch) -> ZraftError:
         follower = self._follower
         await follower.catch_up()
         status = await read_status(follower.client, follower.keys)  # raises if the object has diverged

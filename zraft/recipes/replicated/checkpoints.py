@@ -14,9 +14,9 @@ from zraft.client.txn import Comparison, Operation, delete, entry, key, prefix, 
 from zraft.errors import Closed, InvalidRequest, PermissionDenied, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import NO, YES, Entry, Manifest
+from zraft.recipes.replicated.layout import NO, YES, CommandEntry, Manifest
 from zraft.recipes.replicated.loading import read_status, request_checkpoint
-from zraft.recipes.replicated.replica import Checkpoint
+from zraft.recipes.replicated.replica import PendingCheckpoint
 from zraft.recipes.replicated.reserve import Reserve
 
 log = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ class Checkpointer:
         self._keys = follower.keys
         self._reserve = Reserve(follower)
         self._claim = 0
-        self._observed = (0, 0.0)  # the revision of another replica's claim, and when it was first seen
+        self._observed_claim, self._observed_at = 0, 0.0  # the revision of another replica's claim, first seen then
         self._patience = TAKEOVER_SECONDS
         self._needs_space = self._is_trim_due = self._is_read_only = False
         self.error: ZraftError | None = None
@@ -108,7 +108,7 @@ class Checkpointer:
         with follower.lock:
             replica = follower.replica
             position, schema = replica.position, self._keys.record(replica.model.version, replica.model.schema)
-            entry = Entry(position, replica.running_hash, [], is_extended=True)
+            entry = CommandEntry(position, replica.running_hash, [], is_extended=True)
             conditions, writes = self._keys.append_after(position, replica.revision, entry)
             if not follower.is_valid or not replica.needs_extension:
                 return
@@ -116,7 +116,7 @@ class Checkpointer:
         await self._client.txn(conditions, [schema, *writes])
         await follower.wait(lambda: follower.replica.position != position, follower.waiting.now() + RETRY_SECONDS)
 
-    async def _write(self, checkpoint: Checkpoint) -> None:
+    async def _write(self, checkpoint: PendingCheckpoint) -> None:
         follower, replica = self._follower, self._follower.replica
         status = await read_status(self._client, self._keys)
         if status.manifest.position >= checkpoint.manifest.position:
@@ -146,9 +146,9 @@ class Checkpointer:
     async def _acquire(self, claim: int, is_held: bool, in_history: Comparison) -> None:
         if is_held and claim != self._claim:
             now = self._follower.waiting.now()
-            if self._observed[0] != claim:
-                self._observed = (claim, now)
-            if now - self._observed[1] < self._patience:
+            if self._observed_claim != claim:
+                self._observed_claim, self._observed_at = claim, now
+            if now - self._observed_at < self._patience:
                 raise ClaimLost
             self._patience *= 2  # or writers on a slow link would preempt each other forever
         self._claim = claim

@@ -22,8 +22,8 @@ from zraft.errors import PermissionDenied, QuotaExceeded
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.follower import Follower, skips_in
-from zraft.recipes.replicated.layout import NO, YES, Entry, code_of
-from zraft.recipes.replicated.replica import CallFailure, Place, Probe
+from zraft.recipes.replicated.layout import NO, YES, CommandEntry, code_of
+from zraft.recipes.replicated.replica import CallFailure, Place, TrialReplica
 
 log = logging.getLogger(__name__)
 
@@ -87,11 +87,11 @@ class Resolution:
 
     def _probe(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
         status = loaded.status
-        probe = Probe(self._follower.models, status.manifest, loaded.data or b"", status.schemas)
+        probe = TrialReplica(self._follower.models, status.manifest, loaded.data or b"", status.schemas)
         probe.failures, probe.skips = {}, skips_in(loaded.entries, probe.position)
         with suppress(Exception):  # for example a later upgrade, which the replica will report when it gets there
             for each in loaded.entries:
-                probe.apply(Entry.decode(each.value), len(each.value), each.mod_revision, verify=False)
+                probe.apply(CommandEntry.decode(each.value), len(each.value), each.mod_revision, verify=False)
         return probe.failures
 
     def _decidable(
@@ -99,7 +99,7 @@ class Resolution:
     ) -> list[Place]:
         """Return the calls that this process may skip now. The entries start with the first failure."""
         follower = self._follower
-        seen = [Entry.decode(each.value).position for each in entries]
+        seen = [CommandEntry.decode(each.value).position for each in entries]
         if max(follower.evidence.applied, status.checksum.position, *seen) >= self._position:
             return []  # it has succeeded somewhere
         is_callers = entries[0].key in follower.outcomes and status.claim.value != YES
@@ -123,7 +123,7 @@ class Resolution:
     async def _skip(self, places: list[Place], status: loading.Status, log_key: bytes) -> None:
         follower, keys = self._follower, self._follower.keys
         skips = [(status.position + 1 - place.position, place.index) for place in places]
-        entry = Entry(-1, b"", [], is_extended=True, skips=skips)
+        entry = CommandEntry(-1, b"", [], is_extended=True, skips=skips)
         # Rewriting the claim fences a replica that has just started to publish a state with these calls.
         conditions, writes = keys.append_after(status.position, status.revision, entry)
         conditions.append(key(keys.claim).mod_revision == status.claim.mod_revision)

@@ -15,13 +15,13 @@ from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient, RecipeWatch
 from zraft.recipes.replicated import loading
-from zraft.recipes.replicated.condition import Condition
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.evidence import Evidence
-from zraft.recipes.replicated.layout import LOADING, YES, Checksum, Entry, Layout, Manifest, Schema, code_of
+from zraft.recipes.replicated.layout import LOADING, YES, Checksum, CommandEntry, Layout, Manifest, Schema, code_of
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.outcome import Outcome, detached
 from zraft.recipes.replicated.replica import LocalFailure, Place, Replica, skipped_by
+from zraft.recipes.replicated.workers import Notifier
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +39,7 @@ class Restored(ZraftError):
 def skips_in(entries: Sequence[KeyValue], position: int) -> set[Place]:
     """Return the calls that are skipped according to these entries, which follow `position`."""
     numbered = enumerate(entries, position + 1)
-    return {place for number, entry in numbered for place in skipped_by(Entry.decode(entry.value), number)}
+    return {place for number, entry in numbered for place in skipped_by(CommandEntry.decode(entry.value), number)}
 
 
 class Follower:
@@ -62,7 +62,7 @@ class Follower:
         self.models = models
         self.waiting = client.waiting
         self.lock = threading.RLock()
-        self.changed = Condition(self.waiting)
+        self.changed = Notifier(self.waiting)
         self.evidence = Evidence()
         self.is_valid = self.is_stalled = self.is_restoring = False
         self.head = self.restores = 0
@@ -168,7 +168,7 @@ class Follower:
             self._published(status.manifest)
 
     def apply(self, key: bytes, data: bytes, revision: int, verify: bool = True) -> None:
-        replica, entry = self.replica, Entry.decode(data)
+        replica, entry = self.replica, CommandEntry.decode(data)
         if revision <= replica.revision:
             return
         if overruled := replica.overruled_by(entry):

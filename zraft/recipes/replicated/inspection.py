@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from zraft.recipes.replicated.follower import skips_in
-from zraft.recipes.replicated.layout import Entry, code_of
+from zraft.recipes.replicated.layout import CommandEntry, code_of
 from zraft.recipes.replicated.loading import Loaded
 from zraft.recipes.replicated.state import unpack_parts
 from zraft.recipes.replicated.values import Codec, is_extended, name_of_call
@@ -32,7 +32,7 @@ _reader = _Reader({})
 
 def summary(loaded: Loaded) -> dict[str, Any]:
     status, manifest = loaded.status, loaded.status.manifest
-    entries = [Entry.decode(each.value) for each in loaded.entries]
+    entries = [CommandEntry.decode(each.value) for each in loaded.entries]
     version = max([manifest.version, *(entry.upgrade_to for entry in entries)])
     schema = status.schemas.get(version)
     return {
@@ -71,7 +71,7 @@ def calls(loaded: Loaded) -> list[dict[str, object]]:
     start = loaded.status.manifest.position
     skips, found = skips_in(loaded.entries, start), []
     for position, stored in enumerate(loaded.entries, start + 1):
-        for index, call in enumerate(Entry.decode(stored.value).calls):
+        for index, call in enumerate(CommandEntry.decode(stored.value).calls):
             row: dict[str, object] = {"position": position, "command": name_of_call(call), "args": None, "kwargs": None}
             with suppress(RecursionError, TypeError, ValueError):  # such a call may be why the operator is looking
                 _, row["args"], row["kwargs"] = map(_as_json, _reader.unpack(call))

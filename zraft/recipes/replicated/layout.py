@@ -1,7 +1,7 @@
 """The keys of a replicated object, and their values. This is stored data, so it must stay readable.
 
     NAME/live/head        the class version; rewritten with each entry, so its own version counts the entries
-    NAME/live/log/ID+CODE an `Entry`, and the id of its caller's code; revisions order the entries, so none conflict
+    NAME/live/log/ID+CODE an `CommandEntry`, and the id of its caller's code; revisions order the entries, so none conflict
     NAME/live/request     an empty entry that requests a checkpoint; overwritten in place, so it needs no quota
     NAME/live/manifest    the `Manifest` of the published checkpoint
     NAME/live/diverged    set after a divergence, which stops appends and trimming
@@ -56,7 +56,7 @@ def code_of(log_key: bytes) -> bytes:
     return log_key.rpartition(b"/")[2].partition(b"+")[2]
 
 
-class Entry(NamedTuple):
+class CommandEntry(NamedTuple):
     """Calls from one replica, with the position and running hash that it had when it sent them.
 
     `skips` decides that earlier calls have failed. Each is given as the number of entries back, and its index there.
@@ -70,10 +70,11 @@ class Entry(NamedTuple):
     skips: Sequence[tuple[int, int]] = ()
 
     def encode(self) -> bytes:
-        return EXTENDED + pack([*self[:4], list(self.skips)]) if self.is_extended else pack(list(self[:4]))
+        basic = [self.position, self.running_hash, self.calls, self.upgrade_to]
+        return EXTENDED + pack([*basic, list(self.skips)]) if self.is_extended else pack(basic)
 
     @classmethod
-    def decode(cls, data: bytes) -> Entry:
+    def decode(cls, data: bytes) -> CommandEntry:
         if not data:  # a request for a checkpoint
             return cls(-1, b"", [])
         if not is_extended(data):
@@ -153,7 +154,8 @@ class Manifest(NamedTuple):
         return self.position + 16 * max(self.checkpoint_every, 1000, self.size // 1024)
 
     def encode(self) -> bytes:
-        return (_EXTENDED_FORMAT if self.is_extended else _BASIC_FORMAT) + _MANIFEST.pack(*self[:-1])
+        *fields, is_extended = self
+        return (_EXTENDED_FORMAT if is_extended else _BASIC_FORMAT) + _MANIFEST.pack(*fields)
 
     @classmethod
     def decode(cls, data: bytes) -> Manifest:
@@ -225,7 +227,7 @@ class Layout:
         """Store the schema of a version, unless it has one."""
         return txn([key(self.schema(version)).version == 0], [put(self.schema(version), schema.encode())])
 
-    def append_after(self, position: int, revision: int, entry: Entry) -> tuple[list[Comparison], list[Operation]]:
+    def append_after(self, position: int, revision: int, entry: CommandEntry) -> tuple[list[Comparison], list[Operation]]:
         """Return a transaction that appends an entry only at the next position. `revision` is from that position."""
         conditions = [*self.writable(), key(self.head).version == position + 1]
         return conditions, [put(self.log + b"%x" % revision, entry.encode()), put(self.head, None)]

@@ -117,7 +117,7 @@ class Model:
         return model
 
     def check_nested_fields(self, schema: Schema) -> None:
-        """Refuse code that lacks a recorded field. It would encode the same values differently, and diverge."""
+        """Reject code that lacks a recorded field. It would encode the same values differently, and diverge."""
         for name, (kind, *parts) in self.schema.classes.items():
             if kind == "record" and (missing := set(schema.classes.get(name, [])[1:]) - set(parts)):
                 advice = "deploy the code that has it; only an upgrade to another class can remove a field"
@@ -160,7 +160,7 @@ class Model:
         return data
 
     def _check_recorded(self, name: str, bound: inspect.BoundArguments, kwargs: Mapping[str, object]) -> None:
-        """Refuse a command that other processes with the same version do not know, because it would stop them."""
+        """Reject a command that other processes with the same version do not know, because it would stop them."""
         recorded, own = self.schema.commands.get(name), list(bound.signature.parameters)
         if recorded == own:
             return
@@ -173,10 +173,6 @@ class Model:
         raise VersionMismatch(
             f"{what} is not part of version {self.version}: give the class a new version, and upgrade"
         )
-
-    def decode_call(self, call: bytes) -> tuple[str, list[Any], dict[str, Any]]:
-        name, args, kwargs = self._codec.unpack(call)
-        return name, args, kwargs
 
     def run(self, state: object, call: bytes) -> Outcome:
         """Execute a call from the log. Raises only local failures, which include a call that this code cannot read."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, VersionMismatch
-from zraft.recipes.replicated.layout import Checksum, Entry, Manifest, Schema, digest
+from zraft.recipes.replicated.layout import Checksum, CommandEntry, Manifest, Schema, digest
 from zraft.recipes.replicated.model import LOCAL_FAILURES, Model
 from zraft.recipes.replicated.outcome import Outcome, detached
 from zraft.recipes.replicated.state import unpack_parts
@@ -18,7 +18,7 @@ ENTRY_OVERHEAD_BYTES = 256
 RECENT_HASHES = 4096
 
 
-class Checkpoint(NamedTuple):
+class PendingCheckpoint(NamedTuple):
     manifest: Manifest
     data: bytes
     is_requested: bool
@@ -31,7 +31,7 @@ class Place(NamedTuple):
     index: int  # type: ignore[assignment]
 
 
-def skipped_by(entry: Entry, position: int) -> list[Place]:
+def skipped_by(entry: CommandEntry, position: int) -> list[Place]:
     return [Place(position - distance, index) for distance, index in entry.skips]
 
 
@@ -78,7 +78,7 @@ class Replica:
                 )
         self.state = self.model.decode(data)
         self.skips: set[Place] = set()
-        self.checkpoint: Checkpoint | None = None
+        self.checkpoint: PendingCheckpoint | None = None
         self.checkpoint_error: Exception | None = None
         self._hashes = {self.position: self.running_hash}
         self._undecided: set[int] = set()
@@ -115,11 +115,11 @@ class Replica:
         self.needs_extension |= is_extended(data) and not self.is_extended
         return Checksum(self.position, digest(self.running_hash + digest(data)))
 
-    def overruled_by(self, entry: Entry) -> list[Place]:
+    def overruled_by(self, entry: CommandEntry) -> list[Place]:
         """Return the calls that this replica has run, although the next entry says that they failed."""
         return [place for place in skipped_by(entry, self.position + 1) if place not in self.skips]
 
-    def apply(self, entry: Entry, size: int, revision: int, verify: bool = True) -> list[Outcome]:
+    def apply(self, entry: CommandEntry, size: int, revision: int, verify: bool = True) -> list[Outcome]:
         """Apply the next entry, which was stored in `size` bytes, and return the outcome of each call in it."""
         if verify and entry.position not in self._undecided:
             self.verify(entry.position, entry.running_hash)
@@ -194,10 +194,10 @@ class Replica:
             running_hash=self.running_hash,
             is_extended=self.is_extended,
         )
-        self.checkpoint, self.checkpoint_error = Checkpoint(self._manifest, data, not calls), None
+        self.checkpoint, self.checkpoint_error = PendingCheckpoint(self._manifest, data, not calls), None
 
 
-class Probe(Replica):
+class TrialReplica(Replica):
     """Continues after failures, to find all of them in one pass. Its state is of no use."""
 
     failures: dict[Place, BaseException]

@@ -18,7 +18,7 @@ from zraft.recipes.replicated.layout import (
     NO,
     YES,
     Checksum,
-    Entry,
+    CommandEntry,
     Layout,
     Manifest,
     code_of,
@@ -55,7 +55,7 @@ class Dump(NamedTuple):
     @property
     def version(self) -> int:
         """The version of the class after the last entry."""
-        upgrades = [Entry.decode(value).upgrade_to for _, value in self.entries]
+        upgrades = [CommandEntry.decode(value).upgrade_to for _, value in self.entries]
         return max([Manifest.decode(self.manifest).version, *upgrades])
 
     def encode(self) -> bytes:
@@ -148,7 +148,7 @@ class Loader:
 
 def _moved(data: bytes, offset: int) -> bytes:
     """Lower the position in an entry. It keeps its size, because sizes decide where replicas take checkpoints."""
-    position, start = max(-1, Entry.decode(data).position - offset), 2 if is_extended(data) else 1
+    position, start = max(-1, CommandEntry.decode(data).position - offset), 2 if is_extended(data) else 1
     if not _UNSIGNED <= data[start] < _SIGNED + 4:
         return data[:start] + pack(position) + data[start + 1 :]
     width = data[start] % 4
