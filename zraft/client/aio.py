@@ -21,7 +21,7 @@ from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import AsyncResponse, EventLoopRunner
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
-from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
+from zraft.client.operations import OPERATIONS, At, Operations, Step, Steps, describe
 from zraft.client.requests import Data, Request
 from zraft.client.sockets import Sockets
 from zraft.client.survey import STATUS_SECONDS
@@ -29,6 +29,7 @@ from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch, KeyValue
 from zraft.client.waiting import TASKS, slept
 from zraft.client.watch import WatchPosition
+from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.protocol.query_schema import WatchDetails
 

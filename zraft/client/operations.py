@@ -21,8 +21,7 @@ from zraft.client.requests import Data, Request, SavedSnapshot
 from zraft.client.survey import members_of
 from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult
 from zraft.client.values import Entries, KeyValue
-from zraft.client.writes import Fence as Fence
-from zraft.client.writes import commit, commit_each, read_or_commit
+from zraft.client.writes import Fence, commit, commit_each, read_or_commit
 from zraft.errors import InvalidRequest, LeaseNotFound, LockLost, Unavailable, Unsupported
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.rejections import Reason, reason_of

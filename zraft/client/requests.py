@@ -128,10 +128,14 @@ def _nothing(result: tuple[Any, ...]) -> None:
 
 
 def checked_key(data: Data) -> bytes:
+    if type(data) is bytes and len(data) <= MAX_KEY_BYTES:
+        return data
     return _checked("key", data, MAX_KEY_BYTES)
 
 
 def checked_value(data: Data) -> bytes:
+    if type(data) is bytes and len(data) <= MAX_LARGE_VALUE_BYTES:
+        return data
     return _checked("value", data, MAX_LARGE_VALUE_BYTES)
 
 
@@ -178,7 +182,7 @@ CLOSE_SESSION = Request("close session", RequestKind.WRITE, _nothing, op=Op.CLOS
 
 def set_key(key: Data, value: Data) -> Request:
     """Set `key`; the response is the new revision. Raises `InvalidRequest` if the key or value is too large."""
-    return Request("set", RequestKind.WRITE, _first, op=Op.SET, arguments=(checked_key(key), checked_value(value)))
+    return Request("set", RequestKind.WRITE, _first, b"", Op.SET, (checked_key(key), checked_value(value)))
 
 
 def delete_key(key: Data) -> Request:

@@ -19,7 +19,7 @@ from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
-from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
+from zraft.client.operations import OPERATIONS, At, Operations, Step, Steps, describe
 from zraft.client.requests import Data, Request
 from zraft.client.survey import STATUS_SECONDS
 from zraft.client.thread import FOREVER_SECONDS, ClientThread, PendingResponse, run_in_thread
@@ -27,6 +27,7 @@ from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish, slept
 from zraft.client.watch import WatchPosition
+from zraft.client.writes import Fence
 from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.protocol.query_schema import WatchDetails
 

@@ -1,7 +1,7 @@
 """The keys of a replicated object, and their values. This is stored data, so it must stay readable.
 
     NAME/live/head        the class version; rewritten with each entry, so its own version counts the entries
-    NAME/live/log/ID+CODE an `CommandEntry`, and the id of its caller's code; revisions order the entries, so none conflict
+    NAME/live/log/ID+CODE a `CommandEntry` and the id of its caller's code; revisions order entries, so none conflict
     NAME/live/request     an empty entry that requests a checkpoint; overwritten in place, so it needs no quota
     NAME/live/manifest    the `Manifest` of the published checkpoint
     NAME/live/diverged    set after a divergence, which stops appends and trimming
@@ -227,7 +227,9 @@ class Layout:
         """Store the schema of a version, unless it has one."""
         return txn([key(self.schema(version)).version == 0], [put(self.schema(version), schema.encode())])
 
-    def append_after(self, position: int, revision: int, entry: CommandEntry) -> tuple[list[Comparison], list[Operation]]:
+    def append_after(
+        self, position: int, revision: int, entry: CommandEntry
+    ) -> tuple[list[Comparison], list[Operation]]:
         """Return a transaction that appends an entry only at the next position. `revision` is from that position."""
         conditions = [*self.writable(), key(self.head).version == position + 1]
         return conditions, [put(self.log + b"%x" % revision, entry.encode()), put(self.head, None)]
