@@ -52,7 +52,7 @@ class Compacted(ZraftError):
         self.since = since
         self.cluster = cluster
 
-    def __reduce__(self) -> tuple[type[Compacted], tuple[int, str]]:
+    def __reduce__(self) -> tuple[type[Compacted], tuple[object, ...]]:
         return type(self), (self.since, self.cluster)
 
 
@@ -68,7 +68,7 @@ class RevisionCompacted(Compacted):
         self.since = since
         self.cluster = ""
 
-    def __reduce__(self) -> tuple[type[RevisionCompacted], tuple[int]]:  # type: ignore[override]
+    def __reduce__(self) -> tuple[type[Compacted], tuple[object, ...]]:
         return type(self), (self.since,)
 
 
@@ -84,7 +84,7 @@ class FutureRevision(Compacted, InvalidRequest):
         self.since = since
         self.cluster = ""
 
-    def __reduce__(self) -> tuple[type[FutureRevision], tuple[int]]:  # type: ignore[override]
+    def __reduce__(self) -> tuple[type[Compacted], tuple[object, ...]]:
         return type(self), (self.since,)
 
 

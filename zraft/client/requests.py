@@ -12,9 +12,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from zraft.client.endpoints import is_endpoint
-from zraft.client.values import Change as Change
-from zraft.client.values import ChangeBatch, key_value
-from zraft.client.values import KeyValue as KeyValue
+from zraft.client.values import Change, ChangeBatch, key_value
 from zraft.errors import (
     Closed,
     Compacted,

@@ -9,8 +9,8 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, checked_ttl, lease_id
-from zraft.client.requests import Data, KeyValue, Request, checked_bound, checked_key, checked_value, command
-from zraft.client.values import Entries, key_value
+from zraft.client.requests import Data, Request, checked_bound, checked_key, checked_value, command
+from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest
 from zraft.protocol import txn_schema
 from zraft.protocol.codec import Op, prefix_end

@@ -19,12 +19,12 @@ from zraft.client.sync import Client
 from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
-from zraft.recipes.adapters import RecipeWatch, awaited, caller, check_client, sync_method
-from zraft.recipes.mirror_load import load
+from zraft.recipes.adapters import RecipeClient, RecipeWatch, awaited, caller, check_client, sync_method
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger(__name__)
 
+POLL_SECONDS = 0.1
 RETRY_SECONDS = 1.0
 SILENCE_SECONDS = 12.0
 """Nodes respond to an idle watch every 5 seconds, so a silence this long means an outage."""
@@ -33,6 +33,48 @@ PROGRESS_SECONDS = 0.02
 """How long `wait_for` waits before it requests progress: a write outside the prefix does not wake the watch."""
 
 OnChange = Callable[[list[Change]], object]
+
+
+async def _read_all(client: RecipeClient, prefix: bytes) -> tuple[dict[bytes, Change], RecipeWatch]:
+    """Return the last write of each existing key as of `watch.revision`, and the watch that continues from there.
+
+    The pages of a range mix revisions if the first one is compacted meanwhile, and nodes of 0.1.0 cannot read past
+    revisions at all. The result does not show this, because a deletion leaves no trace. Replaying every change made
+    while the pages were read corrects it in either case, or fails with `Compacted`.
+
+    Raises:
+        Unavailable: A request timed out, or compaction interrupted every attempt within the client's timeout.
+    """
+    deadline = Deadline(client.timeout)
+    while True:
+        try:
+            return await _read_and_replay(client, prefix)
+        except Compacted as error:
+            if deadline.expired:
+                raise Unavailable("mirror: compaction interrupted every load; use a narrower prefix") from error
+
+
+async def _read_and_replay(client: RecipeClient, prefix: bytes) -> tuple[dict[bytes, Change], RecipeWatch]:
+    entries = await client.range(prefix)
+    watch = await client.watch(prefix, prefix=True, since=entries.revision)
+    try:
+        target, deadline = await client.revision(), Deadline(client.timeout)
+        replayed: list[Change] = []
+        while watch.revision < target:
+            if deadline.expired:
+                raise Unavailable(f"mirror: the load did not reach revision {target} within {client.timeout:g} s")
+            watch.request_progress()
+            if (batch := await watch.next_batch(POLL_SECONDS)) is not None:
+                replayed += batch.changes
+    except BaseException:
+        await watch.close()
+        raise
+    latest = {
+        entry.key: Change(entry.key, entry.value, entry.mod_revision, entry.create_revision, entry.version, entry.lease)
+        for entry in entries
+    }
+    latest.update({change.key: change for change in replayed})
+    return {key: change for key, change in latest.items() if change.value is not None}, watch
 
 
 class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can also be looked up as str
@@ -146,7 +188,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
 
     async def _load(self) -> None:
         """Read all keys, apply the difference as one revision, and watch from there."""
-        latest, watch = await load(self._client, self._prefix)
+        latest, watch = await _read_all(self._client, self._prefix)
         self._watch = watch
         if self._closed:
             await watch.close()

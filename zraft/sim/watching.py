@@ -10,6 +10,7 @@ from zraft.client.core.core import ClientCore
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
 from zraft.protocol.query_schema import WatchDetails
+from zraft.sim.reference import KeyChange
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
@@ -53,12 +54,12 @@ class SimWatch:
         self._position.take(batch)
         changes = self._shared.invariants.reference.changes
         while (change := self._position.next()) is not None:
-            wanted = changes[self.delivered] if self.delivered < len(changes) else (0, b"", None, None)
-            before = None if change.previous is None else change.previous.value  # the previous value is optional
-            if (change.revision, change.key, change.value) != wanted[:3] or before not in (None, wanted[3]):
+            wanted = changes[self.delivered] if self.delivered < len(changes) else KeyChange(0, b"", None, None)
+            before = wanted.previous if change.previous is None else change.previous.value  # it is optional
+            if KeyChange(change.revision, change.key, change.value, before) != wanted:
                 raise Violation(INVARIANT, f"{self._name} received {change}; expected {wanted}")
             self.delivered += 1
-        if self.delivered < len(changes) and changes[self.delivered][0] <= self._position.revision:
+        if self.delivered < len(changes) and changes[self.delivered].revision <= self._position.revision:
             advanced = f"{self._name} advanced to revision {self._position.revision}"
             raise Violation(INVARIANT, f"{advanced} but missed {changes[self.delivered]}")
         self._request_changes()

@@ -20,7 +20,7 @@ from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client
-from zraft.recipes.replicated.engine import Engine
+from zraft.recipes.replicated.engine import Engine, Progress
 from zraft.recipes.replicated.layout import WRITE_BYTES
 from zraft.recipes.replicated.migration import check_upgrade
 from zraft.recipes.replicated.model import Model
@@ -232,9 +232,9 @@ class Replicated(_Replicated[T]):
         Yields:
             The `position`: first the current one, then each time it has advanced, or was reset by a restore.
         """
-        seen: tuple[int, int] | None = (0, -1)
+        seen: Progress | None = Progress()
         while seen and (seen := finish(self._running().next_change(seen))):
-            yield seen[1]
+            yield seen.position
 
     def upgrade(self) -> None:
         """Migrate all replicas from `previous` to the new class, and wait for its checkpoint. It is idempotent."""
@@ -332,9 +332,9 @@ class AsyncReplicated(_Replicated[T]):
         return (await self._running().call(name, args, kwargs)).unwrap()
 
     async def changes(self) -> AsyncIterator[int]:
-        seen: tuple[int, int] | None = (0, -1)
+        seen: Progress | None = Progress()
         while seen and (seen := await self._running().next_change(seen)):
-            yield seen[1]
+            yield seen.position
 
     async def upgrade(self) -> None:
         await self._running().upgrade()

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
@@ -25,6 +26,13 @@ log = logging.getLogger(__name__)
 
 CHECKSUM_SECONDS = 2.0
 """How long closing waits for the cluster to take a checksum."""
+
+
+class Progress(NamedTuple):
+    """How far a replica is. A restore can lower the position, so the restores are compared first."""
+
+    restores: int = 0
+    position: int = -1
 
 
 class Engine:
@@ -133,14 +141,14 @@ class Engine:
             raise Unavailable(f"{self._title} is reloading: retry later")
         return self.follower.replica
 
-    async def next_change(self, seen: tuple[int, int]) -> tuple[int, int] | None:
-        """Wait for a later number of restores and position. Return them, or None once the object is closed."""
+    async def next_change(self, seen: Progress) -> Progress | None:
+        """Wait until the replica is beyond `seen`. Return None once the object is closed."""
         follower = self.follower
         try:
             await follower.wait(lambda: follower.is_valid and (follower.restores, follower.replica.position) > seen)
         except Closed:
             return None
-        return follower.restores, follower.replica.position
+        return Progress(follower.restores, follower.replica.position)
 
     async def upgrade(self) -> None:
         follower = self.follower

@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Mapping
 from copy import deepcopy
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 from zraft.recipes.replicated.state import attributes, defining_class
 
@@ -22,14 +22,20 @@ def check_upgrade(cls: type[Any], previous: type[Any]) -> None:
         _copy_fields(cls, previous())
 
 
-def migrate(cls: type[Any], old: object) -> tuple[Any, bool]:
-    """Return the new state, and whether 0.3.0, which runs any `migrate` that it finds, would compute the same."""
+class Migrated(NamedTuple):
+    """The new state, and whether 0.3.0, which runs any `migrate` that it finds, would compute the same."""
+
+    state: Any
+    is_as_released: bool
+
+
+def migrate(cls: type[Any], old: object) -> Migrated:
     owner = defining_class(cls, "migrate")
     if owner is None:
-        return _copy_fields(cls, old), True
+        return Migrated(_copy_fields(cls, old), True)
     is_of_earlier_version = 1 < getattr(owner, "version", 1) <= getattr(type(old), "version", 1)
     if not is_of_earlier_version and not isinstance(old, owner):
-        return _run(cls, old), True
+        return Migrated(_run(cls, old), True)
     # The hook is inherited. One that looks at the version was written for all of them, but may predate a field.
     is_general = not is_of_earlier_version or _reads_version(cls.migrate)
     try:
@@ -37,15 +43,16 @@ def migrate(cls: type[Any], old: object) -> tuple[Any, bool]:
     except (AttributeError, LookupError, TypeError, ValueError):
         if is_general:
             raise
-        return _copy_fields(cls, old), False
+        return Migrated(_copy_fields(cls, old), False)
     before, after, defaults = _fields(old), _fields(new), _fields(cls())
     changed = [name for name in before if name in after and after[name] != before[name]]
     if not is_general:
-        return (_copy_fields(cls, old), False) if changed or before.keys() - after.keys() else (new, True)
+        is_harmless = not changed and before.keys() <= after.keys()
+        return Migrated(new, True) if is_harmless else Migrated(_copy_fields(cls, old), False)
     dropped = [name for name in changed if name in defaults and after[name] == defaults[name]]
     for name in dropped:
         object.__setattr__(new, name, before[name])
-    return new, not dropped
+    return Migrated(new, not dropped)
 
 
 def _reads_version(hook: Any) -> bool:

@@ -225,7 +225,7 @@ class Model:
 
     def migrate(self, old: object) -> Any:
         """Return the state of this version that follows `old`, which may be changed."""
-        return self._isolated(migration.migrate, self.cls, old)[0]
+        return self._isolated(migration.migrate, self.cls, old).state
 
     def try_migration(self, old: object) -> bool:
         """Migrate copies of a state, and return whether the upgrade needs the extended format."""
