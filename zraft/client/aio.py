@@ -254,7 +254,7 @@ class AsyncClient:
             step = next(steps)
             while True:
                 try:
-                    response = await self._answer(step, deadline, loop)
+                    response = await self._execute(step, deadline, loop)
                 except ZraftError as error:
                     step = steps.throw(error)
                 else:
@@ -263,7 +263,7 @@ class AsyncClient:
             result: T = end.value
             return result
 
-    def _answer(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
+    def _execute(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
         runner = self._running(loop)
         if isinstance(step, Request):
             return runner.ask(step, deadline)

@@ -74,9 +74,6 @@ def page_request(read: Read, revision: int, max_bytes: int, found: int, stale: b
     return request._replace(kind=RequestKind.READ_HERE if stale else RequestKind.READ, returns_revision=True)
 
 
-_page = page_request  # TEMPORARY: until etcd/reader.py uses the new name
-
-
 def _name(read: Read) -> str:
     """Return the label of the read in error messages."""
     return "get" if read.end == read.start + b"\0" else "range"

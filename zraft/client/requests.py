@@ -94,7 +94,7 @@ def invalid(name: str, text: str) -> InvalidRequest:
     return with_reason(InvalidRequest(f"{name}: {text}"), classify(text))
 
 
-def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
+def rejection(request: Request, code: int, value: Any) -> ZraftError | None:
     """Return the error for a result code that rejects the request, or None for any other code."""
     if code == ResultCode.BAD_COMMAND:
         return invalid(request.name, value)

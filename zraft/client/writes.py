@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from zraft.client import leases, txn
-from zraft.client.requests import Request, command, query, refusal
+from zraft.client.requests import Request, command, query, rejection
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
 from zraft.protocol.codec import Op, Query, ResultCode
@@ -48,9 +48,7 @@ def read_or_commit(transaction: Operation, fence: Fence | None, stale: bool) -> 
         request = query("txn", partial(txn.to_result, transaction), Query.TRANSACTION, *arguments)
         kind = RequestKind.READ_HERE if stale else RequestKind.READ
         with suppress(Unsupported):  # nodes before 0.3.0 have only the command
-            result: TxnResult = yield request._replace(
-                kind=kind, returns_revision=True
-            )
+            result: TxnResult = yield request._replace(kind=kind, returns_revision=True)
             return result
     return (yield from commit("txn", transaction, fence))
 
@@ -136,7 +134,7 @@ def _request(name: str, transaction: Operation, lease_ids: Mapping[Ttl, int]) ->
         code, lease, *_ = result
         if code == ResultCode.OK:
             return request.convert(result)
-        return None if lease in lease_ids.values() else refusal(request, code, lease)
+        return None if lease in lease_ids.values() else rejection(request, code, lease)
 
     return request._replace(convert=convert, accepted_code=ResultCode.LEASE_UNKNOWN)
 

@@ -22,8 +22,7 @@ from zraft.client.requests import Data
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison, Keys, Operation, TxnResult
 from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
-from zraft.client.waiting import Waiting
-from zraft.client.waiting import finish as finish
+from zraft.client.waiting import Waiting, finish
 from zraft.client.writes import Fence
 
 P = ParamSpec("P")

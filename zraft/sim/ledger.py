@@ -55,14 +55,14 @@ class SerialReplay:
     Attributes:
         summaries: The summary at each position, beginning with that of the empty ledger.
         positions: The position of each token.
-        refused: The tokens whose callers were told that the command had no effect.
+        rejected: The tokens whose callers were told that the command had no effect.
     """
 
     def __init__(self, reference: Reference) -> None:
         self.ledger = Ledger()
         self.summaries = [self.ledger.summary()]
         self.positions: dict[str, int] = {}
-        self.refused: set[str] = set()
+        self.rejected: set[str] = set()
         self._changes = reference.changes
         self._replayed = 0
 
@@ -71,7 +71,7 @@ class SerialReplay:
             if value is not None and key.startswith(f"{NAME}/live/log/".encode()):
                 self._apply(value)
         self._replayed = len(self._changes)
-        if applied := self.refused & self.positions.keys():
+        if applied := self.rejected & self.positions.keys():
             raise Violation("a refused command has no effect", f"{min(applied)} is in the log")
 
     def _apply(self, entry: bytes) -> None:

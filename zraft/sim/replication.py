@@ -161,7 +161,7 @@ class Replication:
             raise
         except (Unavailable, QuotaExceeded, VersionMismatch):
             if not program.is_killed:
-                self._replay.refused.add(token)
+                self._replay.rejected.add(token)
             raise
         position = self._check_committed(token)
         if self._replay.position_of(summary, program.name) != position:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.protocol.key_layout import name_of
+from zraft.protocol.key_layout import CLAIMS, name_of
 from zraft.protocol.limits import CodecError
 from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.record import FIELDS_BYTES, lease_of
@@ -102,7 +102,7 @@ def _classify(writes: WriteSet, written: Written) -> tuple[int, dict[int, bool]]
         if record is None or (lease := writes.find_lease(lease_id := lease_of(record))) is None:
             continue
         # Released clients cannot mark locks and claims, so they are recognized by the key layout of the recipes.
-        if len(record) <= MAX_COORDINATION_BYTES and (b"/claims/" in key or name_of(key, lease_id) is not None):
+        if len(record) <= MAX_COORDINATION_BYTES and (CLAIMS in key or name_of(key, lease_id) is not None):
             allowance += _usage(key, record) - _usage(key, old)
         elif not writes.contents.leases.keys_of(lease_id).keys:
             empty_leases[lease_id] = lease.auto_revoke

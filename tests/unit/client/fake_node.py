@@ -116,7 +116,7 @@ class FakeNode:
                     is_ours = True
                 before = len(self.items)
                 if is_ours:
-                    responses = [response for item in items if (response := self._answer(item)) is not None]
+                    responses = [response for item in items if (response := self._response_to(item)) is not None]
                 else:
                     body = cluster_text(self.store.cluster_id).encode()
                     responses = [(request_id, ResponseStatus.OTHER_CLUSTER, body) for request_id, _, _ in items]
@@ -126,7 +126,7 @@ class FakeNode:
         self._router.close()
         self._context.term()
 
-    def _answer(self, item):
+    def _response_to(self, item):
         request_id, kind, body = item
         if kind == RequestKind.ENDPOINTS:
             self.asked += 1

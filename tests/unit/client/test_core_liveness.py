@@ -195,11 +195,11 @@ class Simulation:
         if frame.frontend_id is not None:
             self.core.on_frame(frame.endpoint, pack_responses(frame.frontend_id, frame.items), self.now)
         elif not node.is_paused:
-            answers = [(number, *self._answer(frame.endpoint, kind, body)) for number, kind, body in frame.items]
+            answers = [(number, *self._response_to(frame.endpoint, kind, body)) for number, kind, body in frame.items]
             kept = tuple(answer for answer in answers if answer[1] >= 0 and self.random.random() >= self.loss)
             self._send(frame.endpoint, node.frontend_id, kept)
 
-    def _answer(self, endpoint, kind, body):
+    def _response_to(self, endpoint, kind, body):
         node = self.nodes[endpoint]
         if kind == RequestKind.PING:
             return int(ResponseStatus.OK), b""

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from zraft import Client
-from zraft.client.requests import refusal
+from zraft.client.requests import rejection
 from zraft.errors import InvalidRequest, KeyNotFound, LeaseNotFound, LockLost, OutcomeUnknown
 from zraft.protocol.codec import Op, decode_result, encode_command
 from zraft.protocol.kinds import RequestKind
@@ -42,7 +42,7 @@ class DirectClient(Client):
         if step.op in self.lost:
             raise OutcomeUnknown(step.name)
         if result[0] not in (0, step.accepted_code):
-            raise refusal(step, *result[:2]) or InvalidRequest(f"{step.name}: {result[1]}")
+            raise rejection(step, *result[:2])
         if step.op == Op.GRANT and self.after_grant:
             self.after_grant.pop(0)()
         return step.convert(result)

@@ -9,7 +9,7 @@ import time
 from zraft import AsyncClient
 from zraft.client.event_loop import AsyncResponse
 from zraft.client.operations import At, Survey
-from zraft.client.requests import Request, refusal
+from zraft.client.requests import Request, rejection
 from zraft.errors import ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.members import MemberDirectory
@@ -41,7 +41,7 @@ class MemoryClient(AsyncClient):
     def apply(self, command):
         return self.machine.apply(self.machine.last_applied + 1, now_ms(), command)
 
-    async def _answer(self, step, *_):
+    async def _execute(self, step, *_):
         await asyncio.sleep(0)
         if isinstance(step, Survey):
             return [
@@ -69,7 +69,7 @@ class MemoryClient(AsyncClient):
             result = decode_result(self.machine.query(step.body, now_ms()))
         if result[0] == 0:
             return step.convert(result)
-        raise refusal(step, *result[:2])
+        raise rejection(step, *result[:2])
 
     def _running(self, *_):
         """Stand in for the connection that watches use."""
@@ -86,7 +86,7 @@ class MemoryClient(AsyncClient):
         async def answer():
             while response.result is None:
                 try:
-                    batch = await self._answer(question)
+                    batch = await self._execute(question)
                 except ZraftError as error:
                     return response.complete(None, error) if question.kind == RequestKind.WATCH else None
                 if batch.changes or question.kind == RequestKind.READ:

@@ -24,8 +24,8 @@ class BusyClient(MemoryClient):
 
     compacts = ()
 
-    async def _answer(self, step, *_):
-        answer = await super()._answer(step)
+    async def _execute(self, step, *_):
+        answer = await super()._execute(step)
         if self.compacts and step.kind == RequestKind.READ:
             compacts, *self.compacts = self.compacts
             revision = await self.set(KEYS[0], b"new")

@@ -30,10 +30,10 @@ class Link:
         self.queue = api._load.long_lists
         self.entries = self.stalled = self.most_bytes = 0
         self.is_open = asyncio.Event()
-        self._answer, client._answer = client._answer, self.answer
+        self._execute, client._execute = client._execute, self.answer
 
     async def answer(self, step, *_):
-        response = await self._answer(step)
+        response = await self._execute(step)
         if isinstance(response, Entries) and response:
             self.entries += len(response)
             self.most_bytes = max(self.most_bytes, self.queue.held_bytes)
@@ -144,18 +144,18 @@ async def test_the_lists_of_one_transaction_do_not_wait_for_each_other(client, a
 @with_api
 async def test_a_first_page_that_times_out_is_queued_only_while_other_pages_arrive(client, api, monkeypatch):
     async def time_out_once(*_):
-        client._answer = link.answer
+        client._execute = link.answer
         raise Unavailable("timeout")
 
     monkeypatch.setattr(reader, "CONGESTED_SECONDS", 60)
     link = await filled(client, api)
     link.is_open.set()
     await start_list(api, serializable=True)  # says nothing about the quorum
-    client._answer = time_out_once
+    client._execute = time_out_once
     with pytest.raises(EtcdError, match="request timed out"):
         await start_list(api)
     await start_list(api)
-    client._answer = time_out_once
+    client._execute = time_out_once
     await assert_complete([start_list(api)])
 
 

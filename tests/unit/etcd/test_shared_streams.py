@@ -116,7 +116,7 @@ async def test_what_affects_all_requests_ends_the_stream(client, api, monkeypatc
 
     await api.health_error()
     failing = AsyncMock(side_effect=error)
-    monkeypatch.setattr(client, "_answer", failing)
+    monkeypatch.setattr(client, "_execute", failing)
     monkeypatch.setattr(api._store.leader, "require", AsyncMock())
     monkeypatch.setattr(api._store.leader, "monitor", leader_lost)
     stream = Stream(api, needs_leader=True, path=path)

@@ -17,7 +17,7 @@ def test_health_reports_an_unavailable_cluster(gateway, monkeypatch):
     async def fail(*_):
         raise Unavailable("no leader")
 
-    monkeypatch.setattr(gateway._client, "_answer", fail)
+    monkeypatch.setattr(gateway._client, "_execute", fail)
     response, answer = http_request(gateway, "/health")
     assert (response.status, json.loads(answer)["health"]) == (503, "false")
 

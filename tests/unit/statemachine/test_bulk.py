@@ -5,7 +5,7 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from zraft.actors.applier.watches import Watches
-from zraft.client.requests import refusal
+from zraft.client.requests import rejection
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
@@ -39,7 +39,7 @@ def poll(position, machine):
     """Send one request of a watch, and return the batch that it completes, if any."""
     request = position.next_request()
     result = decode_result(machine.query(request.body))
-    error = refusal(request, result[0], result[-1])
+    error = rejection(request, result[0], result[-1])
     if error is None:
         position.take(request.convert(result))
     elif not position.recovers_from(error):

@@ -37,7 +37,7 @@ from zraft.client.core.route import Random, Route, describe_timeout, last_error
 from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.core.term_check import TermChecks
 from zraft.client.leases import KeptLeases
-from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, Request, get_value, refusal
+from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, Request, get_value, rejection
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
@@ -326,7 +326,7 @@ class ClientCore:
             if current:
                 self._outbox.add(call)
                 self._route.hold(now)
-        elif (error := refusal(call.request, code, result[-1])) is not None:
+        elif (error := rejection(call.request, code, result[-1])) is not None:
             self._calls.end(call)
             call.on_done(None, error)
         else:  # a code from a newer version, or ALREADY_ANSWERED, which is impossible for an unsettled number
