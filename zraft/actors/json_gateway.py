@@ -201,7 +201,7 @@ class JsonGateway(Actor):
     def end_batch(self) -> None:
         """Send responses, start queued requests and send the client core's outgoing frames."""
         now = self.now()
-        for endpoint in self.core.refused_endpoints():
+        for endpoint in self.core.blocked_endpoints():
             if self.cluster.is_writable(endpoint):
                 self.core.on_writable(endpoint, now)
         self.core.tick(now)

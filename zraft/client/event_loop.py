@@ -252,10 +252,10 @@ class EventLoopRunner:
 
     def _receive(self) -> None:
         core = self._core
-        refused = core.refused_endpoints()
+        blocked = core.blocked_endpoints()
         for endpoint, socket in self._sockets.by_endpoint.items():
             events = int(socket.getsockopt(zmq.EVENTS))
-            if events & POLLOUT and endpoint in refused:
+            if events & POLLOUT and endpoint in blocked:
                 core.on_writable(endpoint, self.loop.time())
             while events & POLLIN:
                 core.on_frame(endpoint, socket.recv(zmq.NOBLOCK), self.loop.time())

@@ -170,7 +170,7 @@ class Simulation:
 
     def _turn(self):
         core = self.core
-        for endpoint in core.refused_endpoints():
+        for endpoint in core.blocked_endpoints():
             if self.nodes[endpoint].is_up:
                 core.on_writable(endpoint, self.now)
         core.tick(self.now)

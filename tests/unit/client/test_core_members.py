@@ -373,7 +373,7 @@ def test_dead_given_endpoints_do_not_slow_a_search():
             asked += 1
             script.response(attempt, NOT_LEADER)
     assert asked >= 3 * 0.5 / (MAX_HOLD_SECONDS + 0.01)
-    assert script.core.refused_endpoints() == []
+    assert script.core.blocked_endpoints() == []
 
 
 def test_discovery_moves_on_from_an_unreachable_node():

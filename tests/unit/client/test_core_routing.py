@@ -175,7 +175,7 @@ def test_the_first_endpoint_that_connects_is_asked():
     script.down = {A, B, C}
     script.get()
     assert script.sent(after=SEND_RETRY_SECONDS * 1.5) == []
-    assert set(script.core.refused_endpoints()) == {A, B, C}
+    assert set(script.core.blocked_endpoints()) == {A, B, C}
     script.down = {B, C}
     script.core.on_writable(A, script.now)
     assert script.next_attempt().endpoint == A

@@ -10,7 +10,7 @@ Time is passed in as `now`, in monotonic seconds. A runner drives the core with 
         send outgoing.frame to outgoing.endpoint without blocking, opening a DEALER if necessary
         if the send fails:                core.on_send_failed(outgoing, now)
     poll until core.next_wakeup(now)      # the same `now`, or timers that became due since would be missed
-    if one of core.refused_endpoints() became writable: core.on_writable(endpoint, now)
+    if one of core.blocked_endpoints() became writable: core.on_writable(endpoint, now)
 
 `submit` may be called between any two steps. Its `on_done(value, error)` callback runs exactly once, from within a
 method of the core. On a closed core, `submit` itself runs it.
@@ -202,7 +202,7 @@ class ClientCore:
         self._calls.note_shortage(self._route.links[outgoing.endpoint], last_error, now)
         self.on_send_failed(outgoing, now, last_error, is_cut)
 
-    def refused_endpoints(self) -> list[str]:
+    def blocked_endpoints(self) -> list[str]:
         """Return the endpoints whose last send failed. The runner should report when they become writable."""
         return [link.endpoint for link in self._route.links.values() if link.send_failed_at is not None]
 

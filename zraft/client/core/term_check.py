@@ -51,12 +51,12 @@ class TermCheck:
     The reads in this check have the request ids that follow `request_id`.
     """
 
-    __slots__ = ("held", "partner", "request_id", "said", "term_report")
+    __slots__ = ("has_responded", "held", "partner", "request_id", "term_report")
 
     def __init__(self, partner: Link, request_id: int) -> None:
         self.partner = partner
         self.request_id = request_id
-        self.said = False
+        self.has_responded = False
         """Whether the partner has responded, failed or timed out."""
         self.term_report: TermReport | None = None
         self.held: list[HeldResponse] = []
@@ -113,15 +113,15 @@ class TermChecks:
         except WireError:
             return False
         check.held.append(HeldResponse(call, link, condition, result))
-        self.due_at = min(self.due_at, now if check.said else now + TERM_REPORT_SECONDS)
+        self.due_at = min(self.due_at, now if check.has_responded else now + TERM_REPORT_SECONDS)
         return True
 
     def on_term_report(self, link: Link, request_id: int, status: int, body: bytes) -> None:
         """Handle a response that matches no call, and may therefore be the partner's term report."""
         check = self._current
-        if check is None or request_id != check.request_id or link is not check.partner or check.said:
+        if check is None or request_id != check.request_id or link is not check.partner or check.has_responded:
             return
-        check.said = True
+        check.has_responded = True
         if check.held:
             self.due_at = 0.0
         if status == ResponseStatus.OK:
@@ -131,13 +131,13 @@ class TermChecks:
     def on_send_failed(self, link: Link) -> None:
         """Stop waiting for a term report from `link`, because a send to it has failed."""
         if self._current is not None and self._current.partner is link:
-            self._current.said = True
+            self._current.has_responded = True
 
     def take_settled(self, now: float) -> tuple[list[HeldResponse], list[Call]]:
         """Finish the check. Return the confirmed responses, and the reads that must be retried."""
         check = self._current
         assert check is not None
-        check.said = True
+        check.has_responded = True
         held, check.held = [each for each in check.held if not each.call.done], []
         self.due_at = inf
         valid = [each for each in held if each.condition.holds(check.term_report)]

@@ -91,7 +91,7 @@ def _statement_from_before(original: Any, self: TermChecks, *arguments: Any) -> 
     before = self._current
     check = original(self, *arguments)
     if check is not None and before is not None and before.term_report is not None:
-        check.said, check.term_report = True, before.term_report
+        check.has_responded, check.term_report = True, before.term_report
     return check
 
 
