@@ -2,12 +2,14 @@
 
 import time
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
-from zraft.actors.frontend import actor, deferred
+from zraft.actors.frontend import deferred
 from zraft.actors.frontend.actor import Frontend
-from zraft.actors.frontend.responses import UnsentLimit
+from zraft.flow import limits
+from zraft.flow.admission import UnsentLimit
 from zraft.protocol.kinds import RequestKind
 from zraft.sim.runner import SimPlan, run
 
@@ -16,15 +18,14 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.thorough)])
 def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
-    rng, kinds, run_again = Random(1), set(), Frontend.run_again
+    rng, kinds, gather = Random(1), set(), Frontend.gather
 
     def record(frontend, token):
-        kinds.add(frontend.pending.by_token[token][2])
-        run_again(frontend, token)
+        kinds.add(frontend.pending.by_token[token].kind)
+        gather(frontend, token)
 
-    monkeypatch.setattr(Frontend, "run_again", record)
-    monkeypatch.setattr(actor, "MIN_DEFERRED_BYTES", 0)
-    monkeypatch.setattr(deferred, "MIN_DEFERRED_BYTES", 0)
+    monkeypatch.setattr(Frontend, "gather", record)
+    monkeypatch.setattr(deferred, "limits", SimpleNamespace(**vars(limits) | {"SMALL_BYTES": 0}))
     monkeypatch.setattr(UnsentLimit, "has_room", lambda *_: rng.random() < 0.3)
     for seed in seeds:
         result = run(SimPlan(seed, faults_ms=5_000), time.monotonic)

@@ -13,9 +13,10 @@ from zraft.auth.audit import denials_in, log_administration, log_compaction
 from zraft.auth.connection import address_of, key_of
 from zraft.messages import AccessEntry
 from zraft.protocol.codec import CodecError, decode_query
-from zraft.protocol.kinds import KINDS, RequestKind, Role
-from zraft.protocol.permissions import MARKER, PERMISSION_DENIED, Denied, Permissions
-from zraft.protocol.wire.clients import ResponseStatus
+from zraft.protocol.kinds import KINDS, Effect, RequestKind, Role
+from zraft.protocol.permissions import MARKER, Denied, Permissions
+from zraft.protocol.rejections import may_contain_denial
+from zraft.protocol.wire.clients import Response, ResponseStatus, WireRequest, WireResponse
 from zraft.statemachine.authorization import authorize_query
 
 LOG_EVERY_MS = 1_000
@@ -23,15 +24,7 @@ LOG_EVERY_MS = 1_000
 _UNKNOWN_KEY = "the client's credentials are not in this node's access list"
 FORGED_HEADER = "a request cannot carry its own permissions header"
 
-_COMMANDS = frozenset((RequestKind.WRITE, RequestKind.COMMAND))
-_WITH_HEADER = _COMMANDS | {RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.READ_HERE}
-_WITHOUT_KEYS = frozenset(
-    (RequestKind.STATUS, RequestKind.PING, RequestKind.ENDPOINTS, RequestKind.TERM, RequestKind.CLUSTER)
-)
-_ADMIN = int(Role.ADMIN)
-
-Request = tuple[int, int, bytes]
-Response = tuple[int, int, bytes]
+_WITH_HEADER = (Effect.READ, Effect.WRITE)  # a watch is checked here, because its range says what it can read
 
 
 class RejectionLog:
@@ -74,9 +67,9 @@ class Access:
         }
         self._changed = {key for key, permissions in self.restricted.items() if permissions.header != headers.get(key)}
 
-    def sort(
-        self, connection: bytes, requests: Sequence[Request], now_ms: int
-    ) -> tuple[tuple[Request, ...], list[Response]]:
+    def authorize(
+        self, connection: bytes, requests: Sequence[WireRequest], now_ms: int
+    ) -> tuple[Sequence[WireRequest], list[WireResponse]]:
         """Return the authorized requests, and the responses that deny the others.
 
         A CLUSTER request never gets a response, because it only identifies the cluster that the other requests are for.
@@ -87,28 +80,30 @@ class Access:
         key = key_of(connection)
         name, role = self._clients.get(key, ("", 0))
         permissions = self.restricted.get(key)
-        allowed, refusals = [], []
-        for request in requests:
-            request_id, kind, body = request
-            required = KINDS[kind].role if kind in KINDS else Role.ADMIN
+        allowed: list[WireRequest] = []
+        denials: list[WireResponse] = []
+        for request_id, number, body in requests:
+            kind = KINDS.get(number)
+            required = Role.ADMIN if kind is None else kind.role
             if role < required:
-                if kind != RequestKind.CLUSTER:
-                    refusals.append((request_id, int(ResponseStatus.FORBIDDEN), self._denial(name, role, kind)))
-            elif body[:2] == MARKER and kind != RequestKind.CLUSTER:
-                refusals.append((request_id, int(ResponseStatus.INVALID), FORGED_HEADER.encode()))
+                if kind is not RequestKind.CLUSTER:
+                    denials.append((request_id, ResponseStatus.FORBIDDEN, _denial(name, role, required)))
+            elif body.startswith(MARKER) and kind is not RequestKind.CLUSTER:
+                denials.append((request_id, ResponseStatus.INVALID, FORGED_HEADER.encode()))
             elif permissions is None:
-                allowed.append(request)
-                if required == _ADMIN:
+                allowed.append((request_id, number, body))
+                if kind is not None and kind.audit:
                     log_administration(name, address_of(connection), kind, body)
-            elif kind in _WITH_HEADER:
-                allowed.append((request_id, kind, permissions.header + body))
-            elif refusal := _check_restricted(permissions, kind, body):
-                refusals.append((request_id, *refusal))
+            elif kind is not None and kind.effect in _WITH_HEADER:
+                allowed.append((request_id, number, permissions.header + body))
+            elif denial := _check_restricted(permissions, number, body):
+                denials.append((request_id, *denial))
             else:
-                allowed.append(request)
-        if refusals:
-            self._logs[name].add(now_ms, address_of(connection), name or "an unknown client", refusals[0][2].decode())
-        return tuple(allowed), refusals
+                allowed.append((request_id, number, body))
+        if denials:
+            _, _, text = denials[0]
+            self._logs[name].add(now_ms, address_of(connection), name or "an unknown client", text.decode())
+        return tuple(allowed), denials
 
     def role_of(self, connection: bytes) -> str | None:
         client = (self._clients or {}).get(key_of(connection))
@@ -117,48 +112,49 @@ class Access:
     def audit_compaction(self, connection: bytes, revision: int) -> None:
         """Log a history compaction, which affects every application although it needs only the role write."""
         key = key_of(connection)
-        if self._clients and key not in self.restricted:  # otherwise `review` logs the denial
+        if self._clients and key not in self.restricted:  # otherwise `audit_response` logs the denial
             log_compaction(self._clients[key][0], address_of(connection), revision)
 
-    def review(self, connection: bytes, kind: int, status: int, body: bytes, now_ms: int) -> tuple[int, bytes]:
-        """Log the state machine's denials in a response, and return it, as FORBIDDEN if the whole request is denied."""
+    def audit_response(
+        self, connection: bytes, kind: RequestKind, status: int, body: bytes, now_ms: int
+    ) -> tuple[int, bytes]:
+        """Log the state machine's denials in a response. Return its status and body, or FORBIDDEN if all is denied."""
         permissions = self.restricted.get(key_of(connection))
-        if permissions is None or kind not in _WITH_HEADER or PERMISSION_DENIED.encode() not in body:
+        if permissions is None or kind.effect not in _WITH_HEADER or not may_contain_denial(body):
             return status, body
-        denials, is_whole = denials_in(status, body, kind in _COMMANDS)
+        denials, is_whole = denials_in(status, body, kind.effect is Effect.WRITE)
         for denial in denials:
             self._logs[permissions.name].add(now_ms, address_of(connection), permissions.name, denial)
-        return (int(ResponseStatus.FORBIDDEN), denials[0].encode()) if is_whole else (status, body)
+        return (ResponseStatus.FORBIDDEN, denials[0].encode()) if is_whole else (status, body)
 
-    def withdraw(self, connection: bytes, kind: int) -> tuple[int, bytes] | None:
+    def withdraw(self, connection: bytes, kind: RequestKind) -> Response | None:
         """Return the response for a pending request that is no longer authorized, or None if it still is."""
         name, role = (self._clients or {}).get(key_of(connection), ("", 0))
-        if role >= KINDS[kind].role:
-            if kind in _WITHOUT_KEYS or key_of(connection) not in self._changed:
-                return None
-            # The client retries, and that attempt is checked against the new prefixes.
-            return (ResponseStatus.UNKNOWN if KINDS[kind].has_effect else ResponseStatus.BUSY), b""
-        if not KINDS[kind].has_effect:
-            return ResponseStatus.FORBIDDEN, self._denial(name, role, kind)
-        return ResponseStatus.UNKNOWN, b""
-
-    def _denial(self, name: str, role: int, kind: int) -> bytes:
-        if not role:
-            return _UNKNOWN_KEY.encode()
-        required = KINDS[kind].role if kind in KINDS else Role.ADMIN
-        # The etcd gateway, including released versions, matches on "this needs the role".
-        return f"this needs the role {required.word}; {name} has the role {Role(role).word}".encode()
+        if role >= kind.role and (kind.effect is Effect.NONE or key_of(connection) not in self._changed):
+            return None
+        if kind.has_effect:
+            return Response(ResponseStatus.UNKNOWN)
+        if role < kind.role:
+            return Response(ResponseStatus.FORBIDDEN, _denial(name, role, kind.role))
+        return Response(ResponseStatus.BUSY)  # the client retries, and that attempt is checked against the new prefixes
 
 
-def _check_restricted(permissions: Permissions, kind: int, body: bytes) -> tuple[int, bytes] | None:
+def _denial(name: str, role: int, required: Role) -> bytes:
+    if not role:
+        return _UNKNOWN_KEY.encode()
+    # Released etcd gateways match on "this needs the role".
+    return f"this needs the role {required.word}; {name} has the role {Role(role).word}".encode()
+
+
+def _check_restricted(permissions: Permissions, number: int, body: bytes) -> Response | None:
     """Return the rejection of a request that gets no permissions header, or None if it is permitted."""
+    effect = KINDS[number].effect if number in KINDS else Effect.ADMIN
     try:
-        if kind == RequestKind.WATCH:
+        if effect is Effect.WATCH:
             authorize_query(permissions, *decode_query(body))
-        elif kind not in _WITHOUT_KEYS:
-            raise Denied(permissions.name, f"needs unrestricted credentials for requests of kind {kind}")
+        elif effect is not Effect.NONE:
+            raise Denied(permissions.name, f"needs unrestricted credentials for requests of kind {number}")
     except CodecError as error:
-        return int(ResponseStatus.FORBIDDEN if isinstance(error, Denied) else ResponseStatus.INVALID), str(
-            error
-        ).encode()
+        status = ResponseStatus.FORBIDDEN if isinstance(error, Denied) else ResponseStatus.INVALID
+        return Response(status, str(error).encode())
     return None

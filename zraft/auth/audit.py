@@ -7,27 +7,19 @@ import logging
 
 from zraft.protocol.codec import ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.permissions import PERMISSION_DENIED
+from zraft.protocol.rejections import classify
 from zraft.protocol.wire.clients import ResponseStatus, split_condition
 
-_OPERATIONS: dict[int, str] = {
-    RequestKind.TRANSFER: "a leadership transfer",
-    RequestKind.CHAOS: "fault injection",
-    RequestKind.COMPACT: "a snapshot",
-    RequestKind.SNAPSHOT: "a backup",
-    RequestKind.BACKUP_SAVED: "a reset of the backup age",
-    RequestKind.MEMBERS: "a configuration change",
-}
 _SHOWN_BYTES = 500
 
 log = logging.getLogger(__name__)
 
 
-def log_administration(name: str, address: str, kind: int, body: bytes) -> None:
+def log_administration(name: str, address: str, kind: RequestKind, body: bytes) -> None:
     """Log an authorized administrative request. A backup is logged once, not for each chunk."""
-    if kind in _OPERATIONS and not (kind == RequestKind.SNAPSHOT and _is_later_chunk(body)):
+    if not (kind is RequestKind.SNAPSHOT and _is_later_chunk(body)):
         arguments = body[:_SHOWN_BYTES].decode(errors="replace")
-        log.info("audit: %s at %s requested %s: %r", name, address, _OPERATIONS[kind], arguments)
+        log.info("audit: %s at %s requested %s: %r", name, address, kind.audit, arguments)
 
 
 def log_compaction(name: str, address: str, revision: int) -> None:
@@ -42,7 +34,7 @@ def denials_in(status: int, body: bytes, may_be_batch: bool) -> tuple[list[str],
     is_batch = may_be_batch and len(result) == 2 and type(result[1]) is tuple
     results = map(decode_result, result[1]) if is_batch else [result]
     errors = [each[1] for each in results if each[0] == ResultCode.BAD_COMMAND]
-    denials = [text for text in errors if text.startswith(PERMISSION_DENIED)]
+    denials = [text for text in errors if classify(text).is_denial]
     return denials, bool(denials) and not is_batch
 
 

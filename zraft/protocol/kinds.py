@@ -37,7 +37,8 @@ class Effect(Enum):
     ADMIN = auto()  # acts on the node or the cluster, and is recorded in the audit log
 
 
-class LimitClass(Enum):
+@direct_members
+class LimitClass(IntEnum):
     """Which limit on pending requests applies."""
 
     NONE = auto()  # the frontend responds at once

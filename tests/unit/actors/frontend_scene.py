@@ -3,11 +3,11 @@
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
 from zraft.node.faults.state import parse_fault
-from zraft.protocol.kinds import RequestKind
+from zraft.protocol.kinds import KINDS
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
- CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = RequestKind  # fmt: skip
+ CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = map(KINDS.get, range(1, 18))  # fmt: skip
 OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ResponseStatus
 REASONS = (
     "not_leader",

@@ -34,11 +34,12 @@ from tests.unit.actors.frontend_scene import (
     B,
     Scene,
 )
-from zraft.actors.frontend import pending as module
-from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, OVERLOADED
+from zraft.actors.frontend.actor import OVERLOADED
 from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES
 from zraft.bus.encoding import pack_bus
 from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
+from zraft.flow import limits
+from zraft.flow.limits import MAX_REQUEST_BYTES
 from zraft.messages import (
     ChangeMembers,
     Endpoints,
@@ -142,13 +143,13 @@ def test_unknown_kinds_are_invalid(scene, kind):
 
 
 def test_oversized_commands_are_invalid(scene):
-    assert len(scene.ask((1, WRITE, bytes(MAX_COMMAND_BYTES)))) == 1
-    assert scene.ask((2, WRITE, bytes(MAX_COMMAND_BYTES + 1)), (3, READ, bytes(MAX_COMMAND_BYTES + 1))) == []
+    assert len(scene.ask((1, WRITE, bytes(MAX_REQUEST_BYTES)))) == 1
+    assert scene.ask((2, WRITE, bytes(MAX_REQUEST_BYTES + 1)), (3, READ, bytes(MAX_REQUEST_BYTES + 1))) == []
     assert [(number, status) for number, status, _ in scene.answers()] == [(2, INVALID), (3, INVALID)]
 
 
 def test_requests_beyond_the_pending_limit_get_busy(monkeypatch):
-    monkeypatch.setattr(module, "MAX_PENDING", 2)
+    monkeypatch.setattr(limits, "MAX_PENDING", 2)
     scene = Scene()
     [(_, propose)] = scene.ask((1, WRITE, b""), (2, WRITE, b""), (3, WRITE, b""), (4, READ, b""), (5, PING, b""))
     assert len(propose.proposals) == 2
@@ -212,7 +213,7 @@ def test_each_incarnation_has_its_own_epoch():
         scene = Scene(incarnation)
         scene.ask((1, PING, b""))
         scene.ask((2, PING, b""))
-        seen = {unpack_responses(frame).epoch for _, frame in scene.port.sent}
+        seen = {unpack_responses(frame).frontend_id for _, frame in scene.port.sent}
         assert len(seen) == 1
         incarnations |= seen
     assert len(incarnations) == 2
@@ -242,7 +243,7 @@ def test_the_latest_endpoints_are_returned_immediately(scene):
 
 
 def test_endpoint_requests_bypass_the_pending_limit(monkeypatch):
-    monkeypatch.setattr(module, "MAX_PENDING", 0)
+    monkeypatch.setattr(limits, "MAX_PENDING", 0)
     scene = Scene()
     scene.ask((1, ENDPOINTS, b""), (2, READ, b""))
     assert scene.answers() == [(1, OK, b"[]"), (2, BUSY, OVERLOADED)]
@@ -327,7 +328,7 @@ def test_malformed_faults_are_rejected(scene, body):
 
 def test_status_combines_the_reports_of_all_actors(scene):
     sent = scene.ask((1, STATUS, b""))
-    token = scene.actor.pending.last_token
+    token = max(scene.actor.statuses.queries)
     assert sent == [(name, StatusRequest(token)) for name in ("log_writer", "consensus", "supervisor")]
     scene.say("consensus", StatusResponse(token, {"role": "leader", "peer_undecodable": 2}))
     scene.say("log_writer", StatusResponse(token, {"log_writes": 5}))
@@ -343,7 +344,7 @@ def test_status_combines_the_reports_of_all_actors(scene):
 
 def test_a_duplicate_status_report_counts_once(scene):
     scene.ask((1, STATUS, b""))
-    response = StatusResponse(scene.actor.pending.last_token, {})
+    response = StatusResponse(max(scene.actor.statuses.queries), {})
     for _ in range(3):
         scene.say("consensus", response)
     scene.say("supervisor", response)
@@ -356,7 +357,7 @@ def test_a_duplicate_status_report_counts_once(scene):
 
 def test_a_status_request_is_resent_to_a_restarted_actor(scene):
     scene.ask((1, STATUS, b""))
-    token = scene.actor.pending.last_token
+    token = max(scene.actor.statuses.queries)
     assert scene.restarted("consensus") == [("consensus", StatusRequest(token))]
     scene.say("consensus", StatusResponse(token, {"role": "follower"}))
     assert scene.restarted("consensus") == [], "consensus has already reported"
@@ -367,7 +368,7 @@ def test_a_status_request_is_resent_to_a_restarted_actor(scene):
 
 def test_status_uses_a_short_timeout_for_the_log_writer(scene):
     scene.ask((1, STATUS, b""))
-    token, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
+    token, asked_ms = max(scene.actor.statuses.queries), scene.context.now_ms()
     scene.say("supervisor", StatusResponse(token, {"actors": {}}))
     assert scene.actor.wakeup_ms == asked_ms + STATUS_TIMEOUT_MS, "consensus gets the full timeout"
     scene.say("consensus", StatusResponse(token, {"role": "follower"}))
@@ -383,10 +384,10 @@ def test_status_uses_a_short_timeout_for_the_log_writer(scene):
 
 def test_each_status_request_has_its_own_timeout(scene):
     scene.ask((1, STATUS, b""))
-    first, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
+    first, asked_ms = max(scene.actor.statuses.queries), scene.context.now_ms()
     scene.context.clock.now_ms += DISK_STATUS_TIMEOUT_MS - 1
     scene.ask((2, STATUS, b""))
-    for token in (first, scene.actor.pending.last_token):
+    for token in (first, max(scene.actor.statuses.queries)):
         for name in ("consensus", "supervisor"):
             scene.say(name, StatusResponse(token, {}))
     for number, due_ms in ((1, asked_ms + DISK_STATUS_TIMEOUT_MS), (2, asked_ms + 2 * DISK_STATUS_TIMEOUT_MS - 1)):

@@ -10,7 +10,7 @@ from zraft.auth.access import LOG_EVERY_MS, Access
 from zraft.auth.connection import connection_of
 from zraft.messages import AccessListUpdate, Propose, Read, Responses, StatusResponse, Watch
 from zraft.protocol.codec import Op, pack_batch, pack_command
-from zraft.protocol.kinds import RequestKind, Role
+from zraft.protocol.kinds import LimitClass, RequestKind, Role
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
@@ -78,7 +78,7 @@ def test_revoking_credentials_fails_pending_requests(scene):
     responses = Responses(tuple((token, ResponseStatus.OK, b"secret") for token in tokens))
     run_batch(scene.actor, ("consensus", responses), ("consensus", StatusResponse(4, {})))
     assert scene.port.sent == []
-    load, watch_load = scene.actor.pending.load, scene.actor.pending.watch_load
+    load, watch_load = map(scene.actor.pending.limits.get, (LimitClass.DATA, LimitClass.WATCH))
     assert (load.count, load.size_bytes, watch_load.count) == (0, 0, 1)
 
 
@@ -120,6 +120,6 @@ def test_one_client_cannot_suppress_the_denials_of_another(caplog):
     access = Access(logging.getLogger(__name__))
     access.set_clients(ROLES)
     for client, now_ms in ((READER, 0), (READER, 1), (WRITER, 2), (READER, LOG_EVERY_MS)):
-        access.sort(client, [(1, RequestKind.MEMBERS, b"")], now_ms)
+        access.authorize(client, [(1, RequestKind.MEMBERS, b"")], now_ms)
     assert [message.split()[1] for message in caplog.messages] == ["reader", "writer", "reader"]
     assert "1 more refused" in caplog.messages[-1]

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from tests.unit.actors.frontend_scene import BUSY, COMMAND, NOT_LEADER, OK, PING, READ, READ_HERE, UNKNOWN, WATCH, Scene
-from zraft.actors.frontend.abandoned import OVERDUE_MS
 from zraft.actors.frontend.deferred import RETRY_MS
+from zraft.flow.limits import OVERDUE_MS
 from zraft.messages import CancelReads, Responses
 
 MIB = 1024 * 1024

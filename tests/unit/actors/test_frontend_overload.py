@@ -1,6 +1,7 @@
 """Fair scheduling of commands, and backpressure."""
 
 from collections import Counter, deque
+from itertools import accumulate
 
 import pytest
 
@@ -22,14 +23,15 @@ from tests.unit.actors.frontend_scene import (
     Scene,
 )
 from zraft import txn
-from zraft.actors.frontend import group_commit, pending
-from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS
-from zraft.actors.frontend.actor import OVERLOADED
-from zraft.actors.frontend.costs import SCAN_COST, estimate
-from zraft.actors.frontend.scheduler import LIGHT_COST, WriteScheduler
+from zraft.actors.frontend.actor import OVERLOADED, SWEEP_INTERVAL_MS
 from zraft.client.txn import transaction
+from zraft.flow import limits
+from zraft.flow.costs import SCAN_UNITS, estimate
+from zraft.flow.limits import LIGHT_COST, OVERDUE_MS
+from zraft.flow.scheduler import WriteScheduler
 from zraft.messages import CancelReads, Propose, Responses
 from zraft.protocol.codec import Op, pack_batch, pack_command
+from zraft.protocol.kinds import LimitClass
 
 
 def write(size, number=1):
@@ -80,7 +82,7 @@ def scene():
 )
 def test_commands_that_scan_are_expensive(body):
     cost, is_renewal, _ = estimate(body)
-    assert cost >= SCAN_COST and not is_renewal
+    assert cost >= SCAN_UNITS and not is_renewal
 
 
 def test_the_transactions_of_a_lock_are_light():
@@ -108,14 +110,14 @@ def test_a_connection_keeps_its_order(scene, status):
     bodies = [write(300_000 * (number % 3), number) for number in range(1, 30)]
     assert drain(scene, flood(scene, bodies), status) == bodies
     assert len(scene.answers()) == len(bodies)
-    assert not scene.actor.writes._lanes and not scene.actor.pending.load.by_connection
+    assert not scene.actor.writes._lanes and not scene.actor.pending.limits[LimitClass.DATA].by_connection
 
 
 def test_connections_get_equal_shares_of_cost(scene):
     quarter = write(32 * 1024)
     first = flood(scene, [LARGE] * 40) + flood(scene, [quarter] * 80, client=B)
-    counts = Counter(drain(scene, first)[2:52])
-    assert (counts[LARGE], counts[quarter]) == (10, 40)
+    leads = list(accumulate(estimate(body).cost * (1 if body == LARGE else -1) for body in drain(scene, first)[2:92]))
+    assert max(map(abs, leads)) < limits.WRITE_QUANTUM + estimate(LARGE).cost, "neither is ever ahead by over a turn"
 
 
 @pytest.mark.parametrize("actor", ["consensus", "applier"])
@@ -137,8 +139,8 @@ def test_a_restart_empties_the_window_and_the_queue(scene, actor):
     ids=["requests", "per connection", "bytes", "watches"],
 )
 def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, body):
-    monkeypatch.setattr(pending, limit, value)
-    monkeypatch.setattr(group_commit, "MAX_DELAY_MS", 0)  # what is admitted is forwarded at once
+    monkeypatch.setattr(limits, limit, value)
+    monkeypatch.setattr(limits, "MAX_GROUP_DELAY_MS", 0)  # what is admitted is forwarded at once
     scene = Scene()
     flood(scene, [body] * 10, kind=kind)
     assert scene.answers() == [(8, BUSY, OVERLOADED), (9, BUSY, OVERLOADED)]
@@ -147,8 +149,8 @@ def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, 
 
 
 def test_a_full_node_admits_watches_administration_and_a_bounded_number_of_renewals(monkeypatch):
-    monkeypatch.setattr(pending, "MAX_PENDING", 0)
-    monkeypatch.setattr(group_commit, "MAX_DELAY_MS", 0)
+    monkeypatch.setattr(limits, "MAX_PENDING", 0)
+    monkeypatch.setattr(limits, "MAX_GROUP_DELAY_MS", 0)
     scene = Scene()
     assert not scene.ask((1, COMMAND, SMALL))
     for kind in (WATCH, STATUS, MEMBERS, TRANSFER):
@@ -190,8 +192,8 @@ def saturate(body, work_ms, delays_ms):
         while in_flight and in_flight[0][1] <= now_ms:
             token, _ = in_flight.popleft()
             scheduler.remove(token, now_ms)
-        tokens = [token for token, _, _ in scheduler.take_due(now_ms)]
-        if len(scheduler.queued) < 50 and scheduler.add(A, now_ms, COMMAND, body, now_ms):
+        tokens = list(scheduler.take_due(now_ms))
+        if len(scheduler.queued) < 50 and scheduler.add(A, now_ms, estimate(body), now_ms):
             tokens.append(now_ms)
         for token in tokens:
             free_ms = max(free_ms, now_ms + delays_ms[now_ms // 30_000]) + work_ms

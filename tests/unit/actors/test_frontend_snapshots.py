@@ -4,10 +4,10 @@ import pytest
 
 from tests.unit.actors.frontend_scene import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
 from tests.wording import mentions
-from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
-from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.bus.encoding import pack_bus
+from zraft.flow.limits import BACKUP_CHUNK_BYTES, MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Responses, SnapshotRead, TakeSnapshot
+from zraft.protocol.kinds import LimitClass
 from zraft.protocol.wire.clients import unpack_chunk
 
 READ_START = b'{"index": 0, "offset": 0}'
@@ -25,7 +25,7 @@ def test_a_snapshot_request_goes_to_the_applier(scene):
     assert scene.answers() == []
     scene.say("applier", Responses(((token, OK, b'{"index": 20}'),)))
     assert scene.answers() == [(1, OK, b'{"index": 20}')]
-    assert (scene.actor.pending.by_token, scene.actor.pending.load.size_bytes) == ({}, 0)
+    assert (scene.actor.pending.by_token, scene.actor.pending.limits[LimitClass.DATA].size_bytes) == ({}, 0)
 
 
 def test_bytes_of_a_snapshot_come_from_the_snapshot_writer(scene):
@@ -41,7 +41,7 @@ def test_bytes_of_a_snapshot_come_from_the_snapshot_writer(scene):
     scene.say("snapshot_writer", SnapshotRead(str(last - 1), 0, 0, b"", 0))
     ((number, status, text),) = scene.answers()
     assert (number, status) == (1, REFUSED) and mentions(text.decode(), "n1 ... no such snapshot")
-    assert (scene.actor.pending.by_token, scene.actor.pending.load.size_bytes) == ({}, 0)
+    assert (scene.actor.pending.by_token, scene.actor.pending.limits[LimitClass.DATA].size_bytes) == ({}, 0)
 
 
 def test_an_unsolicited_chunk_is_dropped(scene):
@@ -49,7 +49,7 @@ def test_an_unsolicited_chunk_is_dropped(scene):
     answer = SnapshotRead(str(scene.actor.pending.last_token), 20, 0, b"x", 1)
     scene.say("snapshot_writer", answer, answer, answer._replace(reader="5"))
     assert len(scene.answers()) == 1
-    assert scene.actor.pending.load.size_bytes == 0
+    assert scene.actor.pending.limits[LimitClass.DATA].size_bytes == 0
 
 
 BAD_NUMBERS = (b'"1"', b"1.0", b"true", b"null", b"-1", b"9223372036854775808", b"[1]", b"1e400", b"NaN")
@@ -91,5 +91,5 @@ def test_pending_chunk_reads_are_bounded_by_response_size(scene):
     waiting = list(scene.actor.pending.by_token)
     assert len(waiting) * BACKUP_CHUNK_BYTES <= MAX_PENDING_BYTES + BACKUP_CHUNK_BYTES
     scene.say("snapshot_writer", *(SnapshotRead(str(token), 20, 0, b"x", 1) for token in waiting))
-    assert scene.actor.pending.load.size_bytes == 0
+    assert scene.actor.pending.limits[LimitClass.DATA].size_bytes == 0
     assert len(scene.ask((1, SNAPSHOT, READ_START))) == 1

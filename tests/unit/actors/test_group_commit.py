@@ -5,7 +5,8 @@ from itertools import product
 import pytest
 
 from tests.unit.actors.frontend_scene import OK, READ, WATCH, WRITE, B, Scene
-from zraft.actors.frontend.group_commit import FULL_GROUP, MAX_DELAY_MS, MIN_IN_PROGRESS, GroupCommit
+from zraft.flow.limits import FULL_GROUP, MAX_GROUP_DELAY_MS, MIN_IN_PROGRESS
+from zraft.flow.scheduler import GroupCommit
 from zraft.messages import Responses
 
 
@@ -44,7 +45,7 @@ def test_later_requests_do_not_extend_the_delay():
     scene = Scene()
     ask(scene, 10)
     for _ in range(2):
-        due_ms = scene.context.clock.now_ms + MAX_DELAY_MS
+        due_ms = scene.context.clock.now_ms + MAX_GROUP_DELAY_MS
         assert not ask(scene, 1)
         scene.context.clock.now_ms += 1
         assert not ask(scene, 1)
@@ -77,5 +78,5 @@ def test_a_group_waits_only_while_all_three_conditions_hold():
         group = GroupCommit()
         assert group.should_wait(1, FULL_GROUP, 1003)
         expected = in_progress >= MIN_IN_PROGRESS and waiting < in_progress and waiting < FULL_GROUP and late_ms < 0
-        assert group.should_wait(waiting, in_progress, 1003 + MAX_DELAY_MS + late_ms) == expected
-        assert group.due_ms == (1003 + MAX_DELAY_MS if expected else None)
+        assert group.should_wait(waiting, in_progress, 1003 + MAX_GROUP_DELAY_MS + late_ms) == expected
+        assert group.due_ms == (1003 + MAX_GROUP_DELAY_MS if expected else None)

@@ -5,18 +5,18 @@ import pytest
 from tests.unit.actors.snapshot_scene import behind, entries, machine_after
 from zraft.actors.applier import reads, watches
 from zraft.actors.applier.actor import Applier
-from zraft.actors.applier.fair_queue import FairQueue
+from zraft.flow.fair_queue import FairQueue, next_token
+from zraft.flow.limits import MAX_LONG_READS
 from zraft.messages import Apply, CancelReads, Entry, EntryKind, ReadAt, Recover, RestoreSnapshot, Watch
 from zraft.protocol.codec import Op, Query, decode_result, encode_command, encode_query
 from zraft.protocol.txn_schema import Field, Read
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
-from zraft.protocol.wire.tokens import lane_bits
 
 pytestmark = pytest.mark.slow
 
 OK, BUSY = ResponseStatus.OK, ResponseStatus.BUSY
-HEAVY, LIGHT = lane_bits(b"heavy"), lane_bits(b"light")
+HEAVY, LIGHT = next_token(-1, b"heavy"), next_token(-1, b"light")
 NEWEST = encode_query(Query.READ, 0, 1 << 20, *Read(b"", None, 3, Field.MOD_REVISION, True))
 GET = encode_query(Query.GET, b"key 000020")
 
@@ -70,12 +70,12 @@ def test_connections_share_by_cost():
 
 
 def test_the_number_of_running_reads_is_bounded(scene):
-    read(scene, NEWEST, *[lane_bits(b"%d" % number) for number in range(20)])
+    read(scene, NEWEST, *[next_token(-1, b"%d" % number) for number in range(20)])
     peak = 0
     while scene.applier.reads.next_ms is not None:
         scene.wake()
         peak = max(peak, suspended(scene))
-    assert (peak, len(answered(scene))) == (reads.MAX_RUNNING, 20)
+    assert (peak, len(answered(scene))) == (MAX_LONG_READS, 20)
 
 
 def test_slices_grow_when_a_read_retains_many_writes(scene, monkeypatch):

@@ -55,33 +55,35 @@ def test_a_client_cannot_choose_its_identity(identity):
 @pytest.mark.parametrize("kind", RequestKind)
 @pytest.mark.parametrize("role", Role)
 def test_each_role_is_authorized_for_exactly_its_request_kinds(access, role, kind):
-    allowed, refusals = access.sort(connection(role), [(7, int(kind), b"body")], 0)
+    allowed, denials = access.authorize(connection(role), [(7, int(kind), b"body")], 0)
     if role >= kind.role:
-        assert (allowed, refusals) == (((7, kind, b"body"),), [])
+        assert (allowed, denials) == (((7, kind, b"body"),), [])
     else:
         assert allowed == ()
-        ((request_id, status, text),) = refusals
+        ((request_id, status, text),) = denials
         assert (request_id, status) == (7, ResponseStatus.FORBIDDEN)
         assert text.decode() == f"this needs the role {kind.role.word}; my {role.word} has the role {role.word}"
 
 
 def test_an_unknown_request_kind_requires_admin(access):
-    assert access.sort(connection(Role.WRITE), [(1, 99, b"")], 0)[0] == ()
-    assert access.sort(connection(Role.ADMIN), [(1, 99, b"")], 0)[0] == ((1, 99, b""),)
+    assert access.authorize(connection(Role.WRITE), [(1, 99, b"")], 0)[0] == ()
+    assert access.authorize(connection(Role.ADMIN), [(1, 99, b"")], 0)[0] == ((1, 99, b""),)
 
 
 def test_requests_get_busy_until_the_access_list_is_loaded():
     requests = [(0, RequestKind.CLUSTER, b""), (1, RequestKind.READ, b"")]
-    allowed, refusals = Access(LOG).sort(connection(Role.ADMIN), requests, 0)
-    assert (allowed, refusals) == ((), [(1, ResponseStatus.BUSY, b"")])
+    allowed, denials = Access(LOG).authorize(connection(Role.ADMIN), requests, 0)
+    assert (allowed, denials) == ((), [(1, ResponseStatus.BUSY, b"")])
 
 
 def test_revoked_credentials_are_denied_even_if_the_name_is_reused(access):
     access.set_clients({key(Role.READ): ("my write", int(Role.WRITE))})
-    allowed, refusals = access.sort(connection(Role.WRITE), [(1, RequestKind.READ, b""), (2, RequestKind.PING, b"")], 0)
+    allowed, denials = access.authorize(
+        connection(Role.WRITE), [(1, RequestKind.READ, b""), (2, RequestKind.PING, b"")], 0
+    )
     assert allowed == ()
-    assert [refusal[:2] for refusal in refusals] == [(1, ResponseStatus.FORBIDDEN), (2, ResponseStatus.FORBIDDEN)]
-    assert mentions(refusals[0][2].decode(), "not in ... access list")
+    assert [refusal[:2] for refusal in denials] == [(1, ResponseStatus.FORBIDDEN), (2, ResponseStatus.FORBIDDEN)]
+    assert mentions(denials[0][2].decode(), "not in ... access list")
 
 
 def test_revocation_cancels_pending_requests(access):
@@ -94,7 +96,7 @@ def test_revocation_cancels_pending_requests(access):
 
 def test_refusals_are_logged_once_a_second(access, caplog):
     for now_ms in (1000, 1001, 1999, 2000):
-        access.sort(connection(Role.READ), [(1, RequestKind.WRITE, b"")], now_ms)
+        access.authorize(connection(Role.READ), [(1, RequestKind.WRITE, b"")], now_ms)
     first, second = caplog.messages
     assert mentions(first, "refused my read ... 10.1.2.3 ... role write ... role read") and "more" not in first
     assert mentions(second, f"{first} ... 2 more")
@@ -123,7 +125,7 @@ def test_pending_requests_are_checked_again_if_their_prefixes_change(access, bef
 
 def test_refusals_are_counted_from_the_last_message(access, caplog):
     for now_ms in (0, 1, 2, 3, 1007, 2006, 2007, 5000):
-        access.sort(connection(Role.READ), [(1, RequestKind.WRITE, b""), (2, RequestKind.MEMBERS, b"")], now_ms)
+        access.authorize(connection(Role.READ), [(1, RequestKind.WRITE, b""), (2, RequestKind.MEMBERS, b"")], now_ms)
     assert all("role write" in message for message in caplog.messages)
     assert [re.findall(r"(-?\d+) more", message) for message in caplog.messages] == [[], ["3"], ["1"], []]
 
@@ -131,7 +133,7 @@ def test_refusals_are_counted_from_the_last_message(access, caplog):
 @pytest.mark.parametrize("kind", RequestKind)
 def test_unknown_clients_and_forged_headers_are_rejected_for_every_kind_that_has_a_response(access, caplog, kind):
     def statuses(access, body):
-        return [status for _, status, _ in access.sort(connection(Role.ADMIN), [(1, kind, body)], 0)[1]]
+        return [status for _, status, _ in access.authorize(connection(Role.ADMIN), [(1, kind, body)], 0)[1]]
 
     count = int(kind != RequestKind.CLUSTER)
     assert statuses(Access(LOG), b"") == [ResponseStatus.BUSY] * count
@@ -151,7 +153,7 @@ def test_the_role_of_a_connection_is_known_only_from_the_access_list(access):
 @pytest.mark.parametrize("kind", RequestKind)
 def test_only_administrative_requests_are_audited(access, caplog, kind):
     with caplog.at_level(logging.INFO, "zraft.auth.audit"):
-        access.sort(connection(Role.ADMIN), [(1, kind, b"")], 0)
+        access.authorize(connection(Role.ADMIN), [(1, kind, b"")], 0)
     assert ["my admin at 10.1.2.3" in each for each in caplog.messages] == [True] * (kind.role == Role.ADMIN)
 
 
@@ -171,11 +173,11 @@ def test_denials_of_the_state_machine_are_logged_and_other_responses_pass(access
         (Role.WRITE, RequestKind.STATUS, text.encode()),
         (Role.WRITE, RequestKind.READ, encode_result(ResultCode.OK, (denial,))),
     ]:
-        assert access.review(connection(role), kind, ResponseStatus.OK, body, 0) == (ResponseStatus.OK, body)
+        assert access.audit_response(connection(role), kind, ResponseStatus.OK, body, 0) == (ResponseStatus.OK, body)
     assert caplog.messages == []
     batch, who = encode_result(ResultCode.OK, (encode_result(ResultCode.OK, 1), denial)), connection(Role.WRITE)
-    assert access.review(who, RequestKind.WRITE, ResponseStatus.OK, batch, 0) == (ResponseStatus.OK, batch)
-    assert access.review(who, RequestKind.READ, ResponseStatus.OK, denial, 1000) == (
+    assert access.audit_response(who, RequestKind.WRITE, ResponseStatus.OK, batch, 0) == (ResponseStatus.OK, batch)
+    assert access.audit_response(who, RequestKind.READ, ResponseStatus.OK, denial, 1000) == (
         ResponseStatus.FORBIDDEN,
         text.encode(),
     )

@@ -47,16 +47,16 @@ class Node:
 
     def send(self, name, kind, body):
         connection = connection_of(bytes(5), name.ljust(40))
-        allowed, refusals = self.access.sort(connection, [(1, kind, body)], 0)
-        [(_, kind_or_status, body)] = [*allowed, *refusals]
-        if refusals:
+        allowed, denials = self.access.authorize(connection, [(1, kind, body)], 0)
+        [(_, kind_or_status, body)] = [*allowed, *denials]
+        if denials:
             return kind_or_status, body
         result = b""
         if kind in COMMAND_KINDS:
             result = self.machine.apply(self.machine.last_applied + 1, 0, body)
         elif kind in (*READ_KINDS, Kind.WATCH):
             result = self.machine.query(body)
-        return self.access.review(connection, kind, ResponseStatus.OK, result, 0)
+        return self.access.audit_response(connection, kind, ResponseStatus.OK, result, 0)
 
     def connect(self, name="app"):
         return RawSession(partial(self.send, name))

@@ -8,21 +8,20 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import NamedTuple
 
-from zraft.actors.applier.fair_queue import FairQueue
 from zraft.bus.actor import Context
-from zraft.messages import ReadAt
+from zraft.flow import limits
+from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS
+from zraft.flow.fair_queue import FairQueue, lane_of
+from zraft.messages import ReadAt, ResponseRow
 from zraft.protocol.wire.clients import ResponseStatus
-from zraft.protocol.wire.tokens import lane_of
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, Work
+from zraft.statemachine.work import Work
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 """The response size limit per batch. Responses are sent before any more are computed."""
-
-MAX_RUNNING = 8
-"""The number of long reads in progress. It bounds their memory, because queued reads hold only their query."""
 
 # Budgets in steps (see `statemachine.work`): of one first attempt, of all first attempts in a batch, and of a slice.
 ATTEMPT_STEPS = 2
@@ -38,10 +37,17 @@ DOUBLING_BYTES = 16 * 1024 * 1024
 """A running read retains the records that writes replace. To bound them, its slices double after this much."""
 
 _GET_UNITS = 8
-_OK, _IN_TERM, _BUSY = int(ResponseStatus.OK), int(ResponseStatus.IN_TERM), int(ResponseStatus.BUSY)
 
-PendingRead = tuple[int, int, bytes, bytes, int]
-"""(read index, token, query, condition, log time): see `messages.ReadAt`."""
+
+@dataclass(slots=True)
+class PendingRead:
+    """One read of a `ReadAt` message."""
+
+    read_index: int
+    token: int
+    query: bytes
+    condition: bytes
+    time_ms: int
 
 
 class _Running(NamedTuple):
@@ -51,9 +57,9 @@ class _Running(NamedTuple):
 
 
 class Reads:
-    """The pending reads. Responses are appended to `responses` in the format of `messages.Responses`."""
+    """The pending reads. Responses are appended to `responses`."""
 
-    def __init__(self, context: Context, responses: list[tuple[int, int, bytes]], step: int) -> None:
+    def __init__(self, context: Context, responses: list[ResponseRow], step: int) -> None:
         self.context = context
         self.responses = responses
         self.waiting: deque[PendingRead] = deque()  # for their read index
@@ -77,26 +83,27 @@ class Reads:
 
     def add(self, message: ReadAt, machine: StateMachine | None) -> None:
         """Queue reads. Those without a read index use the current state; `machine` is None while a snapshot loads."""
-        index, reads, condition, time_ms = message
-        if index:
-            self.waiting.extend((index, *read, condition, time_ms) for read in reads)
+        # Require at least index 1, because the state may be replaced by one that is empty until its snapshot is loaded.
+        index, condition, time_ms = message.read_index or 1, message.condition, message.time_ms
+        reads = [PendingRead(index, token, query, condition, time_ms) for token, query in message.reads]
+        if message.read_index:
+            self.waiting.extend(reads)
         elif machine is not None and machine.last_applied:
-            # Require index 1, because the state may be replaced by one that is empty until its snapshot is loaded.
-            self.waiting.extendleft((1, *read, condition, time_ms) for read in reads)
+            self.waiting.extendleft(reads)
         else:
-            self.responses += [(token, _BUSY, b"") for token, _ in reads]
+            self.responses += [(read.token, ResponseStatus.BUSY, b"") for read in reads]
 
     def answer(self, machine: StateMachine) -> None:
         """Attempt the reads whose index has been applied, as far as this batch's budget allows."""
         waiting, ready, turns = self.waiting, self._ready, self._ready_turns
         budget = BATCH_STEPS * self._step if self.context.has_credit("frontend") else 0
-        while waiting and waiting[0][0] <= machine.last_applied:
+        while waiting and waiting[0].read_index <= machine.last_applied:
             read = waiting.popleft()
             if not ready and self._batch_units < budget and self._batch_bytes <= MAX_RESPONSE_BYTES:
                 self._attempt(machine, read)
             else:
-                ready[read[1]] = read
-                turns.add(read[1])
+                ready[read.token] = read
+                turns.add(read.token)
         while ready and self._batch_units < budget and self._batch_bytes <= MAX_RESPONSE_BYTES:
             token, before = turns.first(), self._batch_units
             turns.discard(token)
@@ -112,8 +119,8 @@ class Reads:
         self._start_queued(machine)
         while self._running and self._batch_units < budget and self._batch_bytes <= MAX_RESPONSE_BYTES:
             token, before = self._running_turns.first(), self._batch_units
-            read, work, _ = self._running[lane_of(token)]
-            if self._advance(read, work, self._step):
+            running = self._running[lane_of(token)]
+            if self._advance(running.read, running.work, self._step):
                 del self._running[lane_of(token)]
                 self._running_turns.discard(token)
                 self._start_queued(machine)
@@ -129,14 +136,14 @@ class Reads:
     def cancel(self, tokens: Iterable[int]) -> None:
         """Respond with BUSY to these reads. Running ones continue, so that even a very slow read can finish."""
         wanted = dict.fromkeys(tokens)
-        dropped = [read[1] for read in self.waiting if read[1] in wanted]
+        dropped = [read.token for read in self.waiting if read.token in wanted]
         if dropped:
-            self.waiting = deque(read for read in self.waiting if read[1] not in wanted)
+            self.waiting = deque(read for read in self.waiting if read.token not in wanted)
         for token in wanted:
             if self._ready.pop(token, None) or self._unqueue(token):
                 self._ready_turns.discard(token)
                 dropped.append(token)
-        self.responses += [(token, _BUSY, b"") for token in dropped]
+        self.responses += [(token, ResponseStatus.BUSY, b"") for token in dropped]
 
     def restart(self) -> None:
         """Release the state, which is about to be replaced. Unfinished reads start again on the new state."""
@@ -154,31 +161,31 @@ class Reads:
             reads.clear()
 
     def _attempt(self, machine: StateMachine, read: PendingRead) -> None:
-        _, token, query, _, time_ms = read
-        work = machine.start_query(query, time_ms, self._step)
+        token = read.token
+        work = machine.start_query(read.query, read.time_ms, self._step)
         self.context.report_progress()
         if isinstance(work, bytes):
             self._cheap_reads += 1
             self._respond(read, work)
             return
-        self._batch_units += CALL_UNITS + min(len(query), self._step * SLICE_STEPS)  # for parsing
+        self._batch_units += CALL_UNITS + min(len(read.query), self._step * SLICE_STEPS)  # for parsing
         if self._advance(read, work, ATTEMPT_STEPS * self._step):
             self._cheap_reads += 1
-        elif self._queued or lane_of(token) in self._running or len(self._running) >= MAX_RUNNING:
+        elif self._queued or lane_of(token) in self._running or len(self._running) >= limits.MAX_LONG_READS:
             work.close()
             self._queued.setdefault(lane_of(token), OrderedDict())[token] = read
         else:
             self._run(machine, read, work)
 
     def _start_queued(self, machine: StateMachine) -> None:
-        while len(self._running) < MAX_RUNNING and self.context.has_credit("frontend"):
+        while len(self._running) < limits.MAX_LONG_READS and self.context.has_credit("frontend"):
             lane = next((lane for lane in self._queued if lane not in self._running), None)
             if lane is None:
                 return
             self._queued.move_to_end(lane)
-            _, token, query, _, time_ms = read = next(iter(self._queued[lane].values()))
-            self._unqueue(token)
-            work = machine.start_query(query, time_ms, self._step)
+            read = next(iter(self._queued[lane].values()))
+            self._unqueue(read.token)
+            work = machine.start_query(read.query, read.time_ms, self._step)
             assert not isinstance(work, bytes), "it would have finished in its first attempt"
             self._run(machine, read, work)
 
@@ -191,8 +198,8 @@ class Reads:
         return True
 
     def _run(self, machine: StateMachine, read: PendingRead, work: Work[bytes]) -> None:
-        self._running[lane_of(read[1])] = _Running(read, work, machine.history.added_bytes)
-        self._running_turns.add(read[1])
+        self._running[lane_of(read.token)] = _Running(read, work, machine.history.added_bytes)
+        self._running_turns.add(read.token)
 
     def _advance(self, read: PendingRead, work: Work[bytes], units: int) -> bool:
         """Spend about `units` on a read, and return whether it has finished."""
@@ -206,8 +213,8 @@ class Reads:
         return False
 
     def _respond(self, read: PendingRead, result: bytes) -> None:
-        _, token, _, condition, _ = read
         size = len(result)
         self._batch_bytes += size
         self._batch_units += _GET_UNITS + size // BYTES_PER_UNIT
-        self.responses.append((token, _IN_TERM, condition + result) if condition else (token, _OK, result))
+        status = ResponseStatus.IN_TERM if read.condition else ResponseStatus.OK
+        self.responses.append((read.token, status, read.condition + result))

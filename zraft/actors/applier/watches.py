@@ -11,13 +11,15 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
-from zraft.actors.applier.fair_queue import FairQueue
+from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS
+from zraft.flow.fair_queue import FairQueue
+from zraft.messages import RequestRow, ResponseRow
 from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus
 from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS
+from zraft.statemachine.work import STEP_KEYS
 
 PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
 """A watcher is sent the current revision after this many bytes of unrelated changes. The next leader may have only the
@@ -29,11 +31,6 @@ MAX_REQUESTS = 128
 MAX_PROGRESS_RESPONSES = 512
 MAX_CHANGES = 2048
 MAX_RESPONSE_BYTES = 1024 * 1024
-
-_OK = int(ResponseStatus.OK)
-
-Response = tuple[int, int, bytes]
-"""(token, status, body), as in `messages.Responses`."""
 
 
 class WatchRequest(NamedTuple):
@@ -50,8 +47,7 @@ class WatchRequest(NamedTuple):
         """Whether the range contains exactly one key, which is the common case."""
         return self.end == self.start + b"\0"
 
-    def as_read(self) -> tuple[int, bytes]:
-        """Return (token, encoded query), as in `messages.Read`."""
+    def as_read(self) -> RequestRow:
         fields = self.since, self.start, self.end
         if self.details is None:
             return self.token, encode_query(Query.WATCH, *fields)
@@ -71,7 +67,7 @@ class Watches:
         self._ranges: dict[tuple[bytes, bytes | None], dict[int, None]] = {}  # the tokens of range requests
         self._seen = 0
         self._compacted = 0
-        self._ahead: list[tuple[int, bytes]] = []
+        self._ahead: list[RequestRow] = []
 
     def __len__(self) -> int:
         return len(self._requests)
@@ -83,9 +79,9 @@ class Watches:
             return 0
         return next(iter(self._deadlines.values()))[0] if self._deadlines else None
 
-    def add(self, watches: Sequence[tuple[int, bytes]]) -> list[Response]:
+    def add(self, watches: Sequence[RequestRow]) -> list[ResponseRow]:
         """Register (token, query) pairs. Return error responses for the malformed ones."""
-        responses: list[Response] = []
+        responses: list[ResponseRow] = []
         for token, query in watches:
             try:
                 kind, arguments = decode_query(query)
@@ -94,14 +90,12 @@ class Watches:
                 self._requests[token] = WatchRequest(token, *arguments)
                 self._unchecked.add(token)
             except CodecError as error:
-                responses.append((token, _OK, encode_result(ResultCode.BAD_COMMAND, str(error))))
+                responses.append((token, ResponseStatus.OK, encode_result(ResultCode.BAD_COMMAND, str(error))))
         return responses
 
-    def cancel(self, tokens: Iterable[int]) -> list[Response]:
+    def cancel(self, tokens: Iterable[int]) -> list[ResponseRow]:
         """Remove the requests with these tokens, if any, and return a BUSY response for each."""
-        return [
-            (self._remove(token).token, int(ResponseStatus.BUSY), b"") for token in tokens if token in self._requests
-        ]
+        return [(self._remove(token).token, ResponseStatus.BUSY, b"") for token in tokens if token in self._requests]
 
     def observe(self, machine: StateMachine) -> None:
         """Take note of applied entries before the history can evict them. `answer` includes this."""
@@ -112,13 +106,13 @@ class Watches:
             idle = {token: (0, 0) for token in self._deadlines if self._requests[token].since <= self._seen}
             self._deadlines = {**idle, **self._deadlines, **idle}  # moves them to the front
 
-    def answer(self, machine: StateMachine, now_ms: int) -> list[Response]:
+    def answer(self, machine: StateMachine, now_ms: int) -> list[ResponseRow]:
         """Return responses for the requests that have matching changes or have timed out.
 
         The timeout frees the requests of disconnected clients. Live clients simply poll again.
         """
         self.observe(machine)
-        responses: list[Response] = []
+        responses: list[ResponseRow] = []
         added_bytes = machine.history.added_bytes
         bodies: dict[tuple[object, ...], bytes] = {}  # shared by identical queries; b"" means no changes yet
         left_bytes, left_changes = MAX_RESPONSE_BYTES, MAX_CHANGES
@@ -127,27 +121,28 @@ class Watches:
                 break
             token, changes_before = self._unchecked.first(), left_changes
             request = self._requests[token]
-            body = bodies.get(request[1:])
+            query = request.since, request.start, request.end, request.details
+            body = bodies.get(query)
             if body is None:
-                batch = machine.changes_since(*request[1:])
+                batch = machine.changes_since(*query)
                 is_empty = batch is not None and not batch.changes
                 scanned = max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
                 if is_empty and request.is_single_key:  # an unchanged key needs a fast scan, or none
                     scanned //= 16
                 left_changes -= max(scanned, len(batch.changes) if batch else 0)
                 is_idle = batch is not None and is_empty and batch.revision >= machine.revision
-                body = bodies[request[1:]] = b"" if is_idle else machine.encode_changes(batch)
+                body = bodies[query] = b"" if is_idle else machine.encode_changes(batch)
             units = CALL_UNITS + ROW_UNITS * (changes_before - left_changes) + len(body) // BYTES_PER_UNIT
             self._unchecked.charge(token, units)
             if body:
                 self._remove(token)
-                responses.append((token, _OK, body))
+                responses.append((token, ResponseStatus.OK, body))
                 left_bytes -= len(body)
             else:
                 self._wait(request, now_ms + WATCH_MS, added_bytes + PROGRESS_NOTIFY_BYTES)
-        return responses + self._answer_due(added_bytes, now_ms)
+        return responses + self._respond_to_due(added_bytes, now_ms)
 
-    def take_ahead(self) -> tuple[tuple[int, bytes], ...]:
+    def take_ahead(self) -> tuple[RequestRow, ...]:
         """Remove and return the (token, query) pairs of requests that timed out waiting for a future revision.
 
         They are retried as linearizable reads. If the revision is still missing then, this cluster never had it.
@@ -166,12 +161,12 @@ class Watches:
         self._by_key.clear()
         self._ranges.clear()
 
-    def dismiss(self, leader: str) -> list[Response]:
+    def dismiss(self, leader: str) -> list[ResponseRow]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
         tokens = list(self._requests)
         for waiting in (self._requests, self._unchecked, self._deadlines, self._by_key, self._ranges):
             waiting.clear()
-        return [(token, int(ResponseStatus.NOT_LEADER), leader.encode()) for token in tokens]
+        return [(token, ResponseStatus.NOT_LEADER, leader.encode()) for token in tokens]
 
     def _find_changed(self, machine: StateMachine) -> None:
         """Mark the requests that the latest changes may affect."""
@@ -229,7 +224,7 @@ class Watches:
     def _index_of(self, request: WatchRequest) -> tuple[dict[Any, dict[int, None]], object]:
         return (self._by_key, request.start) if request.is_single_key else (self._ranges, (request.start, request.end))
 
-    def _answer_due(self, added_bytes: int, now_ms: int) -> list[Response]:
+    def _respond_to_due(self, added_bytes: int, now_ms: int) -> list[ResponseRow]:
         """Respond to timed-out requests that there were no matching changes up to revision `_seen`."""
         due = []
         for token, (due_ms, due_bytes) in islice(self._deadlines.items(), MAX_PROGRESS_RESPONSES):
@@ -240,4 +235,4 @@ class Watches:
         requests = list(map(self._remove, due))
         self._ahead += [request.as_read() for request in requests if request.since > self._seen]
         body = encode_result(ResultCode.OK, (), self._seen)
-        return [(request.token, _OK, body) for request in requests if request.since <= self._seen]
+        return [(request.token, ResponseStatus.OK, body) for request in requests if request.since <= self._seen]

@@ -10,12 +10,14 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES, SMALL_BYTES, ResponseBuffer
+from zraft.actors.frontend.pending import Request
+from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES, ResponseBuffer
+from zraft.flow import limits
+from zraft.protocol.kinds import Effect
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort
 
-MIN_DEFERRED_BYTES = 1024  # a smaller response takes hardly more memory than its pending request
 RETRY_MS = 2  # libzmq does not report when it has sent a frame
 
 
@@ -52,12 +54,17 @@ class DeferredReads:
         self._reserved_total = 0
         self._unflushed_bytes = 0  # at most; the port counts only what it was given
 
-    def defer(self, connection: bytes, token: int, size: int) -> bool:
+    def defer(self, request: Request, size: int) -> bool:
         """Decide about a response. Return True if it must be discarded, in which case its request now waits."""
+        connection, token = request.connection, request.token
+        if size <= limits.SMALL_BYTES and token not in self.resumed:
+            return False
+        if request.kind.effect not in (Effect.READ, Effect.WATCH):
+            return False  # it cannot run again
         if self._unflushed_bytes > RESPONSE_FRAME_BYTES:
             self._unflushed_bytes = 0
             self._responses.flush()
-        if size > max(MIN_DEFERRED_BYTES, 2 * self._release(token)):  # a result may grow a little while it waits
+        if size > max(limits.SMALL_BYTES, 2 * self._release(token)):  # a result may grow a little while it waits
             self._resume_large()  # those that have been waiting come first
             self._resume_small(connection)
             if not self._has_room(connection, size):
@@ -84,7 +91,7 @@ class DeferredReads:
                 del queues[connection]
 
     def _queues_for(self, size: int) -> Queues:
-        return self._small if size <= SMALL_BYTES else self._large
+        return self._small if size <= limits.SMALL_UNSENT_BYTES else self._large
 
     def _resume_large(self) -> None:
         while self._large and self._total_bytes() < self._limit.total:

@@ -10,11 +10,12 @@ from typing import Any
 
 from zraft.actors.applier.actor import Applier
 from zraft.actors.consensus.actor import Consensus
-from zraft.actors.frontend.actor import COMMAND, WRITE, Frontend
+from zraft.actors.frontend.actor import Frontend
 from zraft.bus.actor import Actor
 from zraft.messages import Appended, Apply, Propose, Responses, Timestamps
 from zraft.node.profiling import stages
 from zraft.node.profiling.stages import Stages, Stopwatch
+from zraft.protocol.kinds import Effect
 from zraft.protocol.status import FrontendStatus
 from zraft.raft import Output, Write
 
@@ -43,7 +44,7 @@ class ProfiledFrontend(_Profiled, Frontend):
     def __init__(self, histograms: Stages, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.stages = histograms
-        self._answered: list[int] = []
+        self._responded: list[int] = []
         self.handlers[Timestamps] = lambda _, message: self.stages.add(message)
 
     def receive_frames(self, port: str, frames: list[tuple[bytes, bytes]]) -> None:
@@ -52,19 +53,19 @@ class ProfiledFrontend(_Profiled, Frontend):
         self.stopwatch.mark(stages.ARRIVED, self.write_tokens(), began_us)
 
     def on_responses(self, sender: str, message: Responses) -> None:
-        self._answered += self.stopwatch.mark(stages.ANSWERED, [token for token, _, _ in message.responses])
+        self._responded += self.stopwatch.mark(stages.ANSWERED, [token for token, _, _ in message.responses])
         super().on_responses(sender, message)
 
     def end_batch(self) -> None:
         self.stopwatch.mark(stages.PROPOSED, self.write_tokens())
         super().end_batch()
-        self.stopwatch.mark(stages.REPLIED, self._answered)
-        self._answered.clear()
+        self.stopwatch.mark(stages.REPLIED, self._responded)
+        self._responded.clear()
         self.stages.add(self.stopwatch.take())
 
     def write_tokens(self) -> list[int]:
         """Return the tokens of the writes in this batch."""
-        return [token for kind in (WRITE, COMMAND) for token, _ in self.gathered.get(kind, ())]
+        return [token for kind, group in self.gathered.items() if kind.effect is Effect.WRITE for token, _ in group]
 
     def status(self) -> FrontendStatus:
         return {**super().status(), "profile": {"every": self.stopwatch.every, **self.stages.report()}}

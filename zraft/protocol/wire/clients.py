@@ -1,4 +1,4 @@
-"""Requests and replies between clients and nodes. docs/PROTOCOL.md describes them.
+"""Requests and responses between clients and nodes. docs/PROTOCOL.md describes them.
 
 Frames from the network are validated field by field. A malformed frame raises `WireError`, and the caller drops and
 counts it. Each `unpack` function is the inverse of its `pack` function.
@@ -15,7 +15,7 @@ from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, unpac
 
 CLIENT_VERSION = 1
 MAX_REQUESTS_PER_FRAME = 1024
-WATCH_MS = 5_000  # a watch request is answered after this time even if nothing has changed
+WATCH_MS = 5_000  # a watch request gets a response after this time even if nothing has changed
 
 
 @direct_members
@@ -36,25 +36,43 @@ def cluster_text(cluster_id: int) -> str:
     return f"{cluster_id:016x}"
 
 
-class ResponseFrame(NamedTuple):
-    """A batch of (request id, ResponseStatus, body) items. The random `epoch` identifies the frontend's incarnation."""
+WireRequest = tuple[int, int, bytes]
+"""(request id, RequestKind, body), as msgpack decodes it. Making a record of each would double the cost of decoding."""
 
-    epoch: int
-    items: tuple[tuple[int, int, bytes], ...]
+WireResponse = tuple[int, int, bytes]
+"""(request id, ResponseStatus, body), likewise."""
+
+
+class Response(NamedTuple):
+    status: ResponseStatus
+    body: bytes = b""
+
+
+class ResponseFrame(NamedTuple):
+    frontend_id: int  # random, and different in each incarnation of the frontend
+    items: tuple[WireResponse, ...]
+
+
+class Chunk(NamedTuple):
+    """The response to SNAPSHOT: the data at `offset` of snapshot `index`, whose total length is `size`."""
+
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    offset: int
+    size: int
+    data: bytes
 
 
 def pack_chunk(index: int, offset: int, size: int, data: bytes) -> bytes:
-    """Encode a SNAPSHOT response: the chunk at `offset` of snapshot `index`, whose total length is `size`."""
+    """Encode the fields of a `Chunk`."""
     return Packer().pack((index, offset, size, data))
 
 
-def unpack_chunk(body: bytes) -> tuple[int, int, int, bytes]:
+def unpack_chunk(body: bytes) -> Chunk:
     """Decode and validate a snapshot chunk. Raises WireError."""
     fields = unpack_value(body)
     if type(fields) is not tuple or tuple(map(type, fields)) != (int, int, int, bytes) or min(fields[:3]) < 0:
         raise WireError("malformed snapshot chunk")
-    index, offset, size, data = fields
-    return index, offset, size, data
+    return Chunk(*fields)
 
 
 class TermReport(NamedTuple):
@@ -121,27 +139,27 @@ def split_condition(body: bytes) -> tuple[Condition, bytes]:
     return Condition(*fields), body[end:]
 
 
-def pack_requests(items: Sequence[tuple[int, int, bytes]]) -> bytes:
+def pack_requests(items: Sequence[WireRequest]) -> bytes:
     """Encode [version, [[request id, RequestKind, body], ...]]."""
     return Packer().pack((CLIENT_VERSION, items))
 
 
-def unpack_requests(frame: bytes) -> tuple[tuple[int, int, bytes], ...]:
+def unpack_requests(frame: bytes) -> Sequence[WireRequest]:
     """Decode and validate a request frame. Raises WireError."""
     fields = _client_fields(frame, 2)
-    items: tuple[tuple[int, int, bytes], ...] = fields[1]
+    items: Sequence[WireRequest] = fields[1]
     if len(items) > MAX_REQUESTS_PER_FRAME:
         raise WireError(f"{len(items)} requests in a frame (at most {MAX_REQUESTS_PER_FRAME})")
     return items
 
 
-def pack_responses(epoch: int, items: Sequence[tuple[int, int, bytes]]) -> bytes:
-    """Encode [version, epoch, [[request id, ResponseStatus, body], ...]]."""
-    return Packer().pack((CLIENT_VERSION, epoch, items))
+def pack_responses(frontend_id: int, items: Sequence[WireResponse]) -> bytes:
+    """Encode [version, frontend id, [[request id, ResponseStatus, body], ...]]."""
+    return Packer().pack((CLIENT_VERSION, frontend_id, items))
 
 
 def unpack_responses(frame: bytes) -> ResponseFrame:
-    """Decode and validate a reply frame. Raises WireError."""
+    """Decode and validate a response frame. Raises WireError."""
     fields = _client_fields(frame, 3)
     if type(fields[1]) is not int:
         raise WireError("a client frame with invalid fields")

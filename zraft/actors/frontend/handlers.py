@@ -1,0 +1,170 @@
+"""One handler for each kind of request. The frontend calls it once the request is authorized and admitted.
+
+A handler returns a response, or a message for the first of the kind's `receivers`, which responds later. Commands,
+reads and watches are forwarded in groups, so their handlers get all requests of a group at once.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from zraft.actors.frontend.pending import Request
+from zraft.errors import InvalidRequest
+from zraft.flow.limits import BACKUP_CHUNK_BYTES
+from zraft.messages import (
+    ChangeMembers,
+    FaultRequest,
+    Propose,
+    Read,
+    ReadAt,
+    ReadInTerm,
+    ReadSnapshot,
+    RequestRow,
+    TakeSnapshot,
+    TermRequest,
+    TransferLeadership,
+    Watch,
+)
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
+from zraft.protocol.limits import MAX_SIGNED
+from zraft.protocol.wire.clients import Response, ResponseStatus
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class NodeInfo:
+    """What handlers know about their node.
+
+    Attributes:
+        parse_fault: Parses a client's JSON into a fault request, or raises InvalidRequest. None disables faults.
+        gather_status: Collects the status of all actors, and then responds to the request.
+        endpoints: The members' client addresses, as JSON.
+        backup_ms: When a client last reported a stored backup.
+    """
+
+    name: str
+    parse_fault: Callable[[bytes], FaultRequest] | None
+    gather_status: Callable[[Request], None]
+    endpoints: bytes = b"[]"
+    backup_ms: int | None = None
+
+
+Group = tuple[RequestRow, ...]
+Message = tuple[object, ...]
+Handler = TypeVar("Handler")
+
+HANDLERS: dict[RequestKind, Callable[[NodeInfo, Request], Response | Message | None]] = {}
+"""These handlers may also raise InvalidRequest."""
+GROUP_HANDLERS: dict[RequestKind, Callable[[Group], Message]] = {}
+
+
+def _handles(kind: RequestKind, table: dict[RequestKind, Handler]) -> Callable[[Handler], Handler]:
+    return lambda handler: table.setdefault(kind, handler)
+
+
+@_handles(RequestKind.WRITE, GROUP_HANDLERS)
+def _write(group: Group) -> Propose:
+    return Propose(group, LEVEL_1)
+
+
+@_handles(RequestKind.COMMAND, GROUP_HANDLERS)
+def _command(group: Group) -> Propose:
+    return Propose(group, LEVEL_2)
+
+
+@_handles(RequestKind.READ, GROUP_HANDLERS)
+def _read(group: Group) -> Read:
+    return Read(group)
+
+
+@_handles(RequestKind.READ_IN_TERM, GROUP_HANDLERS)
+def _read_in_term(group: Group) -> ReadInTerm:
+    return ReadInTerm(group)
+
+
+@_handles(RequestKind.READ_HERE, GROUP_HANDLERS)
+def _read_here(group: Group) -> ReadAt:
+    return ReadAt(0, group)
+
+
+@_handles(RequestKind.TERM, GROUP_HANDLERS)
+def _term(group: Group) -> TermRequest:
+    return TermRequest(tuple(token for token, _ in group))
+
+
+@_handles(RequestKind.WATCH, GROUP_HANDLERS)
+def _watch(group: Group) -> Watch:
+    return Watch(group)
+
+
+@_handles(RequestKind.PING, HANDLERS)
+def _ping(node: NodeInfo, request: Request) -> Response:
+    return Response(ResponseStatus.OK)
+
+
+@_handles(RequestKind.ENDPOINTS, HANDLERS)
+def _endpoints(node: NodeInfo, request: Request) -> Response:
+    return Response(ResponseStatus.OK, node.endpoints)
+
+
+@_handles(RequestKind.STATUS, HANDLERS)
+def _status(node: NodeInfo, request: Request) -> None:
+    node.gather_status(request)
+
+
+@_handles(RequestKind.MEMBERS, HANDLERS)
+def _members(node: NodeInfo, request: Request) -> ChangeMembers:
+    return ChangeMembers(request.token, request.body)
+
+
+@_handles(RequestKind.TRANSFER, HANDLERS)
+def _transfer(node: NodeInfo, request: Request) -> TransferLeadership:
+    try:
+        return TransferLeadership(request.token, request.body.decode())
+    except UnicodeDecodeError:
+        raise InvalidRequest("the node ID must be valid UTF-8") from None
+
+
+@_handles(RequestKind.CHAOS, HANDLERS)
+def _chaos(node: NodeInfo, request: Request) -> Response | FaultRequest:
+    if node.parse_fault is not None:
+        return node.parse_fault(request.body)._replace(token=request.token)
+    log.warning("chaos refused: %s", request.body[:200])
+    text = f"{node.name} accepts no injected faults: its config does not say 'chaos: true'"
+    return Response(ResponseStatus.REFUSED, text.encode())
+
+
+@_handles(RequestKind.COMPACT, HANDLERS)
+def _compact(node: NodeInfo, request: Request) -> TakeSnapshot:
+    (revision,) = _integers(request.body, "revision")
+    return TakeSnapshot(request.token, revision)
+
+
+@_handles(RequestKind.SNAPSHOT, HANDLERS)
+def _snapshot(node: NodeInfo, request: Request) -> ReadSnapshot:
+    index, offset = _integers(request.body, "index", "offset")
+    return ReadSnapshot(str(request.token), index, offset, BACKUP_CHUNK_BYTES)
+
+
+@_handles(RequestKind.BACKUP_SAVED, HANDLERS)
+def _backup_saved(node: NodeInfo, request: Request) -> Response:
+    node.backup_ms = request.arrived_ms  # need not be durable, because the alert uses the metric's history
+    return Response(ResponseStatus.OK)
+
+
+def _integers(body: bytes, *names: str) -> list[int]:
+    """Return these fields of a JSON object."""
+    try:
+        fields = json.loads(body)
+        values = [fields[name] for name in names]
+    except (ValueError, KeyError, TypeError, RecursionError):
+        values = []
+    if not values or not all(type(value) is int and 0 <= value <= MAX_SIGNED for value in values):
+        raise InvalidRequest(f"expected a JSON object with non-negative integer {' and '.join(names)}")
+    return values

@@ -1,0 +1,63 @@
+"""Bounds the memory that a node spends on clients: for pending requests, and for responses that are not sent yet."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from zraft.flow import limits
+
+
+@dataclass(slots=True)
+class _Share:
+    count: int = 0
+    size_bytes: int = 0
+
+
+_NO_SHARE = _Share()
+
+
+class PendingLimit:
+    """The number and size of pending requests, in total and by connection."""
+
+    def __init__(self, max_count: int, max_bytes: int, max_per_connection: int | None = None) -> None:
+        self._max_count, self._max_bytes = max_count, max_bytes
+        self._max_per_connection = max_per_connection or max_count
+        self.count = self.size_bytes = 0
+        self.by_connection: dict[bytes, _Share] = {}
+
+    def has_room(self, connection: bytes, size: int) -> bool:
+        share = self.by_connection.get(connection, _NO_SHARE)
+        if share.count >= min(self._max_per_connection, limits.SHARE_OF_FREE * (self._max_count - self.count)):
+            return False
+        free_bytes = self._max_bytes - self.size_bytes
+        return size <= limits.SMALL_BYTES or share.size_bytes < limits.SHARE_OF_FREE * free_bytes
+
+    def change(self, connection: bytes, count: int, size: int) -> None:
+        """Add requests, or remove them if `count` and `size` are negative."""
+        self.count += count
+        self.size_bytes += size
+        share = self.by_connection.get(connection) or self.by_connection.setdefault(connection, _Share())
+        share.count += count
+        share.size_bytes += size
+        if not share.count:
+            del self.by_connection[connection]
+
+
+class UnsentLimit(NamedTuple):
+    """A limit on the responses that have not reached the network yet, in bytes."""
+
+    total: int
+    per_connection: int = limits.MAX_UNSENT_PER_CONNECTION
+
+    def has_room(self, size: int, own_bytes: int, total_bytes: int) -> bool:
+        """Return whether a connection that holds `own_bytes` of `total_bytes` may add a response.
+
+        It may hold no more than is still free, so a few slow readers always leave room for the others.
+        """
+        free_bytes = self.total - total_bytes
+        return own_bytes + size <= limits.SMALL_UNSENT_BYTES or own_bytes < min(self.per_connection, free_bytes)
+
+    def for_reads(self) -> UnsentLimit:
+        """Reads wait beyond this. The rest is for the last frame and the results of writes, which cannot run again."""
+        return UnsentLimit(self.total * 3 // 8, self.per_connection * 3 // 8)

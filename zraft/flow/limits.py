@@ -1,0 +1,92 @@
+"""The limits of overload control, in the order in which a write meets them, and the relations between them.
+
+They are local to a client or a node, so they may change in any release. Replicated limits are in `protocol.limits`.
+Costs are in the work units of `costs`. docs/ARCHITECTURE.md names the test that fails without each limit.
+"""
+
+from __future__ import annotations
+
+from zraft.flow.costs import COMMAND_UNITS, ENTRY_UNITS, LOGGED_BYTES_PER_UNIT, SCAN_UNITS
+from zraft.protocol.limits import MAX_CACHED_RESULTS, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
+from zraft.protocol.wire.values import MAX_FRAME_BYTES
+
+KIB, MIB = 1024, 1024 * 1024
+
+# ---- the client: further requests wait in the client -------------------------------------------------------------
+
+MAX_IN_FLIGHT = 4096  # requests to one node, and sequence numbers above the oldest unfinished write of a session
+RENEWAL_RESERVE = 512  # lease renewals may exceed that by this many, so that bulk writes cannot delay them
+MAX_IN_FLIGHT_BYTES = 3 * MIB  # the largest `ByteWindow`
+SMALL_BYTES = KIB
+"""Smaller requests and responses are limited only by their number, so that large ones cannot lock them out."""
+
+# ---- the client port: the connection is closed -------------------------------------------------------------------
+
+MAX_UNREAD_BYTES = 64 * MIB  # of all connections together, unless the node has memory to spare
+MAX_UNREAD_PER_CONNECTION = 128 * MIB
+
+# ---- admission: the request is rejected with BUSY ----------------------------------------------------------------
+
+MAX_REQUEST_BYTES = 3_200_000  # a larger one is INVALID
+MAX_PENDING, MAX_PENDING_BYTES = 100_000, 64 * MIB
+MAX_WATCHES, MAX_WATCHES_BYTES = 62_500, 64 * MIB
+MAX_CONTROL, MAX_CONTROL_BYTES = 10_000, 8 * MIB
+MAX_PENDING_PER_CONNECTION = 2 * MAX_IN_FLIGHT  # allows for retries; it does not apply to watches and control requests
+SHARE_OF_FREE = 4
+"""A connection may hold this many times what is still free. One connection can thus use 80% of a limit, several
+converge on equal shares, and some room remains for a newcomer."""
+BACKUP_CHUNK_BYTES = 256 * KIB
+OVERDUE_MS = 5_000  # by now a client has resent its request or timed out
+
+# ---- scheduling: the command waits in the frontend ---------------------------------------------------------------
+
+LIGHT_COST, LIGHT_RENEWAL_COST = 1_800, 20_000  # a lane with no more outstanding bypasses the window
+MIN_WRITE_WINDOW, MAX_WRITE_WINDOW = 20_000, 2_500_000  # about 0.25 and 32 MiB
+MAX_WRITE_QUEUING_MS = 15
+WRITE_QUANTUM = 10_000
+"""A lane's share of each round of the queue. Its first command goes in the next round whatever it costs, because many
+ranges are small: one scan must not wait until every other connection has had the share of a large one."""
+MIN_IN_PROGRESS, FULL_GROUP, MAX_GROUP_DELAY_MS = 4, 128, 2  # see `GroupCommit`
+
+# ---- the bus and the log: a leader responds BUSY, and a follower discards what it receives -----------------------
+
+CREDIT_MESSAGES, CREDIT_BYTES = 4096, 64 * MIB  # of one thread at one mailbox
+MAX_TAIL_BYTES = 128 * MIB  # entries in memory; more means that the disk or the state machine cannot keep up
+
+# ---- replication and applying: entries wait in the log -----------------------------------------------------------
+
+MAX_PEER_MESSAGES = 64  # in flight to one follower
+MIN_PEER_WINDOW, INITIAL_PEER_WINDOW, MAX_PEER_WINDOW = 16 * KIB, 256 * KIB, 8 * MIB
+MAX_PEER_QUEUING_MS = 100
+MIN_PEER_ENTRY_BYTES = 512 * KIB  # entries that may be in flight on any link; new writes must wait for these anyway
+LARGE_MESSAGE_BYTES = 64 * KIB  # larger messages are split into parts
+MIN_PART_WINDOW = 64 * KIB
+MAX_APPLYING_RUNS = 16  # runs of entries that are delivered to the applier but not yet applied
+
+# ---- the applier: a read waits in a fair queue -------------------------------------------------------------------
+
+MAX_LONG_READS = 8  # in progress; it bounds their memory, because queued reads hold only their query
+
+# ---- responses: a read waits and runs again, and any other response is replaced by UNKNOWN -----------------------
+
+MIN_UNSENT_BYTES, MAX_UNSENT_BYTES = 64 * MIB, 256 * MIB  # of all connections together, depending on the node's memory
+MAX_UNSENT_PER_CONNECTION = 32 * MIB
+SMALL_UNSENT_BYTES = 16 * KIB  # any connection may hold this much, so that small responses never wait for large ones
+
+# ---- relations ---------------------------------------------------------------------------------------------------
+
+# Each command is within its window of the acknowledgment that it carries, so no reordering overflows the node's cache.
+assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_CACHED_RESULTS
+# One well-behaved client is neither rejected nor disconnected.
+assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_PENDING_PER_CONNECTION < MAX_PENDING
+assert min(MAX_PENDING_BYTES, MAX_UNREAD_BYTES) > MAX_IN_FLIGHT_BYTES + MAX_REQUEST_BYTES + MAX_IN_FLIGHT * SMALL_BYTES
+# The largest compare-and-set fits in a request, and a request in a frame and in every budget that it passes.
+assert MAX_KEY_BYTES + 2 * MAX_LARGE_VALUE_BYTES < MAX_REQUEST_BYTES < MAX_FRAME_BYTES <= MAX_CONTROL_BYTES
+# A light client may have ten small writes outstanding, but never a scan.
+assert 10 * (ENTRY_UNITS + COMMAND_UNITS) <= LIGHT_COST < LIGHT_RENEWAL_COST <= MIN_WRITE_WINDOW < SCAN_UNITS
+# The write window acts first, so the bus and the log reject commands only if an actor is stuck.
+assert MAX_WRITE_WINDOW * LOGGED_BYTES_PER_UNIT + MAX_REQUEST_BYTES < CREDIT_BYTES < MAX_TAIL_BYTES
+# A follower that keeps up has credit for all that its leader sends.
+assert MIN_PEER_ENTRY_BYTES < MAX_PEER_WINDOW < CREDIT_BYTES and MAX_PEER_MESSAGES < CREDIT_MESSAGES
+# A slow reader leaves room for the others.
+assert MAX_FRAME_BYTES < MAX_UNSENT_PER_CONNECTION <= MIN_UNSENT_BYTES // 2
