@@ -6,11 +6,11 @@ import logging
 from typing import TYPE_CHECKING
 
 from zraft.bus.actor import Actor, Context
-from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
+from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, InboundFrame, NodeFound, Outbound, WhoAreYou
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.status import TransportStatus
-from zraft.protocol.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, PartReceiver, PartSender
+from zraft.protocol.wire.parts import LEVEL_WITH_PARTS, Part, PartReceiver, PartSender, needs_parts
 from zraft.protocol.wire.peers import (
     EntriesCache,
     PeerFrame,
@@ -60,9 +60,9 @@ class Transport(Actor):
         # moved, so responses go to both addresses.
         self.alternate_addresses: dict[str, str] = {}
         self.outbound: dict[tuple[str, int, bool], list[bytes]] = {}  # by (peer, store id as in Outbound, is bulky)
-        self.inbound: list[tuple[str, int, int, tuple[bytes, ...]]] = []
-        self.sending: dict[str, PartSender] = {}  # by peer, created for its first large message
-        self.receiving = PartReceiver()
+        self.inbound: list[InboundFrame] = []
+        self.part_senders: dict[str, PartSender] = {}  # by peer, created for its first large message
+        self.part_receiver = PartReceiver()
         self.pending_acks: dict[tuple[str, int], int] = {}  # (peer, its store id) -> the last part that has arrived
         self.levels: dict[str, int] = {}  # the feature levels of other nodes, as reported to consensus
         self.new_levels: list[tuple[str, int]] = []
@@ -73,19 +73,21 @@ class Transport(Actor):
             "peer_dropped_out": 0,
         }
         self.frames_from: dict[str, int] = {}  # only for peers, so that unknown senders cannot grow it
-        self.refused: set[str] = set()  # warnings that have already been logged
-        self.handlers |= {Outbound: self.on_outbound, Identity: self.on_identity, FindNode: self.on_find_node}
+        self.warned: set[str] = set()
+        self.handle(Outbound, self.on_outbound)
+        self.handle(Identity, self.on_identity)
+        self.handle(FindNode, self.on_find_node)
 
     def on_identity(self, sender: str, message: Identity) -> None:
         for peer, ids in self.identity.peers.items():
             if message.peers.get(peer) != ids:
-                self.sending.pop(peer, None)  # the queued data was meant for the peer's previous store
+                self.part_senders.pop(peer, None)  # the queued data was meant for the peer's previous store
         self.identity = message
         self.frames_from = {peer: self.frames_from.get(peer, 0) for peer in message.peers}
         self.alternate_addresses.clear()
         # After a restart, consensus assumes that every node supports only level 1.
         self.new_levels += [(node, level) for node, level in self.levels.items() if level > LEVEL_1]
-        known = {address for address, _ in message.peers.values()}
+        known = {peer.address for peer in message.peers.values()}
         self.temporary_links = {
             name: address
             for name, address in self.temporary_links.items()
@@ -94,7 +96,7 @@ class Transport(Actor):
         self.connect()
 
     def connect(self) -> None:
-        peers = {node: address for node, (address, _) in self.identity.peers.items()}
+        peers = {node: peer.address for node, peer in self.identity.peers.items()}
         self.port.set_peers({**self.temporary_links, **peers})
 
     def link_temporarily(self, name: str, address: str) -> None:
@@ -122,7 +124,7 @@ class Transport(Actor):
             try:
                 frame = unpack_peer_frame(data)
             except WireError as error:
-                self.refuse("an unknown sender", str(error))
+                self.drop("an unknown sender", str(error))
                 continue
             identity = self.identity
             peer = identity.peers.get(frame.sender)
@@ -130,18 +132,18 @@ class Transport(Actor):
                 if not frame.receiver:
                     self.on_introduction(frame)
                     continue
-                why = self.why_refused(frame)
+                why = self.why_dropped(frame)
                 if why:
-                    self.refuse(frame.sender, why)
+                    self.drop(frame.sender, why)
                     continue
             if peer is None:
                 self.link_temporarily(frame.sender, frame.address)
-            elif frame.store_id != peer[1]:
+            elif frame.store_id != peer.store_id:
                 self.alternate_addresses[frame.sender] = frame.address
-                if frame.address != peer[0]:
+                if frame.address != peer.address:
                     self.link_temporarily(frame.address, frame.address)
             if frame.level != self.levels.get(frame.sender):
-                self.sending.pop(frame.sender, None)  # the peer's new version may not support multipart messages
+                self.part_senders.pop(frame.sender, None)  # the peer's new version may not support multipart messages
                 self.levels[frame.sender] = frame.level
                 self.new_levels.append((frame.sender, frame.level))
             self.counts["peer_frames_in"] += 1
@@ -149,20 +151,21 @@ class Transport(Actor):
                 self.frames_from[frame.sender] += 1
             bodies = self.receive_part(frame) if frame.part else frame.bodies
             if bodies:
-                self.inbound.append((frame.sender, frame.store_id, frame.receiver_store_id, bodies))
+                self.inbound.append(InboundFrame(frame.sender, frame.store_id, frame.receiver_store_id, bodies))
 
     def receive_part(self, frame: PeerFrame) -> tuple[bytes, ...]:
         """Handle a part of a large message, or its acknowledgment. Return the message once it is complete."""
         if not frame.bodies:
-            if frame.sender in self.sending:
-                self.sending[frame.sender].acknowledged(frame.part[0], self.context.now_ms())
+            (number,) = frame.part
+            if frame.sender in self.part_senders:
+                self.part_senders[frame.sender].acknowledged(number, self.context.now_ms())
             return ()
         number, offset, size = frame.part
         self.pending_acks[frame.sender, frame.store_id] = number
-        body = self.receiving.add(frame.sender, Part(number, offset, size, frame.bodies[0]))
+        body = self.part_receiver.add(frame.sender, Part(number, offset, size, frame.bodies[0]))
         return () if body is None else (body,)
 
-    def why_refused(self, frame: PeerFrame) -> str:
+    def why_dropped(self, frame: PeerFrame) -> str:
         """Return the reason to drop a frame, or "" if it is from this cluster and addressed to this node."""
         identity = self.identity
         if frame.receiver != self.node:
@@ -193,12 +196,12 @@ class Transport(Actor):
         is_ours = frame.cluster_id == identity.cluster_id or frame.receiver_store_id == identity.store_id
         return "" if is_ours else "the sender is not a member of this cluster"
 
-    def refuse(self, sender: str, why: str) -> None:
+    def drop(self, sender: str, why: str) -> None:
         """Drop and count a frame, and log each reason once."""
         self.counts["peer_dropped_in"] += 1
         text = f"a frame from {sender[:80]!r} was dropped: {why}"
-        if text not in self.refused and len(self.refused) < 100:
-            self.refused.add(text)
+        if text not in self.warned and len(self.warned) < 100:
+            self.warned.add(text)
             log.warning("%s", text)
 
     # --- identity probes
@@ -221,7 +224,7 @@ class Transport(Actor):
             try:
                 message = unpack_peer(body)
             except WireError as error:
-                self.refuse(frame.sender, str(error))
+                self.drop(frame.sender, str(error))
                 continue
             if type(message) is WhoAreYou:
                 self.introduce(frame.address, IAm(message.address, self.identity.waiting, self.own.client))
@@ -241,11 +244,7 @@ class Transport(Actor):
         if self.outbound:
             outbound, self.outbound = self.outbound, {}
             for (peer, store_id, bulky), bodies in outbound.items():
-                sending = self.sending.get(peer) if bulky else None
-                has_to_wait = sending is not None and not sending.is_done
-                if (has_to_wait or bulky and max(map(len, bodies)) > LARGE_BYTES) and self.queue_multipart(
-                    peer, bodies
-                ):
+                if bulky and self.queue_multipart(peer, bodies):
                     continue
                 self.context.kill_point()
                 is_one_frame = len(bodies) == 1 or sum(map(len, bodies)) <= MAX_BODIES_BYTES
@@ -256,36 +255,37 @@ class Transport(Actor):
             for (peer, store_id), number in pending_acks.items():
                 self.context.kill_point()
                 self.send_frame(peer, store_id, False, (), (number,))
-        for peer, sending in self.sending.items():
-            if sending.is_done:
+        for peer, sender in self.part_senders.items():
+            if sender.is_done:
                 continue
-            for part in sending.next_parts(self.context.now_ms()):
+            for part in sender.next_parts(self.context.now_ms()):
                 self.context.kill_point()
-                if not self.send_frame(peer, 0, True, (part.data,), part[:3]):
-                    sending.lose()
+                if not self.send_frame(peer, 0, True, (part.data,), (part.number, part.offset, part.size)):
+                    sender.lose()
                     break
 
     def queue_multipart(self, peer: str, bodies: list[bytes]) -> bool:
-        """Queue messages in `PartSender` if they need splitting or must follow one that does. Return True if queued."""
+        """Queue messages if they need splitting or must follow one that does. Return True if they were queued."""
         if self.levels.get(peer, LEVEL_1) < LEVEL_WITH_PARTS:
             return False
-        if peer not in self.sending:
-            self.sending[peer] = PartSender(self.context.rng)
-        return self.sending[peer].add(bodies)
+        if peer not in self.part_senders and needs_parts(bodies):
+            self.part_senders[peer] = PartSender(self.context.rng)
+        return peer in self.part_senders and self.part_senders[peer].add(bodies)
 
     def send_frame(
         self, peer: str, store_id: int, bulky: bool, bodies: tuple[bytes, ...], part: tuple[int, ...] = ()
     ) -> bool:
         """Send a frame and return whether a connection accepted it.
 
-        See `Outbound` for `store_id` and `PeerFrame` for `part`.
+        See `OutboundBody` for `store_id` and `PeerFrame` for `part`.
         """
         identity = self.identity
         if not identity.store_id:  # as in receive_frames
             self.counts["peer_dropped_out"] += 1
             return False
         alternate = self.alternate_addresses.get(peer) if store_id else None
-        store_id = store_id or identity.peers.get(peer, ("", 0))[1]
+        if not store_id and peer in identity.peers:
+            store_id = identity.peers[peer].store_id
         if store_id == VACANT and identity.cluster_id != identity.provisional_id:
             return False  # the peer would reject the frame as coming from another cluster
         own = (identity.cluster_id, self.node, identity.store_id, self.own.peer)

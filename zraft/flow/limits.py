@@ -60,7 +60,7 @@ MIN_PEER_WINDOW, INITIAL_PEER_WINDOW, MAX_PEER_WINDOW = 16 * KIB, 256 * KIB, 8 *
 MAX_PEER_QUEUING_MS = 100
 MIN_PEER_ENTRY_BYTES = 512 * KIB  # entries that may be in flight on any link; new writes must wait for these anyway
 LARGE_MESSAGE_BYTES = 64 * KIB  # larger messages are split into parts
-MIN_PART_WINDOW = 64 * KIB
+MIN_PART_WINDOW = 64 * KIB  # parts that may be in flight however slow the link is
 MAX_APPLYING_RUNS = 16  # runs of entries that are delivered to the applier but not yet applied
 
 # ---- the applier: a read waits in a fair queue -------------------------------------------------------------------

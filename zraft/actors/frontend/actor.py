@@ -109,14 +109,12 @@ class Frontend(Actor):
             "client_requests": 0,
             "client_refused": 0,
         }
-        self.handlers |= {
-            Responses: self.on_responses,
-            Endpoints: self.on_endpoints,
-            StatusResponse: self.statuses.on_status_response,
-            Stalled: self.on_stalled,
-            SnapshotRead: self.on_snapshot_read,
-            AccessListUpdate: self.on_access_list,
-        }
+        self.handle(Responses, self.on_responses)
+        self.handle(Endpoints, self.on_endpoints)
+        self.handle(StatusResponse, self.statuses.on_status_response)
+        self.handle(Stalled, self.on_stalled)
+        self.handle(SnapshotRead, self.on_snapshot_read)
+        self.handle(AccessListUpdate, self.on_access_list)
 
     # --- from clients
 

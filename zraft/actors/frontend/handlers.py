@@ -16,6 +16,7 @@ from zraft.actors.frontend.pending import Request
 from zraft.errors import InvalidRequest
 from zraft.flow.limits import BACKUP_CHUNK_BYTES
 from zraft.messages import (
+    BusMessage,
     ChangeMembers,
     FaultRequest,
     Propose,
@@ -56,12 +57,11 @@ class NodeInfo:
 
 
 Group = tuple[RequestRow, ...]
-Message = tuple[object, ...]
 Handler = TypeVar("Handler")
 
-HANDLERS: dict[RequestKind, Callable[[NodeInfo, Request], Response | Message | None]] = {}
+HANDLERS: dict[RequestKind, Callable[[NodeInfo, Request], Response | BusMessage | None]] = {}
 """These handlers may also raise InvalidRequest."""
-GROUP_HANDLERS: dict[RequestKind, Callable[[Group], Message]] = {}
+GROUP_HANDLERS: dict[RequestKind, Callable[[Group], BusMessage]] = {}
 
 
 def _handles(kind: RequestKind, table: dict[RequestKind, Handler]) -> Callable[[Handler], Handler]:

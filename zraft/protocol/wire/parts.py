@@ -12,12 +12,11 @@ from collections.abc import Iterator
 from random import Random
 from typing import NamedTuple
 
+from zraft.flow import limits
 from zraft.protocol.levels import LEVEL_2
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
-LARGE_BYTES = 64 * 1024  # larger messages are split into parts
-MIN_WINDOW_BYTES = 64 * 1024  # may always be in flight, however slow the link is
 PERIOD_MS = 200
 LEVEL_WITH_PARTS = LEVEL_2  # older nodes cannot reassemble parts
 PROBE_AFTER_MS = 500  # probe for lost parts after this long without an acknowledgment
@@ -30,6 +29,10 @@ class Part(NamedTuple):
     offset: int
     size: int  # of the whole message in bytes
     data: bytes
+
+
+def needs_parts(bodies: list[bytes]) -> bool:
+    return max(map(len, bodies)) > limits.LARGE_MESSAGE_BYTES
 
 
 class PartSender:
@@ -51,7 +54,7 @@ class PartSender:
 
     def add(self, bodies: list[bytes]) -> bool:
         """Queue the messages if any is large or the queue is not empty. Return whether they were queued."""
-        if not self._waiting and max(map(len, bodies)) <= LARGE_BYTES:
+        if not self._waiting and not needs_parts(bodies):
             return False
         self._waiting += bodies
         self.is_done = False
@@ -67,7 +70,7 @@ class PartSender:
             yield Part(self._number, 0, 0, b"")
         while self._recent and self._recent[0][0] <= now_ms - PERIOD_MS:
             self._recent.popleft()
-        window_bytes = MIN_WINDOW_BYTES + sum(size for _, size in self._recent)
+        window_bytes = limits.MIN_PART_WINDOW + sum(size for _, size in self._recent)
         while self._waiting and self._number - self._acknowledged < window_bytes:
             body, offset = self._waiting[0], self._offset
             data = body[offset : offset + window_bytes // 4]
