@@ -38,7 +38,7 @@ assert not os.path.exists("/proc/self") and not hasattr(socket, "SOCK_NONBLOCK")
 with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
     manager.bind("notify")
     os.environ["NOTIFY_SOCKET"] = os.path.abspath("notify")
-    from zraft.system.service_manager import find_notifier
+    from zraft.system.systemd import find_notifier
     find_notifier()("READY=1")
     assert manager.recv(100) == b"READY=1"
 

@@ -20,7 +20,7 @@ from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, chec
 from zraft.client.credentials import find_credentials
 from zraft.node.config import load_config
 from zraft.node.logs import handler_for
-from zraft.system import journal
+from zraft.system import systemd
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
@@ -187,7 +187,7 @@ def cli(
 
     def on_ready() -> None:
         line = f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}"
-        echo(journal.for_stream(sys.stderr, line, logging.INFO), err=True)
+        echo(systemd.for_stream(sys.stderr, line, logging.INFO), err=True)
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler_for(sys.stderr)])
     log = logging.getLogger("zraft.etcd")

@@ -17,7 +17,7 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, check_reload, session_options
-from zraft.system import journal
+from zraft.system import systemd
 from zraft.system.platforms import require_unix
 
 PROGRAM = "zraft-web"
@@ -90,7 +90,7 @@ def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host
 
     def on_reload() -> None:
         level, outcome = check_reload(session, endpoints)
-        echo(journal.for_stream(sys.stderr, f"{PROGRAM}: {outcome}", level), err=True)
+        echo(systemd.for_stream(sys.stderr, f"{PROGRAM}: {outcome}", level), err=True)
 
     try:
         asyncio.run(serve(endpoints, session.timeout, policy, host, listen.port or 0, on_ready, on_reload))

@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from zraft.diagnosis.divergence import describe_divergence
 from zraft.diagnosis.survivors import NO_CLUSTER_ID, describe_choice, survivors_of_lost_quorum
-from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_error
+from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_divergence, describe_error
 
 CAUGHT_UP_MS = 2_000
 """A node has caught up once it gets what the leader has committed within this time."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from zraft.diagnosis.view import ClusterView, Report, holds_only_a_backup
+from zraft.protocol.rejections import Reason, classify
 
 NO_CLUSTER_ID = "0" * 16
 
@@ -62,7 +63,7 @@ def is_running(report: Report, cluster_id: str | None) -> bool:
     if report.get("error"):
         # Only these two errors mean that nothing is listening. A node that rejects the credentials is running.
         _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-        return bool(why) and not why.startswith(("cannot be reached", "cannot be resolved"))
+        return bool(why) and classify(why) not in (Reason.UNREACHABLE, Reason.UNRESOLVED)
     if report.get("role") in ("damaged", "removed"):
         return False
     return bool(report.get("cluster_id", cluster_id) == cluster_id)

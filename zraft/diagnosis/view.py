@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
+
+from zraft.protocol.rejections import Reason, classify
 
 Report = Mapping[str, Any]
 """A node's status or, if the node did not respond, its `endpoint` and an `error`. Any field may be missing."""
@@ -79,4 +82,26 @@ def most_authoritative(reports: Sequence[Report]) -> Report | None:
 def describe_error(report: Report) -> str:
     """Describe the `error` in a node's status, as a phrase that follows the node's name."""
     _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-    return NO_RESPONSE if why in ("", "cannot be reached", "does not respond") else why
+    return NO_RESPONSE if not why or classify(why) in (Reason.UNREACHABLE, Reason.NO_RESPONSE) else why
+
+
+def describe_divergence(statuses: Iterable[Report]) -> str:
+    """Describe the latest log index at which nodes of one cluster had different states, or return "" if none did."""
+    nodes: dict[tuple[int, str], dict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
+    for status in statuses:
+        for index, state_hash in _samples(status):
+            if index and status.get("cluster_id"):
+                nodes[index, status["cluster_id"]][state_hash].add(status["node"])
+    for (index, _), by_hash in sorted(nodes.items(), reverse=True):
+        if len(by_hash) > 1:
+            groups = "; ".join(f"{state_hash} on {', '.join(sorted(names))}" for state_hash, names in by_hash.items())
+            return f"the nodes have diverged at index {index} (state hash {groups})"
+    return ""
+
+
+def _samples(status: Report) -> Iterator[tuple[int, str]]:
+    if status.get("state_hash"):
+        yield status["last_applied"], status["state_hash"]
+    if status.get("minute_hash"):
+        yield status["minute_hash"]
+    yield from status.get("recent_hashes") or ()

@@ -12,7 +12,7 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING, TextIO
 
-from zraft.system.journal import is_journal, with_priority
+from zraft.system.systemd import is_journal, with_priority
 
 BURST_LINES = 5
 """How many similar lines are logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_SECONDS."""

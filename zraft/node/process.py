@@ -46,11 +46,10 @@ from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import SEGMENT_BYTES
 from zraft.storage.repairs import Repairs
-from zraft.system.allocator import release_large_blocks
 from zraft.system.hangup import defer_hangups, handling_hangups
-from zraft.system.memory import memory_warning, usable_memory_bytes
+from zraft.system.memory import memory_warning, release_large_blocks, usable_memory_bytes
 from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
-from zraft.system.service_manager import find_notifier
+from zraft.system.systemd import find_notifier
 from zraft.volume import Volume
 
 JOIN_SECONDS = 1.0

@@ -1,11 +1,13 @@
-"""Finds out how much memory this process may use, and derives the default storage quota from that."""
+"""Finds out how much memory this process may use, derives the default storage quota, and tunes the allocator."""
 
 from __future__ import annotations
 
+import ctypes
 import os
 import re
 import resource
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 MIB = 1024 * 1024
@@ -18,6 +20,11 @@ RESERVED_ADDRESS_BYTES = 1024 * MIB
 _LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes", "memory.stat")}
 _LIMIT = re.compile(r"^(?:hierarchical_memory_limit )?(\d+)$", re.MULTILINE)
 """A limit on a line of its own, or the line of `memory.stat` that covers the ancestors that a container cannot see."""
+
+MMAP_THRESHOLD_BYTES = 4 * 1024 * 1024
+"""Above the size of ordinary batches, which would otherwise cost a page fault for every 4 KiB."""
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
 def default_quota_bytes(memory_bytes: int, history_bytes: int) -> int:
@@ -74,3 +81,15 @@ def _read(path: Path) -> str:
         return os.fsdecode(path.read_bytes()).strip()
     except OSError:
         return ""
+
+
+def release_large_blocks() -> None:
+    """Make glibc return the memory of large frames to the system. Does nothing with other C libraries.
+
+    By default glibc raises its mmap threshold to the largest block that was freed. After that, a burst of large frames
+    stays in the heap of whichever thread allocated it, and each thread has a heap of its own.
+    """
+    with suppress(AttributeError):
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(_M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD_BYTES)

@@ -1,7 +1,7 @@
 """Divergence is detected although the nodes are at different indexes."""
 
 from zraft.actors.applier.hash_samples import HashSamples
-from zraft.diagnosis.divergence import describe_divergence
+from zraft.diagnosis.view import describe_divergence
 from zraft.statemachine.machine import StateMachine
 
 

@@ -64,7 +64,7 @@ RULES = {
         ("zraft/statemachine/",),
         (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol"),
     ),
-    "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis")),
+    "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol.rejections")),
     "the client core is pure": Allowed(
         ("zraft/client/core/",),
         (
@@ -141,8 +141,8 @@ RULES = {
 
 
 LAYERS = (
-    "errors version volume system diagnosis",
-    "messages protocol",
+    "errors version volume system",
+    "messages protocol diagnosis",
     "raft statemachine storage",
     "net",
     "auth",

@@ -24,7 +24,7 @@ from zraft import __version__
 from zraft.cli.shared.output import escape_lines
 from zraft.diagnosis.view import NO_RESPONSE, describe_error
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
-from zraft.system import journal
+from zraft.system import systemd
 from zraft.system.platforms import IS_UNIX
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -80,7 +80,7 @@ class Failure(click.ClickException):
     def show(self, file: Any = None) -> None:
         # Errors quote their input, which may be the contents of a credentials file passed by mistake.
         message = escape_lines(_SECRET.sub("[redacted]", self.format_message()))
-        line = journal.for_stream(file or sys.stderr, f"{self._program}: {message}", logging.ERROR)
+        line = systemd.for_stream(file or sys.stderr, f"{self._program}: {message}", logging.ERROR)
         click.echo(line, err=True, file=file)
 
 

@@ -1,9 +1,12 @@
-"""Priorities for lines that go to the systemd journal. See sd-daemon(3)."""
+"""systemd: priorities for the journal (sd-daemon(3)), and notifications for `Type=notify` (sd_notify(3))."""
 
 from __future__ import annotations
 
 import logging
 import os
+import socket
+from collections.abc import Callable
+from contextlib import suppress
 from typing import IO, Any
 
 _PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
@@ -28,3 +31,18 @@ def with_priority(text: str, level: int) -> str:
 def for_stream(stream: IO[Any], text: str, level: int) -> str:
     """Return `text` with priorities if `stream` is connected to the journal, and otherwise unchanged."""
     return with_priority(text, level) if is_journal(stream) else text
+
+
+def find_notifier() -> Callable[[str], None] | None:
+    """Return a function that sends notifications such as ``READY=1``, or None if not running under systemd."""
+    address = os.environ.pop("NOTIFY_SOCKET", "")  # child processes are not the service
+    if not address.startswith(("/", "@")):
+        return None
+    address = "\0" + address[1:] if address.startswith("@") else address
+
+    def notify(text: str) -> None:
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.setblocking(False)
+            sender.sendto(text.encode(), address)
+
+    return notify
