@@ -626,14 +626,17 @@ class Endpoints(NamedTuple):
     cluster_id: int  # 0: not committed yet
 
 
-AccessEntry = tuple[str, int] | tuple[str, int, tuple[bytes, ...], tuple[bytes, ...]]
-"""(name, Role), followed for restricted credentials by their prefixes and their read-only prefixes."""
+class ClientRights(NamedTuple):
+    name: str
+    role: int
+    prefixes: tuple[bytes, ...] | None = None  # None for unrestricted credentials
+    read_prefixes: tuple[bytes, ...] = ()
 
 
 class AccessListUpdate(NamedTuple):
     """authenticator -> frontend: the access list. Sent when it changes and when the frontend starts."""
 
-    clients: dict[str, AccessEntry]  # by public key
+    clients: dict[str, ClientRights]  # by public key
 
 
 class TransferLeadership(NamedTuple):
@@ -729,7 +732,7 @@ class Outbound(NamedTuple):
 class Inbound(NamedTuple):
     """transport -> consensus: frames received from peers. Raft treats a loss as packet loss."""
 
-    frames: tuple[tuple[str, int, int, tuple[bytes, ...]], ...]  # the fields of InboundFrame
+    frames: tuple[InboundFrame, ...]
     levels: tuple[tuple[str, int], ...] = ()  # newly announced (peer, feature level); LEVEL_1 until then
 
 

@@ -11,15 +11,15 @@ SCOPE = {
         auth/test_permitted_requests.py statemachine/test_permissions.py""",
     # quota
     "statemachine/quota.py": "statemachine/test_quota_boundaries.py statemachine/test_quota.py",
-    "raft/quotas.py": "raft/test_quotas.py actors/test_consensus_members.py",
+    "actors/consensus/quotas.py": "actors/test_quotas.py actors/test_consensus_members.py",
     # sessions
     "statemachine/sessions.py": """
         statemachine/test_session_table.py statemachine/test_sessions.py statemachine/test_set_groups.py
         statemachine/test_quota.py statemachine/test_snapshot_encoder.py""",
     # scheduling
-    "actors/frontend/scheduler.py actors/frontend/window.py actors/frontend/costs.py": """
-        actors/test_write_scheduler.py actors/test_frontend_authorization.py actors/test_frontend_overload.py""",
-    "actors/frontend/group_commit.py": "actors/test_group_commit.py",
+    "flow/scheduler.py flow/windows.py flow/costs.py flow/fair_queue.py": """
+        flow/test_scheduler.py flow/test_peer_window.py actors/test_group_commit.py actors/test_frontend_overload.py
+        actors/test_frontend_authorization.py actors/test_long_reads.py client/test_core_backpressure.py""",
     # watchdog
     "bus/watchdog.py bus/supervisor.py": "bus/test_watchdog.py bus/test_supervisor.py",
     # storage recovery

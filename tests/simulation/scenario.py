@@ -85,7 +85,7 @@ from zraft.raft import Raft
 from zraft.raft.change import ChangeRejected, parse_change
 
 LIMITS = {
-    "inflight": "zraft.raft.flow.MAX_INFLIGHT_MESSAGES",
+    "inflight": "zraft.flow.limits.MAX_PEER_MESSAGES",
     "run-bytes": "zraft.raft.log.MAX_RUN_BYTES",
     "chunk-bytes": "zraft.raft.progress.SNAPSHOT_CHUNK_BYTES",
     "window-bytes": "zraft.raft.progress.SNAPSHOT_WINDOW_BYTES",

@@ -20,7 +20,7 @@ from zraft.messages import (
     TimeoutNow,
     VoteResponse,
 )
-from zraft.raft import Membership, Role, Write
+from zraft.raft import Membership, RaftRole, Write
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.read_index import ROUNDS_PER_TERM
 
@@ -132,7 +132,7 @@ def format_status(node: Node) -> str:
     if not node.running:
         return f"{node.id}  stopped"
     role = raft.role.value
-    if raft.role is Role.FOLLOWER:
+    if raft.role is RaftRole.FOLLOWER:
         role = f"follows {raft.leader_id or 'nobody'}"
     log = f"log {raft.log.last_index}/{raft.log.last_term}, durable {raft.log.durable_index}"
     text = f"{node.id}  {role}, term {raft.current_term}, {log}, commit {raft.commit_index}"
@@ -158,9 +158,9 @@ def format_progress(peer: str, progress: Progress) -> str:
     """Return what a leader knows about a follower."""
     text = f"{peer}  {progress.state.value}, match {progress.match_index}, next {progress.next_index}"
     if progress.state is ProgressState.PROBE:
-        return text + (", a probe is in flight" if progress.flow else "")
+        return text + (", a probe is in flight" if progress.window else "")
     if progress.state is ProgressState.SNAPSHOT:
         return (
             f"{text}, of {progress.snapshot_index} it has {progress.snapshot_acked} of {progress.snapshot_size} bytes"
         )
-    return f"{text}, {len(progress.flow)} in flight{'' if progress.may_send() else ': window full'}"
+    return f"{text}, {len(progress.window)} in flight{'' if progress.may_send() else ': window full'}"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from zraft.auth.access import RejectionLog
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
-from zraft.messages import AccessListUpdate, Reconfigure
+from zraft.messages import AccessListUpdate, ClientRights, Reconfigure
 from zraft.protocol.status import AuthenticatorStatus
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
@@ -64,10 +64,8 @@ class Authenticator(Actor):
 
     def send_access_list(self) -> None:
         known = {
-            key: (client.name, int(client.role), client.prefixes, client.read_prefixes)
-            if client.is_restricted
-            else (client.name, int(client.role))
-            for key, client in self.auth.known().items()
+            key: ClientRights(each.name, each.role, each.prefixes if each.is_restricted else None, each.read_prefixes)
+            for key, each in self.auth.known().items()
         }
         self.context.send("frontend", AccessListUpdate(known))
 

@@ -26,7 +26,7 @@ from zraft.messages import (
 from zraft.protocol.status import SnapshotWriterStatus
 from zraft.storage import CorruptSnapshot, DiskFull, SnapshotStore, UnsupportedVersion
 from zraft.storage.scrub import Scrubber
-from zraft.volume import Volume
+from zraft.storage.volume import Volume
 
 Kind = Literal["local", "received"]
 

@@ -6,11 +6,11 @@ import logging
 from typing import TYPE_CHECKING
 
 from zraft.bus.actor import Actor, Context
+from zraft.flow.parts import LEVEL_WITH_PARTS, Part, PartReceiver, PartSender, needs_parts
 from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, InboundFrame, NodeFound, Outbound, WhoAreYou
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.status import TransportStatus
-from zraft.protocol.wire.parts import LEVEL_WITH_PARTS, Part, PartReceiver, PartSender, needs_parts
 from zraft.protocol.wire.peers import (
     EntriesCache,
     PeerFrame,

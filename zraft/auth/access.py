@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 
 from zraft.auth.audit import denials_in, log_administration, log_compaction
 from zraft.auth.connection import address_of, key_of
-from zraft.messages import AccessEntry
+from zraft.messages import ClientRights
 from zraft.protocol.codec import CodecError, decode_query
 from zraft.protocol.kinds import KINDS, Effect, RequestKind, Role
 from zraft.protocol.permissions import MARKER, Denied, Permissions
@@ -21,6 +21,7 @@ from zraft.statemachine.authorization import authorize_query
 
 LOG_EVERY_MS = 1_000
 
+_UNKNOWN = ClientRights("", 0)
 _UNKNOWN_KEY = "the client's credentials are not in this node's access list"
 FORGED_HEADER = "a request cannot carry its own permissions header"
 
@@ -49,21 +50,21 @@ class Access:
     """Authorizes requests by role. Until `set_clients` is called, every request gets the response BUSY."""
 
     def __init__(self, log: logging.Logger) -> None:
-        self._clients: dict[bytes, tuple[str, int]] | None = None
+        self._clients: dict[bytes, ClientRights] | None = None
         self.restricted: dict[bytes, Permissions] = {}  # by public key
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
         # By name, so that one client in a retry loop cannot hide the denials of the others.
         self._logs: defaultdict[str, RejectionLog] = defaultdict(lambda: RejectionLog(log))
 
-    def set_clients(self, clients: Mapping[str, AccessEntry]) -> None:
+    def set_clients(self, clients: Mapping[str, ClientRights]) -> None:
         """Replace the access list. Call `withdraw` for each pending request afterwards."""
         headers = {key: permissions.header for key, permissions in self.restricted.items()}
-        self._clients = {key.encode(): (client[0], client[1]) for key, client in clients.items()}
+        self._clients = {key.encode(): client for key, client in clients.items()}
         # The role check keeps a reader from writing to its prefixes.
         self.restricted = {
-            key.encode(): Permissions(client[0], tuple(client[2]), tuple(client[3]))
+            key.encode(): Permissions(client.name, client.prefixes, client.read_prefixes)
             for key, client in clients.items()
-            if len(client) != 2
+            if client.prefixes is not None
         }
         self._changed = {key for key, permissions in self.restricted.items() if permissions.header != headers.get(key)}
 
@@ -78,22 +79,22 @@ class Access:
             waiting = [request_id for request_id, kind, _ in requests if kind != RequestKind.CLUSTER]
             return (), [(request_id, ResponseStatus.BUSY, b"") for request_id in waiting]
         key = key_of(connection)
-        name, role = self._clients.get(key, ("", 0))
+        client = self._clients.get(key, _UNKNOWN)
         permissions = self.restricted.get(key)
         allowed: list[WireRequest] = []
         denials: list[WireResponse] = []
         for request_id, number, body in requests:
             kind = KINDS.get(number)
             required = Role.ADMIN if kind is None else kind.role
-            if role < required:
+            if client.role < required:
                 if kind is not RequestKind.CLUSTER:
-                    denials.append((request_id, ResponseStatus.FORBIDDEN, _denial(name, role, required)))
+                    denials.append((request_id, ResponseStatus.FORBIDDEN, _denial(client, required)))
             elif body.startswith(MARKER) and kind is not RequestKind.CLUSTER:
                 denials.append((request_id, ResponseStatus.INVALID, FORGED_HEADER.encode()))
             elif permissions is None:
                 allowed.append((request_id, number, body))
                 if kind is not None and kind.audit:
-                    log_administration(name, address_of(connection), kind, body)
+                    log_administration(client.name, address_of(connection), kind, body)
             elif kind is not None and kind.effect in _WITH_HEADER:
                 allowed.append((request_id, number, permissions.header + body))
             elif denial := _check_restricted(permissions, number, body):
@@ -102,18 +103,19 @@ class Access:
                 allowed.append((request_id, number, body))
         if denials:
             _, _, text = denials[0]
-            self._logs[name].add(now_ms, address_of(connection), name or "an unknown client", text.decode())
+            name = client.name or "an unknown client"
+            self._logs[name].add(now_ms, address_of(connection), name, text.decode())
         return tuple(allowed), denials
 
     def role_of(self, connection: bytes) -> str | None:
         client = (self._clients or {}).get(key_of(connection))
-        return Role(client[1]).word if client else None
+        return Role(client.role).word if client else None
 
     def audit_compaction(self, connection: bytes, revision: int) -> None:
         """Log a history compaction, which affects every application although it needs only the role write."""
         key = key_of(connection)
         if self._clients and key not in self.restricted:  # otherwise `audit_response` logs the denial
-            log_compaction(self._clients[key][0], address_of(connection), revision)
+            log_compaction(self._clients[key].name, address_of(connection), revision)
 
     def audit_response(
         self, connection: bytes, kind: RequestKind, status: int, body: bytes, now_ms: int
@@ -129,21 +131,21 @@ class Access:
 
     def withdraw(self, connection: bytes, kind: RequestKind) -> Response | None:
         """Return the response for a pending request that is no longer authorized, or None if it still is."""
-        name, role = (self._clients or {}).get(key_of(connection), ("", 0))
-        if role >= kind.role and (kind.effect is Effect.NONE or key_of(connection) not in self._changed):
+        client = (self._clients or {}).get(key_of(connection), _UNKNOWN)
+        if client.role >= kind.role and (kind.effect is Effect.NONE or key_of(connection) not in self._changed):
             return None
         if kind.has_effect:
             return Response(ResponseStatus.UNKNOWN)
-        if role < kind.role:
-            return Response(ResponseStatus.FORBIDDEN, _denial(name, role, kind.role))
+        if client.role < kind.role:
+            return Response(ResponseStatus.FORBIDDEN, _denial(client, kind.role))
         return Response(ResponseStatus.BUSY)  # the client retries, and that attempt is checked against the new prefixes
 
 
-def _denial(name: str, role: int, required: Role) -> bytes:
-    if not role:
+def _denial(client: ClientRights, required: Role) -> bytes:
+    if not client.role:
         return _UNKNOWN_KEY.encode()
     # Released etcd gateways match on "this needs the role".
-    return f"this needs the role {required.word}; {name} has the role {Role(role).word}".encode()
+    return f"this needs the role {required.word}; {client.name} has the role {Role(client.role).word}".encode()
 
 
 def _check_restricted(permissions: Permissions, number: int, body: bytes) -> Response | None:

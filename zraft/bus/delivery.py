@@ -19,8 +19,6 @@ from zraft.messages import ActorDied, ActorRestarted, BusMessage
 MAX_BATCH = 256
 """The maximum number of messages or frames that an actor handles before sending its output."""
 
-MAX_BACKLOG = 4096
-"""A sender has no credit while this many of its messages wait in one mailbox."""
 
 FATAL_ERRORS: tuple[type[Exception], ...] = (NodeMustStop, StorageError, OSError)
 """Errors that stop the node, because restarting the actor would not fix them."""

@@ -18,16 +18,15 @@ from typing import Any
 
 import zmq
 
-from zraft.bus.delivery import MAX_BACKLOG, Envelope
+from zraft.bus.delivery import Envelope
 from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.bus.poller import NOBLOCK, is_readable, send_frame
+from zraft.flow import limits
 from zraft.messages import Credit
 
-CREDIT_BYTES = 64 * 1024 * 1024
-"""The credit of one thread at one mailbox."""
-MESSAGE_COST_BYTES = CREDIT_BYTES // MAX_BACKLOG
+MESSAGE_COST_BYTES = limits.CREDIT_BYTES // limits.CREDIT_MESSAGES
 """Charged on top of a message's size, so that one number limits both bytes and messages."""
-RETURN_BYTES = CREDIT_BYTES // 16
+RETURN_BYTES = limits.CREDIT_BYTES // 16
 """Credit is returned in amounts of this size, because each return wakes the sender's thread."""
 
 
@@ -53,7 +52,7 @@ class Outbox:
         self._used_credit[to] += len(frame) + MESSAGE_COST_BYTES
 
     def has_credit(self, to: str) -> bool:
-        return self._used_credit[to] < CREDIT_BYTES
+        return self._used_credit[to] < limits.CREDIT_BYTES
 
     def return_credit(self, mailbox: str, to: str, amount: int) -> None:
         self.connect(to).send(pack_bus(mailbox, 0, 0, Credit(amount)), NOBLOCK)

@@ -56,7 +56,7 @@ class UnsentLimit(NamedTuple):
         It may hold no more than is still free, so a few slow readers always leave room for the others.
         """
         free_bytes = self.total - total_bytes
-        return own_bytes + size <= limits.SMALL_UNSENT_BYTES or own_bytes < min(self.per_connection, free_bytes)
+        return own_bytes + size <= limits.SMALL_QUEUE_BYTES or own_bytes < min(self.per_connection, free_bytes)
 
     def for_reads(self) -> UnsentLimit:
         """Reads wait beyond this. The rest is for the last frame and the results of writes, which cannot run again."""

@@ -11,10 +11,9 @@ from itertools import starmap
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from zraft.protocol.codec import Op, unpack_fields
+from zraft.protocol.codec import SET_START, Op, unpack_fields
 from zraft.protocol.permissions import split_header
 from zraft.protocol.txn_schema import Operation, Read
-from zraft.statemachine.set_groups import SET_START
 
 # Executing a query.
 CALL_UNITS = 32  # the query itself, or an operation in a transaction

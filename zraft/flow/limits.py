@@ -24,6 +24,9 @@ SMALL_BYTES = KIB
 
 MAX_UNREAD_BYTES = 64 * MIB  # of all connections together, unless the node has memory to spare
 MAX_UNREAD_PER_CONNECTION = 128 * MIB
+SMALL_QUEUE_BYTES = 16 * KIB
+"""This much unread or unsent data of a connection is not counted, so small responses never wait for large ones. It is
+as much as libzmq's own buffers for a connection."""
 
 # ---- admission: the request is rejected with BUSY ----------------------------------------------------------------
 
@@ -56,6 +59,7 @@ MAX_TAIL_BYTES = 128 * MIB  # entries in memory; more means that the disk or the
 # ---- replication and applying: entries wait in the log -----------------------------------------------------------
 
 MAX_PEER_MESSAGES = 64  # in flight to one follower
+PEER_QUEUE_FRAMES = 100  # in libzmq, for one connection; further ones are dropped
 MIN_PEER_WINDOW, INITIAL_PEER_WINDOW, MAX_PEER_WINDOW = 16 * KIB, 256 * KIB, 8 * MIB
 MAX_PEER_QUEUING_MS = 100
 MIN_PEER_ENTRY_BYTES = 512 * KIB  # entries that may be in flight on any link; new writes must wait for these anyway
@@ -71,7 +75,6 @@ MAX_LONG_READS = 8  # in progress; it bounds their memory, because queued reads 
 
 MIN_UNSENT_BYTES, MAX_UNSENT_BYTES = 64 * MIB, 256 * MIB  # of all connections together, depending on the node's memory
 MAX_UNSENT_PER_CONNECTION = 32 * MIB
-SMALL_UNSENT_BYTES = 16 * KIB  # any connection may hold this much, so that small responses never wait for large ones
 
 # ---- relations ---------------------------------------------------------------------------------------------------
 
@@ -86,7 +89,7 @@ assert MAX_KEY_BYTES + 2 * MAX_LARGE_VALUE_BYTES < MAX_REQUEST_BYTES < MAX_FRAME
 assert 10 * (ENTRY_UNITS + COMMAND_UNITS) <= LIGHT_COST < LIGHT_RENEWAL_COST <= MIN_WRITE_WINDOW < SCAN_UNITS
 # The write window acts first, so the bus and the log reject commands only if an actor is stuck.
 assert MAX_WRITE_WINDOW * LOGGED_BYTES_PER_UNIT + MAX_REQUEST_BYTES < CREDIT_BYTES < MAX_TAIL_BYTES
-# A follower that keeps up has credit for all that its leader sends.
-assert MIN_PEER_ENTRY_BYTES < MAX_PEER_WINDOW < CREDIT_BYTES and MAX_PEER_MESSAGES < CREDIT_MESSAGES
+# What a leader has in flight to a follower is not dropped for lack of room, on either node.
+assert MIN_PEER_ENTRY_BYTES < MAX_PEER_WINDOW < CREDIT_BYTES and MAX_PEER_MESSAGES < PEER_QUEUE_FRAMES < CREDIT_MESSAGES
 # A slow reader leaves room for the others.
 assert MAX_FRAME_BYTES < MAX_UNSENT_PER_CONNECTION <= MIN_UNSENT_BYTES // 2

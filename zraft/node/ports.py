@@ -7,11 +7,11 @@ from typing import Any
 import zmq
 
 from zraft.auth.node import NodeAuth, SocketSecurity
+from zraft.flow.limits import MAX_UNREAD_BYTES
 from zraft.net.listening import PortInUse
 from zraft.node.config import Config
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.gatekeeper import Gatekeeper
-from zraft.ports.input_limit import MAX_UNREAD_BYTES
 from zraft.ports.peers import PeerPort
 from zraft.ports.router import RouterPort
 from zraft.ports.tcp import TcpPort

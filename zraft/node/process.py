@@ -46,11 +46,11 @@ from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import SEGMENT_BYTES
 from zraft.storage.repairs import Repairs
+from zraft.storage.volume import Volume
 from zraft.system.hangup import defer_hangups, handling_hangups
 from zraft.system.memory import memory_warning, release_large_blocks, usable_memory_bytes
 from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
 from zraft.system.systemd import find_notifier
-from zraft.volume import Volume
 
 JOIN_SECONDS = 1.0
 SLOW_START_SECONDS = 1.0

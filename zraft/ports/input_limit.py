@@ -8,14 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from zraft.flow import limits
 from zraft.ports.connection import Connection
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
-MAX_UNREAD_BYTES = 64 * 1024 * 1024
-"""The limit for all connections together, unless the node has memory to spare."""
-MAX_CONNECTION_BYTES = 128 * 1024 * 1024
-SMALL_BYTES = 16 * 1024
-"""Less than this is not counted. It is as much as libzmq's own buffers for a connection."""
 HEARTBEAT_BYTES_PER_SECOND = 1024
 """An allowance for ZeroMQ heartbeats, which the kernel counts but the actor never sees."""
 
@@ -39,7 +35,7 @@ class InputLimit:
             caller then subtracts it.
     """
 
-    def __init__(self, total_bytes: int = MAX_UNREAD_BYTES) -> None:
+    def __init__(self, total_bytes: int = limits.MAX_UNREAD_BYTES) -> None:
         self._total_bytes = total_bytes
         self.abandoned_bytes = 0
         self._samples: dict[Connection, _Sample] = {}
@@ -51,12 +47,14 @@ class InputLimit:
 
     def find_excess(self, connections: Iterable[Connection], seconds: float) -> list[Connection]:
         """Sample the connections, `seconds` after the previous call. Return those to close."""
-        senders = [connection for connection in connections if self._sample(connection, seconds) > SMALL_BYTES]
+        senders = [
+            connection for connection in connections if self._sample(connection, seconds) > limits.SMALL_QUEUE_BYTES
+        ]
         total, excess = self.abandoned_bytes, []
         # Among those that may be sending a single frame, the oldest stay. The largest are about to finish.
         for connection in sorted(senders, key=lambda each: (max(self._memory_of(each), MAX_FRAME_BYTES), each.serial)):
             total += self._memory_of(connection)
-            if total > self._total_bytes or self._memory_of(connection) > MAX_CONNECTION_BYTES:
+            if total > self._total_bytes or self._memory_of(connection) > limits.MAX_UNREAD_PER_CONNECTION:
                 excess.append(connection)
         return excess
 
@@ -78,4 +76,4 @@ class InputLimit:
 
     def _memory_of(self, connection: Connection) -> int:
         sample = self._samples[connection]
-        return int(sample.unread * sample.memory_per_byte) if sample.unread > SMALL_BYTES else 0
+        return int(sample.unread * sample.memory_per_byte) if sample.unread > limits.SMALL_QUEUE_BYTES else 0

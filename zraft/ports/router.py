@@ -15,12 +15,12 @@ from zraft.auth.access import RejectionLog
 from zraft.auth.connection import connection_of, identity_of
 from zraft.bus.actor import Listen
 from zraft.bus.poller import NOBLOCK, is_readable, send_frame
+from zraft.flow.limits import MAX_UNREAD_BYTES
 from zraft.net.listening import bind_address
 from zraft.net.options import Security, set_options
 from zraft.ports.connection import Connection
 from zraft.ports.gatekeeper import Gatekeeper
 from zraft.ports.guard import Guard
-from zraft.ports.input_limit import MAX_UNREAD_BYTES
 from zraft.ports.send_queues import SendQueues
 from zraft.ports.zap import SERIAL_PROPERTY
 from zraft.protocol.wire.values import MAX_FRAME_BYTES

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import time
 
+from zraft.flow import limits
 from zraft.ports.connection import Connection
 
-SMALL_BYTES = 16 * 1024
-"""A queue of this size counts as empty. It is as much as libzmq's own buffers for a connection."""
 MIN_PAUSE_SECONDS = 0.001
 PAUSE_SECONDS_PER_QUEUE = 0.00002  # about ten times the cost of measuring one
 
@@ -17,13 +16,13 @@ class SendQueues:
 
     def __init__(self) -> None:
         self._total = 0
-        self._sizes: dict[Connection, int] = {}  # of the queues above SMALL_BYTES
+        self._sizes: dict[Connection, int] = {}  # of the queues that are not small
         self._measure_at = 0.0
 
     def add(self, connection: Connection, size: int) -> None:
         connection.bytes_queued += size
         unsent = connection.bytes_queued - connection.bytes_sent
-        if unsent > SMALL_BYTES:
+        if unsent > limits.SMALL_QUEUE_BYTES:
             self._total += unsent - self._sizes.get(connection, 0)
             self._sizes[connection] = unsent
 
@@ -33,7 +32,7 @@ class SendQueues:
 
     def total(self) -> int:
         if self._sizes and time.monotonic() >= self._measure_at:
-            self._sizes = {each: size for each in self._sizes if (size := _measure(each)) > SMALL_BYTES}
+            self._sizes = {each: size for each in self._sizes if (size := _measure(each)) > limits.SMALL_QUEUE_BYTES}
             self._total = sum(self._sizes.values())
             self._measure_at = time.monotonic() + MIN_PAUSE_SECONDS + PAUSE_SECONDS_PER_QUEUE * len(self._sizes)
         return self._total

@@ -44,6 +44,9 @@ from zraft.protocol.query_schema import parse_query
 MAX_CHUNK_ROWS = 256
 MAX_CHUNK_BYTES = 8 * 1024 * 1024
 
+SET_START = b"\x96"
+"""The first byte of a SET from an unrestricted client: an array of six fields."""
+
 Packer = msgpack.Packer  # not thread-safe, so each call creates its own
 # No request has maps, and no array is longer than a batch: without these limits a few bytes of nested array headers
 # would have msgpack allocate gigabytes.

@@ -4,7 +4,7 @@
 paper (Ongaro and Ousterhout 2014) and Ongaro's dissertation.
 """
 
-from zraft.raft.interface import NOTHING, Annotator, Durable, Output, Role, SavedSnapshot, Settings, Write
+from zraft.raft.interface import NOTHING, Annotator, Durable, Output, RaftRole, SavedSnapshot, Settings, Write
 from zraft.raft.membership import Address, Membership
 from zraft.raft.raft import Raft
 
@@ -16,7 +16,7 @@ __all__ = [
     "Membership",
     "Output",
     "Raft",
-    "Role",
+    "RaftRole",
     "SavedSnapshot",
     "Settings",
     "Write",

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
+from zraft.flow import limits
 from zraft.messages import Entry, ReadLog
 from zraft.raft.interface import Output
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog, first_run
 
-MAX_APPLYING_RUNS = 16  # runs of entries that are delivered but not yet applied
 KEEP_TAIL_BYTES = 16 * 1024 * 1024  # applied entries kept in memory for followers that lag slightly
 REPLAY_LOG_INTERVAL_MS = 1_000
 
@@ -38,7 +38,7 @@ class ApplyQueue:
         (dissertation 10.2.1).
         """
         last = min(commit_index, self._log.durable_index) if self.is_ready else 0
-        while self.delivered_index < last and len(self._runs) < MAX_APPLYING_RUNS:
+        while self.delivered_index < last and len(self._runs) < limits.MAX_APPLYING_RUNS:
             first = self.delivered_index + 1
             if first < self._log.tail_first:
                 if not self.is_reading:

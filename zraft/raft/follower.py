@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from zraft.errors import impossible
+from zraft.flow import limits
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
@@ -18,7 +19,6 @@ from zraft.messages import (
     InstallSnapshot,
 )
 from zraft.raft.identity import on_log_lost
-from zraft.raft.log import MAX_TAIL_BYTES
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 
@@ -40,7 +40,7 @@ def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> N
             conflict_index = log.first_index_of_run(prev)
         node.send(leader, AppendResponse(node.current_term, False, prev, conflict_term, conflict_index))
         return
-    if log.tail_bytes > MAX_TAIL_BYTES or node.must_wait_for_snapshot():
+    if log.tail_bytes > limits.MAX_TAIL_BYTES or node.must_wait_for_snapshot():
         return  # backpressure from the disk or the state machine: drop the message, and the leader retries
     append(node, prev, entries)
     learn_commit(node, min(message.leader_commit, last_new))

@@ -14,7 +14,7 @@ from zraft.raft.membership import Membership
 
 
 @direct_members
-class Role(Enum):
+class RaftRole(Enum):
     """A node's role (paper, figure 4). A PRE_CANDIDATE is running a pre-vote (dissertation 9.6)."""
 
     FOLLOWER = "follower"

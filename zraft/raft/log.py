@@ -15,7 +15,6 @@ from zraft.messages import Entry
 ENTRY_OVERHEAD_BYTES = 100  # memory used by an Entry in addition to its data
 MAX_APPLY_BYTES = 128 * 1024  # per run delivered to the state machine; bounds how long it is busy
 MAX_RUN_BYTES = 1024 * 1024  # per message or write, unless a single entry is larger
-MAX_TAIL_BYTES = 128 * 1024 * 1024  # a larger tail means that the disk or the state machine cannot keep up
 MARK_BYTES = 1024 * 1024  # spacing of the indexes recorded for `index_before`
 
 

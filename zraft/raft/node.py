@@ -9,7 +9,7 @@ from zraft.errors import DataDamaged, NodeMustStop
 from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, LogPosition, PeerMessage, SpeedNotice, TermAndVote
 from zraft.protocol.levels import LEVEL_1
 from zraft.raft.applying import ApplyQueue
-from zraft.raft.interface import Annotator, Durable, Output, Role, Settings, Write
+from zraft.raft.interface import Annotator, Durable, Output, RaftRole, Settings, Write
 from zraft.raft.membership import Membership
 from zraft.raft.slowness import Slowness
 
@@ -50,7 +50,7 @@ class RaftState:
         self.fresh = durable.fresh  # Whether this data directory has never held a term or a vote.
 
         # Volatile state.
-        self.role = Role.FOLLOWER
+        self.role = RaftRole.FOLLOWER
         self.leader_id: str | None = None  # The leader of current_term, if this node knows it.
         self.commit_index = max(durable.applied or 0, self.snapshot.index)  # The highest index known to be committed.
         self.leader_commit = 0  # The highest commit index that a leader has mentioned. Only readiness uses it.
@@ -210,7 +210,7 @@ class RaftState:
 
         This cannot block elections, because a leader without a quorum steps down (check-quorum).
         """
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             return True
         if self.leader_id is None or self.last_leader_contact_ms is None:
             return False
@@ -219,7 +219,7 @@ class RaftState:
     def has_live_leader(self) -> bool:
         """Whether this node leads or has heard from its leader. One that cannot campaign never clears `leader_id`."""
         is_heard = self.now_ms - (self.last_leader_contact_ms or 0) <= self.settings.election_timeout_ms[1]
-        return self.role is Role.LEADER or (self.leader_id is not None and is_heard)
+        return self.role is RaftRole.LEADER or (self.leader_id is not None and is_heard)
 
     # --- messages and the disk
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from enum import Enum
 
+from zraft.flow import limits
+from zraft.flow.windows import PeerWindow
 from zraft.protocol.enums import direct_members
-from zraft.raft.flow import Flow
 
-MIN_INFLIGHT_BYTES = 512 * 1024  # may be in flight on any link; new writes must wait for these entries anyway
 SNAPSHOT_CHUNK_BYTES = 128 * 1024  # the maximum snapshot chunk per message
 SNAPSHOT_WINDOW_BYTES = 8 * SNAPSHOT_CHUNK_BYTES
 
@@ -41,7 +41,7 @@ class Progress:
         self.last_progress_ms = now_ms  # When match_index last grew, or when nothing was in flight.
         self.probe_count = 0  # The number of probes sent since the last progress.
         self.reading = False  # Whether entries for it are being read from disk.
-        self.flow = Flow()
+        self.window = PeerWindow()
         # The snapshot that is being sent in state SNAPSHOT.
         self.snapshot_index = 0
         self.snapshot_term = 0
@@ -58,21 +58,21 @@ class Progress:
     @property
     def sent_index(self) -> int:
         """The index of the last entry sent. In state PROBE, next_index does not advance until the response."""
-        return self.flow.end or self.next_index - 1
+        return self.window.end or self.next_index - 1
 
     def may_send(self) -> bool:
         """Whether entries may be sent now."""
         if self.reading or self.state is ProgressState.SNAPSHOT:
             return False
         if self.state is ProgressState.PROBE:
-            return not self.flow
-        return self.flow.has_room(MIN_INFLIGHT_BYTES)
+            return not self.window
+        return self.window.has_room(limits.MIN_PEER_ENTRY_BYTES)
 
     def sent(self, last_index: int, size_bytes: int, now_ms: int) -> None:
         """Record that entries up to `last_index` were sent."""
-        if not self.flow:
+        if not self.window:
             self.last_progress_ms = now_ms
-        self.flow.sent(last_index, size_bytes, now_ms)
+        self.window.sent(last_index, size_bytes, now_ms)
         if self.state is ProgressState.REPLICATE:
             self.next_index = last_index + 1
 
@@ -86,8 +86,8 @@ class Progress:
             if index < self.snapshot_index:
                 self.next_index = max(self.next_index, index + 1)
                 return  # a delayed response; the follower still needs the snapshot
-            self.flow.clear()
-        self.flow.answered(index, now_ms)
+            self.window.clear()
+        self.window.acknowledged(index, now_ms)
         if self.state is not ProgressState.REPLICATE:
             self.next_index = self.sent_index + 1
             self.state = ProgressState.REPLICATE
@@ -113,7 +113,7 @@ class Progress:
         """Resume probing from match_index, because messages were lost or the logs conflict."""
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
-        self.flow.clear()
+        self.window.clear()
 
     def follow_round(self, last_index: int, now_ms: int) -> None:
         """Finish a learner's catch-up round once it has all entries that existed when the round started."""
@@ -143,12 +143,12 @@ class Progress:
     def next_chunk(self, now_ms: int) -> tuple[int, int] | None:
         """Mark the next snapshot chunk as sent and return (offset, maximum size), or None if none may be sent now."""
         offset = self.snapshot_next
-        has_room = offset < self.snapshot_acked + SNAPSHOT_WINDOW_BYTES and self.flow.has_room()
+        has_room = offset < self.snapshot_acked + SNAPSHOT_WINDOW_BYTES and self.window.has_room()
         if offset >= self.snapshot_size or not has_room:
             return None
-        max_bytes = self.flow.portion(SNAPSHOT_CHUNK_BYTES)
+        max_bytes = self.window.portion(SNAPSHOT_CHUNK_BYTES)
         self.snapshot_next = min(offset + max_bytes, self.snapshot_size)
-        self.flow.sent(self.snapshot_next, self.snapshot_next - offset, now_ms)
+        self.window.sent(self.snapshot_next, self.snapshot_next - offset, now_ms)
         return offset, max_bytes
 
     def on_chunk_acked(self, offset: int, now_ms: int) -> None:
@@ -162,14 +162,14 @@ class Progress:
             self.snapshot_acked = min(offset, self.snapshot_size)
             self.snapshot_next = max(self.snapshot_next, self.snapshot_acked)
             self.snapshot_probed = False
-            self.flow.answered(offset, now_ms)
+            self.window.acknowledged(offset, now_ms)
             if offset > self.snapshot_best:
                 self.snapshot_best = offset
                 self.probe_count = 0
         elif self.snapshot_probed:
             self.snapshot_probed = False
             self.snapshot_next = self.snapshot_acked = offset
-            self.flow.clear()
+            self.window.clear()
 
     def is_overdue(self, now_ms: int, heartbeat_ms: int) -> bool:
         """Return whether to probe the follower about unacknowledged data now, and count the probe if so.
@@ -179,7 +179,7 @@ class Progress:
         is_snapshot = self.state is ProgressState.SNAPSHOT
         is_first = self.state is ProgressState.REPLICATE and not self.probe_count
         timeout_ms = 3 * heartbeat_ms if is_snapshot or is_first else heartbeat_ms // 2
-        is_waiting = is_snapshot or bool(self.flow)
+        is_waiting = is_snapshot or bool(self.window)
         if not is_waiting or now_ms - self.last_progress_ms < timeout_ms << min(self.probe_count, 4):
             return False
         self.probe_count += 1

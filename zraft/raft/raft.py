@@ -41,6 +41,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from zraft.errors import DataDamaged, DataLost, impossible
+from zraft.flow import limits
 from zraft.messages import (
     VACANT,
     AppendEntries,
@@ -62,9 +63,9 @@ from zraft.raft import bootstrap, election, follower, identity, reconfiguration,
 from zraft.raft.change import ChangeRejected, MembershipChange
 from zraft.raft.election import Election
 from zraft.raft.identity import FROM_LEADERS
-from zraft.raft.interface import NOTHING, Output, Role, SavedSnapshot
+from zraft.raft.interface import NOTHING, Output, RaftRole, SavedSnapshot
 from zraft.raft.leader import Leader
-from zraft.raft.log import MAX_TAIL_BYTES, RaftLog
+from zraft.raft.log import RaftLog
 from zraft.raft.node import RaftState
 
 
@@ -180,7 +181,7 @@ class Raft(RaftState):
         if not self.peers:
             self.become_candidate(transfer=False)
             return
-        self.role = Role.PRE_CANDIDATE
+        self.role = RaftRole.PRE_CANDIDATE
         self.leader_id = None
         self.election = Election(self, self.current_term + 1, is_pre_vote=True, is_transfer=False)
         self.election.votes[self.id] = self.store_id
@@ -189,7 +190,7 @@ class Raft(RaftState):
 
     def become_candidate(self, transfer: bool) -> None:
         """Start an election in a new term. The node's own vote counts once it is durable (durable-before-said)."""
-        self.role = Role.CANDIDATE
+        self.role = RaftRole.CANDIDATE
         self.leader_id = None
         self.set_hard_state(self.current_term + 1, self.id)
         self.arm_election()
@@ -217,7 +218,7 @@ class Raft(RaftState):
 
         In a new cluster, that entry is the initial configuration with the store ids and the cluster id.
         """
-        self.role = Role.LEADER
+        self.role = RaftRole.LEADER
         self.leader_id = self.id
         self.election = None
         self.note(f"became leader of term {self.current_term}, elected by {', '.join(sorted(won.votes))}")
@@ -233,7 +234,7 @@ class Raft(RaftState):
         """Become a follower in `term` (paper 5.1). The vote is cleared only if the term is newer."""
         if term > self.current_term:
             self.set_hard_state(term, None)
-        if self.role is not Role.FOLLOWER:
+        if self.role is not RaftRole.FOLLOWER:
             self.note(f"{self.role.value} became follower in term {self.current_term}: {why}")
             self.arm_election()
         elif leader_id and leader_id != self.leader_id:
@@ -241,7 +242,7 @@ class Raft(RaftState):
         if self.leader is not None:
             reads = self.leader.read_index
             self.output.reads_rejected += reads.confirming + reads.waiting
-        self.role = Role.FOLLOWER
+        self.role = RaftRole.FOLLOWER
         self.leader_id = leader_id
         self.election = self.leader = None
 
@@ -254,9 +255,9 @@ class Raft(RaftState):
 
     def follow(self, leader_id: str) -> None:
         """Record contact with the current term's leader, and reset the election timeout (paper 5.2)."""
-        if self.role is Role.LEADER:
+        if self.role is RaftRole.LEADER:
             raise impossible("two leaders in one term", term=self.current_term, this=self.id, other=leader_id)
-        if self.role is not Role.FOLLOWER or self.leader_id != leader_id:
+        if self.role is not RaftRole.FOLLOWER or self.leader_id != leader_id:
             self.become_follower(self.current_term, leader_id, f"{leader_id} is the leader")
         half_ms = self.settings.heartbeat_ms // 2  # the clock was read up to a heartbeat ago
         self.last_leader_contact_ms = self.now_ms + half_ms
@@ -284,7 +285,7 @@ class Raft(RaftState):
         kind = type(message)
         is_pre_vote = (kind is RequestVote or kind is VoteResponse) and message.pre_vote
         if kind is Removed:
-            if identity.on_removed(self, sender, message) and self.role is not Role.FOLLOWER:
+            if identity.on_removed(self, sender, message) and self.role is not RaftRole.FOLLOWER:
                 self.become_follower(self.current_term, None, "it was removed")
         elif is_pre_vote and (kind is RequestVote or message.granted):
             self.step_current_term(sender, message, store_id)  # a pre-vote never changes this node's term
@@ -350,7 +351,7 @@ class Raft(RaftState):
         (expiry-follows-the-log).
         """
         may_campaign = self.now_ms > 0 and self.is_voter and self.log.last_index > 0
-        if may_campaign and self.is_fit_to_lead() and self.role in (Role.FOLLOWER, Role.PRE_CANDIDATE):
+        if may_campaign and self.is_fit_to_lead() and self.role in (RaftRole.FOLLOWER, RaftRole.PRE_CANDIDATE):
             self.note(f"{sender} is transferring leadership to this node")
             self.become_candidate(transfer=True)
 
@@ -372,7 +373,12 @@ class Raft(RaftState):
             ChangeRejected: A member does not support `level`.
         """
         leader = self.leader
-        if leader is None or leader.transferee or self.log.tail_bytes > MAX_TAIL_BYTES or self.must_wait_for_snapshot():
+        if (
+            leader is None
+            or leader.transferee
+            or self.log.tail_bytes > limits.MAX_TAIL_BYTES
+            or self.must_wait_for_snapshot()
+        ):
             return None
         if level > self.membership.level and not reconfiguration.raise_level(leader, level):
             return None
@@ -425,7 +431,7 @@ class Raft(RaftState):
         self.durable_sequence = max(self.durable_sequence, sequence)
         self.oldest_write_ms = None if sequence >= self.sequence else self.now_ms
         self.log.synced(sequence)
-        if self.role is Role.CANDIDATE and self.election is not None and self.hard_state_durable:
+        if self.role is RaftRole.CANDIDATE and self.election is not None and self.hard_state_durable:
             self.election.votes[self.id] = self.store_id
             self.maybe_win(self.election)
 
@@ -433,7 +439,7 @@ class Raft(RaftState):
         """Record whether the disk is full. A leader with a full disk steps down."""
         self.note("the disk is full" if full else "the disk has space again")
         self.disk_full = full
-        if full and self.role is Role.LEADER:
+        if full and self.role is RaftRole.LEADER:
             self.give_up_leadership("its disk is full")
 
     def on_log_writer_lost(self) -> None:
@@ -481,7 +487,7 @@ class Raft(RaftState):
 
     def on_snapshot_written(self, leader_id: str, index: int, offset: int) -> None:
         """Acknowledge to the leader that its snapshot is written up to `offset`."""
-        if self.role is Role.FOLLOWER and self.leader_id == leader_id:
+        if self.role is RaftRole.FOLLOWER and self.leader_id == leader_id:
             self.send(leader_id, InstallSnapshotResponse(self.current_term, index, offset))
 
     def on_snapshot_saved(self, saved: SavedSnapshot) -> None:
@@ -490,7 +496,7 @@ class Raft(RaftState):
         snapshots.on_snapshot_saved(self, saved)
         if not is_new:
             return
-        if self.role is Role.FOLLOWER and self.leader_id is not None:
+        if self.role is RaftRole.FOLLOWER and self.leader_id is not None:
             follower.confirm_committed(self, self.leader_id)
         followers = () if self.leader is None else self.leader.progress.values()
         snapshots.compact(self, followers, self.settings.election_timeout_ms[1])

@@ -21,7 +21,7 @@ def send_missing(node: RaftState, peer: str, progress: Progress) -> None:
                 return
         elif first > log.base_index:
             progress.reading = True
-            node.output.log_reads.append(ReadLog(peer, first, progress.flow.portion(MAX_RUN_BYTES)))
+            node.output.log_reads.append(ReadLog(peer, first, progress.window.portion(MAX_RUN_BYTES)))
         else:
             node.note(f"{peer} needs entry {first}, which is compacted: sending a snapshot")
             begin_snapshot(node, progress)
@@ -33,8 +33,8 @@ def send_missing(node: RaftState, peer: str, progress: Progress) -> None:
 def send_entries(node: RaftState, peer: str, progress: Progress, entries: tuple[Entry, ...]) -> None:
     """Send as many of `entries` as flow control allows. An empty message only checks that the logs match."""
     size = size_of(entries)
-    if len(entries) > 1 and size > progress.flow.portion(MAX_RUN_BYTES):
-        entries = first_run(entries, progress.flow.portion(MAX_RUN_BYTES))
+    if len(entries) > 1 and size > progress.window.portion(MAX_RUN_BYTES):
+        entries = first_run(entries, progress.window.portion(MAX_RUN_BYTES))
         size = size_of(entries)
     prev_log_index = progress.next_index - 1
     append_entries(node, peer, prev_log_index, entries)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from zraft.raft import Membership, Raft, Role
+from zraft.raft import Membership, Raft, RaftRole
 from zraft.sim.configurations import decide
 from zraft.sim.network import LONG_DELAY, SimNetwork
 from zraft.sim.node import SimMachine
@@ -209,9 +209,9 @@ class Availability:
         if not self._is_network_healthy or network.loss or network.long_delay:
             return
         rafts = [raft for raft in map(raft_of, self._network.machines.values()) if raft is not None]
-        best = max(rafts, key=lambda raft: (raft.current_term, raft.role is Role.LEADER), default=None)
+        best = max(rafts, key=lambda raft: (raft.current_term, raft.role is RaftRole.LEADER), default=None)
         terms = [self._shared.invariants.disk_models[name].hard_state.term for name in self._shared.names]
-        if best is None or best.role is not Role.LEADER or max(terms) > best.current_term:
+        if best is None or best.role is not RaftRole.LEADER or max(terms) > best.current_term:
             return
         healthy = self._healthy_with(best.id)
         if self._is_majority_of(best.id, healthy):
@@ -251,5 +251,5 @@ def raft_of(machine: SimMachine) -> Raft | None:
 
 def leader_of(machines: Iterable[SimMachine]) -> Raft | None:
     """Return the Raft core of the leader with the highest term, or None."""
-    rafts = [raft for raft in map(raft_of, machines) if raft is not None and raft.role is Role.LEADER]
+    rafts = [raft for raft in map(raft_of, machines) if raft is not None and raft.role is RaftRole.LEADER]
     return max(rafts, key=lambda raft: raft.current_term, default=None)

@@ -12,7 +12,7 @@ from hashlib import blake2b
 from typing import Any
 
 from zraft.messages import Entry, EntryKind
-from zraft.raft import Membership, Raft, Role
+from zraft.raft import Membership, Raft, RaftRole
 from zraft.sim.configurations import Configurations, decide
 from zraft.sim.durable import DiskModel
 from zraft.sim.frames import FrameChecker
@@ -108,11 +108,11 @@ class Invariants:
         is_new_log = (last, last_term) != seen.last or base != seen.base_index
         if is_new_log:
             self._log_matching(name, raft, seen)
-            if role is Role.LEADER:
+            if role is RaftRole.LEADER:
                 self.configurations.on_leader_log(raft)
         if durable != seen.durable_index:
             self._check_durable_index(name, raft, seen, now_us)
-        leads = role is Role.LEADER
+        leads = role is RaftRole.LEADER
         if leads and self.leader_of.get(term) != name:
             self._election_safety(name, raft, seen, now_us)
         if is_new_log or seen.known != self.configurations.known:
@@ -143,7 +143,7 @@ class Invariants:
                     f"{name} uses {raft.membership.describe()}, but entry {index} contains {config.describe()}",
                 )
             seen.membership = raft.membership
-        if raft.role is Role.LEADER and index > before[0] and seen.terms[index - 1] == raft.current_term:
+        if raft.role is RaftRole.LEADER and index > before[0] and seen.terms[index - 1] == raft.current_term:
             self.configurations.on_change(name, raft, seen.terms, index, len(self.committed), now_us)
         snapshot = raft.snapshot
         if snapshot.index != seen.snapshot_index:
@@ -288,7 +288,7 @@ class Invariants:
         if raft.commit_index > len(committed):
             # A commit may make the leader append the next configuration immediately, but the quorum for this commit
             # comes from the previous one.
-            begun = raft.role is Role.LEADER and seen.config[0] > before[0] and before[1] is not None
+            begun = raft.role is RaftRole.LEADER and seen.config[0] > before[0] and before[1] is not None
             self._check_commit_quorum(name, raft, (before if begun else seen.config)[1], now_us)
             for index in range(len(committed) + 1, raft.commit_index + 1):
                 entry = self._entries[index, log.term(index)][0]

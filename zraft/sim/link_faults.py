@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from random import Random
 
-from zraft.raft import Role
+from zraft.raft import RaftRole
 from zraft.sim.availability import Availability, raft_of
 from zraft.sim.clients import SimClient
 from zraft.sim.network import SimNetwork
@@ -147,7 +147,7 @@ class LinkFaults:
         (no-snapshot-of-the-past).
         """
         rafts = {name: raft_of(each) for name, each in self._network.machines.items()}
-        leading = [name for name, raft in rafts.items() if raft is not None and raft.role is Role.LEADER]
+        leading = [name for name, raft in rafts.items() if raft is not None and raft.role is RaftRole.LEADER]
         if not leading or len(rafts) == 1:
             return ""
         leader = self._network.machines[leading[0]]
@@ -163,7 +163,7 @@ class LinkFaults:
         if not self._active or raft is None or now_us >= end_us:
             return
         for other in map(raft_of, self._network.machines.values()):
-            if other is None or other.role is not Role.LEADER or other.current_term <= raft.current_term:
+            if other is None or other.role is not RaftRole.LEADER or other.current_term <= raft.current_term:
                 continue
             index = other.snapshot.index
             if other.log.base_index > raft.commit_index and raft.log.base_index < index <= raft.log.last_index:

@@ -106,7 +106,8 @@ class SimProcess:
         if message.condition and isinstance(frontend, Frontend):
             for token, _ in message.reads:
                 if token in frontend.pending.by_token:
-                    client, wire_id, *_ = frontend.pending.by_token[token]
+                    request = frontend.pending.by_token[token]
+                    client, wire_id = request.connection, request.id
                     self._shared.answers.leave(client.decode(), split_request_id(wire_id)[0], message.read_index)
 
     def deliver(self, to: str, envelope: Envelope) -> None:

@@ -9,13 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, NamedTuple
 
-from zraft.actors import transport
 from zraft.actors.applier import state_transfer
 from zraft.chaos.checker.history import RecordedOperation
 from zraft.chaos.checker.linearizability import Verdict, check, explain
 from zraft.client.core import term_check
 from zraft.errors import ZraftError
-from zraft.protocol.wire import parts
+from zraft.flow import limits
 from zraft.raft import preferred_quorum, progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
@@ -192,8 +191,7 @@ def small_sizes(chunk_bytes: int, large_bytes: int = 0) -> AbstractContextManage
         (scrub, "REST_MS", 1_500), (scrub, "CHECK_MS", 400),
     )  # fmt: skip
     if large_bytes:
-        sizes += (transport, "LARGE_BYTES", large_bytes), (parts, "LARGE_BYTES", large_bytes)
-        sizes += ((parts, "MIN_WINDOW_BYTES", 4 * large_bytes),)
+        sizes += (limits, "LARGE_MESSAGE_BYTES", large_bytes), (limits, "MIN_PART_WINDOW", 4 * large_bytes)
     return replaced(*sizes)
 
 

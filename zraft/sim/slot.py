@@ -8,7 +8,8 @@ from random import Random
 from typing import Any
 
 from zraft.bus.actor import Actor, ActorSpec
-from zraft.bus.delivery import MAX_BACKLOG, Envelope, Incarnation
+from zraft.bus.delivery import Envelope, Incarnation
+from zraft.flow import limits
 from zraft.messages import Read, ReadAt, ReadInTerm, StartActor
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
@@ -72,7 +73,7 @@ class SimContext(Incarnation):
         self._slot.send(to, envelope)
 
     def has_credit(self, to: str) -> bool:
-        return len(self._slots[to].mailbox.get(self.name, ())) < MAX_BACKLOG
+        return len(self._slots[to].mailbox.get(self.name, ())) < limits.CREDIT_MESSAGES
 
     def report_progress(self) -> None:
         """Do nothing: a handler takes no virtual time."""

@@ -8,9 +8,9 @@ from operator import eq, gt, itemgetter, lt, ne, not_
 from struct import Struct
 from typing import Any
 
+from zraft.flow.costs import BYTES_PER_UNIT
 from zraft.protocol.txn_schema import Condition, Field, Operator
 from zraft.statemachine.record import LEASED_FIELDS_BYTES, fields_of, lease_of, mod_revision_of, value_of
-from zraft.statemachine.work import BYTES_PER_UNIT
 
 OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
     Operator.EQUAL: eq,

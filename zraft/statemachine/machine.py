@@ -10,6 +10,7 @@ from itertools import chain
 
 from zraft.errors import impossible
 from zraft.protocol.codec import (
+    SET_START,
     CodecError,
     Command,
     Rejected,
@@ -37,7 +38,7 @@ from zraft.statemachine.history import History, WatchResult
 from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
 from zraft.statemachine.sessions import Answers, Session, Sessions
-from zraft.statemachine.set_groups import SET_START, take_sets
+from zraft.statemachine.set_groups import take_sets
 from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
 from zraft.statemachine.work import STEP_KEYS, Work, finish

@@ -9,10 +9,11 @@ from typing import Any
 
 from sortedcontainers import SortedList
 
+from zraft.flow.costs import ROW_UNITS
 from zraft.statemachine.history import Run
 from zraft.statemachine.store import Store
 from zraft.statemachine.view import Chunk, View, count_between
-from zraft.statemachine.work import ROW_UNITS, T, Work
+from zraft.statemachine.work import T, Work
 from zraft.statemachine.write_set import Step
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from zraft.flow.costs import CALL_UNITS
 from zraft.protocol.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
 from zraft.protocol.permissions import Permissions, split_header
@@ -16,7 +17,7 @@ from zraft.statemachine.pinned_view import PinnedView
 from zraft.statemachine.record import fields_of, value_of
 from zraft.statemachine.store import Store
 from zraft.statemachine.view import View
-from zraft.statemachine.work import CALL_UNITS, Work, pack_array, pack_rows, smallest
+from zraft.statemachine.work import Work, pack_array, pack_rows, smallest
 
 MAX_LEASES = 10_000
 """The maximum number of leases in one response."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.protocol.codec import CodecError, decode_command
+from zraft.protocol.codec import SET_START, CodecError, decode_command
 from zraft.protocol.command_schema import Op
 from zraft.protocol.limits import MAX_CACHED_RESULTS, check_set
 from zraft.statemachine.quota import KEY_BYTES
@@ -16,8 +16,6 @@ from zraft.statemachine.sessions import Session, Sessions
 from zraft.statemachine.store import Store
 
 MAX_GROUP = 256
-SET_START = b"\x96"
-"""The first byte of a SET from an unrestricted client: an array of six fields."""
 
 _SET = int(Op.SET)
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
+from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS
 from zraft.protocol.limits import LimitExceeded
 from zraft.protocol.txn_schema import Comparison, Field, Read
 from zraft.statemachine import range_bounds
@@ -17,7 +18,7 @@ from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.fields import OPERATORS, grouped, match_units, matches, matches_all, numbers_of, satisfies
 from zraft.statemachine.record import FullEntry, full_entry_of, keys_only_entry_of
-from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS, Work, finish
+from zraft.statemachine.work import STEP_KEYS, Work, finish
 
 # The size of an entry in a response, excluding key and value: its integers and the msgpack headers.
 ENTRY_OVERHEAD_BYTES = 60

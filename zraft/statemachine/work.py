@@ -1,7 +1,6 @@
 """Work that can be suspended: a generator that yields the cost of each step and returns its result.
 
-Cost is counted in work units instead of time, which keeps the simulator deterministic. One unit is the cost of scanning
-one key, about 0.2 microseconds.
+Costs are in the work units of `zraft.flow.costs`.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, TypeVar
 
+from zraft.flow.costs import BYTES_PER_UNIT, ROW_UNITS
 from zraft.protocol.codec import Packer
 
 T = TypeVar("T")
@@ -18,12 +18,6 @@ Work = Generator[int, None, T]
 
 STEP_KEYS = 1024
 """The number of keys per step. It also bounds the calls into C, during which no other thread gets the GIL."""
-
-ROW_UNITS = 4
-"""The cost of handling one entry or change in Python."""
-CALL_UNITS = 32
-"""The fixed cost of a query, or of an operation in a transaction."""
-BYTES_PER_UNIT = 256
 
 
 def finish(work: Work[T]) -> T:

@@ -28,7 +28,7 @@ from zraft.messages import (
 )
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
-from zraft.raft import Address, Membership, Role, Settings
+from zraft.raft import Address, Membership, RaftRole, Settings
 
 OK, NOT_LEADER, BUSY, UNKNOWN, REFUSED = (
     int(ResponseStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN", "REFUSED")
@@ -125,13 +125,13 @@ class Scene:
         """Win the next election with these votes, or with all votes if none are given."""
         voters = voters or [name for name in self.actor.initial_membership.voters if name != "n1"]
         self.tick()
-        while self.raft.role is Role.FOLLOWER:
+        while self.raft.role is RaftRole.FOLLOWER:
             self.tick()
         term = self.raft.current_term + 1
         for pre_vote in (True, False):
             self.peers_say(*((peer, VoteResponse(term, True, pre_vote)) for peer in voters))
             self.sync()
-        assert self.raft.role is Role.LEADER
+        assert self.raft.role is RaftRole.LEADER
 
     def lead(self):
         """Become leader of term 1, its first entry committed and applied."""

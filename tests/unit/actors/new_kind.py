@@ -26,12 +26,13 @@ def main():
     from tests.unit.actors.frontend_scene import FORBIDDEN, OK, UNKNOWN, Scene
     from zraft.client.requests import Request, failure
     from zraft.errors import OutcomeUnknown
-    from zraft.messages import AccessListUpdate, Responses, TransferLeadership
+    from zraft.messages import AccessListUpdate, ClientRights, Responses, TransferLeadership
     from zraft.protocol.kinds import LimitClass, RequestKind, Role
 
     logging.basicConfig(level=logging.INFO, stream=sys.stdout)
     scene, admin, writer = Scene(auth=True), b"\0conn" + b"a" * 40 + b"::1", b"\0conn" + b"w" * 40 + b"::1"
-    scene.say("authenticator", AccessListUpdate({"a" * 40: ("root", Role.ADMIN), "w" * 40: ("app", Role.WRITE)}))
+    clients = {"a" * 40: ClientRights("root", Role.ADMIN), "w" * 40: ClientRights("app", Role.WRITE)}
+    scene.say("authenticator", AccessListUpdate(clients))
 
     assert scene.ask((1, 99, b""), client=writer) == []
     assert scene.answers(writer) == [(1, FORBIDDEN, b"this needs the role admin; app has the role write")]

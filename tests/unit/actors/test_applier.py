@@ -6,6 +6,7 @@ from tests.unit.fake_bus import FakeContext, deliver, run_batch
 from zraft.actors.applier.actor import ANNOUNCED_RUNS, Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.errors import ImpossibleState
+from zraft.flow.limits import MAX_APPLYING_RUNS
 from zraft.messages import (
     Applied,
     Apply,
@@ -22,7 +23,6 @@ from zraft.messages import (
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
-from zraft.raft.applying import MAX_APPLYING_RUNS
 
 OPEN = encode_command(0, 0, 0, Op.OPEN_SESSION)
 GET_K = encode_query(Query.GET, b"k")

@@ -46,7 +46,7 @@ from zraft.messages import (
     VoteResponse,
 )
 from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
-from zraft.raft import Membership, Role, Settings
+from zraft.raft import Membership, RaftRole, Settings
 
 PEERS = {"n2": ("peer 2", 0), "n3": ("peer 3", 0)}
 
@@ -98,7 +98,7 @@ def test_recovery_completes_in_any_order_of_responses(order):
 def test_consensus_starts_as_a_follower_from_the_recovered_state():
     scene = Scene(recovered=stored(5), applied=3)
     raft = scene.raft
-    assert (raft.role, raft.current_term, raft.voted_for) == (Role.FOLLOWER, 4, "n1")
+    assert (raft.role, raft.current_term, raft.voted_for) == (RaftRole.FOLLOWER, 4, "n1")
     assert (raft.log.last_index, raft.commit_index, raft.applying.applied_index) == (5, 3, 3)
     assert scene.taken()[0] == ("transport", Identity(9, 77, False, PEERS))
 
@@ -236,7 +236,7 @@ def test_the_vote_goes_with_the_write_that_makes_it_durable():
 def test_a_leader_with_a_full_disk_steps_down(scene):
     scene.say("frontend", propose(1))
     scene.say("log_writer", DiskFullChanged(True))
-    assert scene.raft.role is Role.FOLLOWER
+    assert scene.raft.role is RaftRole.FOLLOWER
     assert scene.responses() == [(1, UNKNOWN, b"")]
     scene.say("log_writer", DiskFullChanged(False))
     assert not scene.raft.disk_full
@@ -284,7 +284,7 @@ def test_peer_messages_are_handled_before_the_tick():
         scene.clock.now_ms += 12
         deliver(scene.actor, "election_timer", Tick(scene.clock.now_ms))
         scene.peers_say(("n2", Heartbeat(5, 0, 0)))
-    assert scene.raft.role is Role.FOLLOWER
+    assert scene.raft.role is RaftRole.FOLLOWER
     assert scene.raft.leader_id == "n2"
 
 

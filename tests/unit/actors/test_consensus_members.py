@@ -36,7 +36,7 @@ from zraft.messages import (
     TransferLeadership,
     VoteResponse,
 )
-from zraft.raft import Address, Membership, Role
+from zraft.raft import Address, Membership, RaftRole
 from zraft.raft.reconfiguration import raise_level
 
 ADD = {"op": "add", "id": "n4", "client": "client 4", "peer": "peer 4"}
@@ -132,7 +132,7 @@ def test_a_follower_redirects_changes_and_a_new_leader_is_busy():
 
 def depose(scene):
     scene.peers_say(("n2", Heartbeat(9, 0, 0)))
-    assert scene.raft.role is Role.FOLLOWER
+    assert scene.raft.role is RaftRole.FOLLOWER
 
 
 def test_a_deposed_leader_reports_unknown_only_for_logged_changes():

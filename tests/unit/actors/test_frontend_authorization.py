@@ -8,14 +8,17 @@ from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
 from zraft.auth.access import LOG_EVERY_MS, Access
 from zraft.auth.connection import connection_of
-from zraft.messages import AccessListUpdate, Propose, Read, Responses, StatusResponse, Watch
+from zraft.messages import AccessListUpdate, ClientRights, Propose, Read, Responses, StatusResponse, Watch
 from zraft.protocol.codec import Op, pack_batch, pack_command
 from zraft.protocol.kinds import LimitClass, RequestKind, Role
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
 READER, WRITER = (connection_of(b"\0" + key[:4].encode(), f"{key}10.0.0.1") for key in KEYS.values())
-ROLES = {KEYS["reader"]: ("reader", int(Role.READ)), KEYS["writer"]: ("writer", int(Role.WRITE))}
+ROLES = {
+    KEYS["reader"]: ClientRights("reader", int(Role.READ)),
+    KEYS["writer"]: ClientRights("writer", int(Role.WRITE)),
+}
 
 
 class Scene:
@@ -67,7 +70,7 @@ def test_revoking_credentials_fails_pending_requests(scene):
     tokens = [item[0] for message in sent if type(message) in (Propose, Read, Watch) for item in message[0]]
     assert len(tokens) == 3
     scene.ask(READER, RequestKind.WATCH)
-    scene.set_access_list({KEYS["reader"]: ROLES[KEYS["reader"]], "n" * 40: ("writer", int(Role.ADMIN))})
+    scene.set_access_list({KEYS["reader"]: ROLES[KEYS["reader"]], "n" * 40: ClientRights("writer", int(Role.ADMIN))})
     assert sorted(scene.answers(WRITER)) == [
         (1, ResponseStatus.FORBIDDEN),
         (2, ResponseStatus.UNKNOWN),  # it may be applied
@@ -84,7 +87,7 @@ def test_revoking_credentials_fails_pending_requests(scene):
 
 def test_changing_prefixes_makes_pending_requests_retry(scene):
     scene.ask(WRITER, RequestKind.READ, RequestKind.WRITE, RequestKind.WATCH, RequestKind.STATUS)
-    restricted = ROLES | {KEYS["writer"]: ("writer", int(Role.WRITE), (b"app/",), ())}
+    restricted = ROLES | {KEYS["writer"]: ClientRights("writer", int(Role.WRITE), (b"app/",), ())}
     scene.set_access_list(restricted)
     assert scene.answers(WRITER) == [(1, ResponseStatus.BUSY), (2, ResponseStatus.UNKNOWN), (3, ResponseStatus.BUSY)]
     scene.ask(WRITER, RequestKind.READ)
@@ -94,7 +97,7 @@ def test_changing_prefixes_makes_pending_requests_retry(scene):
 
 COMPACTION = pack_command(1, 1, 0, Op.FORGET, (7,))
 LOGGED = ["audit: writer at 10.0.0.1 requested history compaction: revision 7"]
-RESTRICTED = {KEYS["writer"]: ("writer", int(Role.WRITE), (b"app/",), ())}
+RESTRICTED = {KEYS["writer"]: ClientRights("writer", int(Role.WRITE), (b"app/",), ())}
 
 
 @pytest.mark.parametrize(

@@ -22,9 +22,8 @@ from tests.unit.actors.simulated import (
     process_of,
     tiny_chunks,
 )
-from zraft.actors import transport
 from zraft.client import requests
-from zraft.protocol.wire import parts
+from zraft.flow import limits
 from zraft.sim.network import SimNetwork
 
 pytestmark = pytest.mark.slow
@@ -89,9 +88,8 @@ def test_kill_at_kill_points_under_load(name, role, places):
 @pytest.mark.parametrize("role", ROLES)
 def test_kill_between_the_parts_of_a_message(role, places, monkeypatch):
     monkeypatch.setattr(SimNetwork, "_draw_usual_us", lambda network: 200)  # parts come in order, over one connection
-    monkeypatch.setattr(transport, "LARGE_BYTES", 0)
-    monkeypatch.setattr(parts, "LARGE_BYTES", 0)
-    monkeypatch.setattr(parts, "MIN_WINDOW_BYTES", 80)
+    monkeypatch.setattr(limits, "LARGE_MESSAGE_BYTES", 0)
+    monkeypatch.setattr(limits, "MIN_PART_WINDOW", 80)
     for kill_points in places:
         kill_under_load(role, "transport", kill_points)
 

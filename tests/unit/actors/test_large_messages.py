@@ -10,9 +10,10 @@ import pytest
 
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
+from zraft.flow.limits import LARGE_MESSAGE_BYTES
+from zraft.flow.parts import PROBE_AFTER_MS, Part, PartReceiver, PartSender
 from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, Outbound
 from zraft.protocol.limits import MAX_MEMBERS
-from zraft.protocol.wire.parts import LARGE_BYTES, PROBE_AFTER_MS, Part, PartReceiver, PartSender
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError
 from zraft.raft import Address
@@ -46,7 +47,7 @@ def carry(sending, receiving, bytes_a_ms, delay_ms, lose=lambda part: False, sec
 
 def test_small_messages_go_whole_unless_they_would_overtake_a_large_one():
     sending = PartSender(Random(1))
-    assert not sending.add([b"s" * LARGE_BYTES, b""])
+    assert not sending.add([b"s" * LARGE_MESSAGE_BYTES, b""])
     assert sending.add([LARGE])
     assert sending.add([b"small"])
     assert carry(sending, PartReceiver(), 1_000, 50)[0] == [LARGE, b"small"]

@@ -9,7 +9,7 @@ from tests.unit.actors.consensus_scene import Scene, stored
 from tests.wording import mentions
 from zraft.actors.consensus.reachability import REPEAT_INTERVALS_MS
 from zraft.messages import Heartbeat, HeartbeatResponse, VoteResponse
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 class Log:
@@ -127,7 +127,7 @@ def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
     scene = Scene().lead()
     pass_time(scene, 5000)
     lines()
-    while scene.raft.role is not Role.LEADER:
+    while scene.raft.role is not RaftRole.LEADER:
         scene.tick(50)
         term = scene.raft.current_term
         scene.peers_say(("n2", VoteResponse(term + 1, True, True)), ("n2", VoteResponse(term, True, False)))

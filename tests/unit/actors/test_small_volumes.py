@@ -14,7 +14,7 @@ from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
 from zraft.sim.availability import raft_of
 from zraft.sim.options import Options
 from zraft.storage.log.wal import SEGMENT_BYTES
-from zraft.volume import MIB, Volume
+from zraft.storage.volume import MIB, Volume
 
 pytestmark = pytest.mark.slow
 

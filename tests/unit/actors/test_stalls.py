@@ -35,7 +35,7 @@ def test_a_short_stall_of_the_applier_causes_no_election():
     sampled(product(ACTORS, ["leader", "follower"]), [("applier", "leader")]),
 )
 def test_a_long_stall_neither_stops_writes_nor_fills_a_mailbox(monkeypatch, name, role):
-    monkeypatch.setattr("zraft.sim.slot.MAX_BACKLOG", BACKLOG)
+    monkeypatch.setattr("zraft.flow.limits.CREDIT_MESSAGES", BACKLOG)
     scene = Scene(name, CALM).begin()
     machine = scene.pick(role)
     slot = stall(scene, machine, name, 15_000)

@@ -91,7 +91,7 @@ def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
     now_ms = 0
 
     def turn():
-        for token, status, body in watches.answer(store.machine, now_ms):
+        for token, status, body in watches.respond(store.machine, now_ms):
             assert status == ResponseStatus.OK
             watchers[token].take(body)
             idle.append(watchers[token])

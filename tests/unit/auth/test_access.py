@@ -8,6 +8,7 @@ import pytest
 from tests.wording import mentions
 from zraft.auth.access import Access
 from zraft.auth.connection import address_of, connection_of, identity_of, key_of, user_id
+from zraft.messages import ClientRights
 from zraft.protocol.codec import ResultCode, encode_result
 from zraft.protocol.kinds import RequestKind, Role
 from zraft.protocol.permissions import MARKER
@@ -28,7 +29,7 @@ def connection(role, address="10.1.2.3"):
 @pytest.fixture
 def access():
     access = Access(LOG)
-    access.set_clients({key(role): (f"my {role.word}", int(role)) for role in Role})
+    access.set_clients({key(role): ClientRights(f"my {role.word}", int(role)) for role in Role})
     return access
 
 
@@ -77,7 +78,7 @@ def test_requests_get_busy_until_the_access_list_is_loaded():
 
 
 def test_revoked_credentials_are_denied_even_if_the_name_is_reused(access):
-    access.set_clients({key(Role.READ): ("my write", int(Role.WRITE))})
+    access.set_clients({key(Role.READ): ClientRights("my write", int(Role.WRITE))})
     allowed, denials = access.authorize(
         connection(Role.WRITE), [(1, RequestKind.READ, b""), (2, RequestKind.PING, b"")], 0
     )
@@ -109,7 +110,7 @@ PREFIXES = {"unrestricted": (), "wide": ((b"a", b"b"), ()), "narrow": ((b"a",), 
 @pytest.mark.parametrize("before", PREFIXES)
 def test_pending_requests_are_checked_again_if_their_prefixes_change(access, before, after):
     for prefixes in (before, after):
-        access.set_clients({key(Role.WRITE): ("app", int(Role.WRITE), *PREFIXES[prefixes])})
+        access.set_clients({key(Role.WRITE): ClientRights("app", int(Role.WRITE), *PREFIXES[prefixes])})
     kinds = (RequestKind.WATCH, RequestKind.READ, RequestKind.WRITE, RequestKind.STATUS)
     responses = [access.withdraw(connection(Role.WRITE), kind) for kind in kinds]
     if after in (before, "unrestricted"):
@@ -160,12 +161,17 @@ def test_only_administrative_requests_are_audited(access, caplog, kind):
 @pytest.mark.parametrize("role", Role)
 @pytest.mark.parametrize("kind", RequestKind)
 def test_a_changed_role_cancels_only_the_pending_requests_that_it_no_longer_permits(access, role, kind):
-    access.set_clients({key(Role.ADMIN): ("demoted", int(role))})
+    access.set_clients({key(Role.ADMIN): ClientRights("demoted", int(role))})
     assert (access.withdraw(connection(Role.ADMIN), kind) is None) == (role >= kind.role)
 
 
 def test_denials_of_the_state_machine_are_logged_and_other_responses_pass(access, caplog):
-    access.set_clients({key(Role.WRITE): ("app", Role.WRITE, (b"a",), ()), key(Role.ADMIN): ("admin", Role.ADMIN)})
+    access.set_clients(
+        {
+            key(Role.WRITE): ClientRights("app", Role.WRITE, (b"a",), ()),
+            key(Role.ADMIN): ClientRights("admin", Role.ADMIN),
+        }
+    )
     text = "permission denied: app needs more"
     denial = encode_result(ResultCode.BAD_COMMAND, text)
     for role, kind, body in [

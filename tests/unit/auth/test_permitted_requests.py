@@ -21,6 +21,7 @@ from tests.permitted_requests import (
 )
 from zraft.auth.access import Access
 from zraft.auth.connection import connection_of
+from zraft.messages import ClientRights
 from zraft.protocol.codec import Op, Query, encode_command
 from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.kinds import Role
@@ -43,7 +44,7 @@ class Node:
     def __init__(self):
         self.machine, self.access = StateMachine(), Access(logging.getLogger(__name__))
         self.machine.skip(1, 0, 3)
-        self.access.set_clients({client[0].ljust(40): client for client in CLIENTS})
+        self.access.set_clients({client[0].ljust(40): ClientRights(*client) for client in CLIENTS})
 
     def send(self, name, kind, body):
         connection = connection_of(bytes(5), name.ljust(40))

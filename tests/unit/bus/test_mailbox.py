@@ -2,8 +2,8 @@
 
 import pytest
 
-from zraft.bus.delivery import MAX_BACKLOG
-from zraft.bus.mailbox import CREDIT_BYTES, Mailbox, Outbox
+from zraft.bus.mailbox import Mailbox, Outbox
+from zraft.flow.limits import CREDIT_BYTES, CREDIT_MESSAGES
 from zraft.messages import Apply
 
 
@@ -11,7 +11,7 @@ from zraft.messages import Apply
 def test_credit_runs_out_and_returns_and_nothing_is_dropped(context, size):
     outbox, other_outbox = Outbox(context, "node"), Outbox(context, "node")
     sender, receiver = Mailbox("sender", outbox), Mailbox("receiver", other_outbox)
-    limit = CREDIT_BYTES // size if size else MAX_BACKLOG
+    limit = CREDIT_BYTES // size if size else CREDIT_MESSAGES
     for _ in range(2):
         with_credit = 0
         for number in range(limit + 10):

@@ -8,9 +8,10 @@ import zmq
 
 from tests.unit.eventually import eventually
 from tests.unit.ports.port_bench import MIB, is_closed, is_disconnected, needs_counters
-from zraft.ports import guard, input_limit, router, slots
+from zraft.flow.limits import MAX_UNREAD_BYTES
+from zraft.ports import guard, router, slots
 from zraft.ports.connection import BorrowedSocket, Counters
-from zraft.ports.input_limit import MAX_UNREAD_BYTES, InputLimit
+from zraft.ports.input_limit import InputLimit
 from zraft.ports.send_queues import SendQueues
 
 
@@ -23,7 +24,7 @@ def send_until_disconnected(client, frame, times):
 
 @needs_counters
 def test_the_largest_sender_to_a_stalled_actor_is_disconnected(scene, monkeypatch):
-    monkeypatch.setattr(input_limit, "MAX_CONNECTION_BYTES", 3 * MIB)
+    monkeypatch.setattr("zraft.flow.limits.MAX_UNREAD_PER_CONNECTION", 3 * MIB)
     light, heavy = scene.client(), scene.client()
     for _ in range(2):  # the second time, the first one's input has been read and no longer counts
         for _ in range(4):  # frames that were read do not count

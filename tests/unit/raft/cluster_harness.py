@@ -12,7 +12,7 @@ from tests.unit.raft.cluster_invariants import Invariants
 from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk, ReadChunk, SaveSnapshot, Snapshot, StoreChunk
 from zraft.errors import NodeMustStop
 from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind
-from zraft.raft import Address, Durable, Membership, Raft, Role, Settings, Write
+from zraft.raft import Address, Durable, Membership, Raft, RaftRole, Settings, Write
 from zraft.raft.reconfiguration import append_config
 
 # Level 1, because there is no transport here that would announce the feature levels of peers.
@@ -371,14 +371,14 @@ class Cluster:
         """Elect a node by making its election timeout expire first. There must be no live leader."""
         node = self.nodes[name]
         least = MIN_TIMEOUT_MS + SETTINGS.heartbeat_ms // 2  # how long leader stickiness lasts
-        for raft in (other.raft for other in self.nodes.values() if other.raft.role is not Role.LEADER):
+        for raft in (other.raft for other in self.nodes.values() if other.raft.role is not RaftRole.LEADER):
             raft.election_deadline_ms = self.now_ms + least + 10 + (0 if raft is node.raft else 2 * MAX_TIMEOUT_MS)
         self.run(least + 20)
-        assert node.raft.role is Role.LEADER, f"{name} is {node.raft.role.value}: {node.notes}"
+        assert node.raft.role is RaftRole.LEADER, f"{name} is {node.raft.role.value}: {node.notes}"
         return node
 
     def leaders(self):
-        return [node for node in self.nodes.values() if node.running and node.raft.role is Role.LEADER]
+        return [node for node in self.nodes.values() if node.running and node.raft.role is RaftRole.LEADER]
 
     def leader(self):
         """Return the leader with the highest term."""

@@ -1,7 +1,7 @@
 """Raft's safety properties (paper, figure 3), checked with a global view of all nodes and disks."""
 
 from zraft.messages import AppendResponse, EntryKind, Removed, RequestVote, VoteResponse
-from zraft.raft import Membership, Role
+from zraft.raft import Membership, RaftRole
 
 
 class Invariants:
@@ -33,7 +33,7 @@ class Invariants:
         assert node.disk.base[0] <= node.disk.saved().index, f"{node.id}: its log begins after its newest snapshot"
         self.log_matching(node)
         self.members(node)
-        if raft.role is Role.LEADER:
+        if raft.role is RaftRole.LEADER:
             self.election_safety(node)
         self.state_machine_safety(node)
 

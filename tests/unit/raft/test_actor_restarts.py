@@ -7,7 +7,7 @@ import pytest
 from zraft.messages import AppendResponse, Entry, EntryKind, Heartbeat, HeartbeatResponse, VoteResponse
 from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 from zraft.protocol.wire.values import MAX_ARRAY
-from zraft.raft import Address, Durable, Membership, Raft, Role, Settings
+from zraft.raft import Address, Durable, Membership, Raft, RaftRole, Settings
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog
 
 MEMBERS = Membership(7, {name: Address(f"tcp://{name}:1", f"tcp://{name}:2") for name in ("n1", "n2", "n3")})
@@ -81,7 +81,7 @@ def test_a_leader_steps_down_if_its_log_writer_does_not_recover():
         for peer in ("n2", "n3"):
             raft.step(peer, HeartbeatResponse(raft.current_term, 0))
         raft.take_output()
-    assert raft.role is Role.FOLLOWER and raft.leader_id is None
+    assert raft.role is RaftRole.FOLLOWER and raft.leader_id is None
 
 
 def leader(log):
@@ -94,6 +94,6 @@ def leader(log):
         write = raft.take_output().write
         if write is not None:
             raft.on_appended(write.sequence)
-    assert raft.role is Role.LEADER
+    assert raft.role is RaftRole.LEADER
     raft.take_output()
     return raft

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, SETTINGS
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 @pytest.mark.parametrize("late_ms", [0, SETTINGS.heartbeat_ms // 2])
@@ -13,7 +13,7 @@ def test_late_ticks_are_not_taken_for_a_pause(cluster, late_ms):
     raft = cluster["n1"].raft
     began_ms = last_ms = raft.now_ms
     contacts = {peer: progress.last_contact_ms for peer, progress in raft.leader.progress.items()}
-    while raft.role is Role.LEADER:
+    while raft.role is RaftRole.LEADER:
         assert {peer: progress.last_contact_ms for peer, progress in raft.leader.progress.items()} == contacts
         last_ms += raft.tick_ms + late_ms
         raft.tick(last_ms)
@@ -23,9 +23,9 @@ def test_late_ticks_are_not_taken_for_a_pause(cluster, late_ms):
 def test_a_leaders_pause_does_not_count_against_its_peers(cluster):
     cluster.now_ms += 60_000
     cluster.tick(cluster["n1"])
-    assert cluster["n1"].raft.role is Role.LEADER
+    assert cluster["n1"].raft.role is RaftRole.LEADER
     cluster.isolate("n1")
-    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not Role.LEADER), (
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not RaftRole.LEADER), (
         "but only that time"
     )
 
@@ -35,7 +35,7 @@ def test_a_pause_postpones_a_followers_election_timeout(cluster):
     left_ms = node.raft.election_deadline_ms - cluster.now_ms
     cluster.now_ms += 60_000
     cluster.tick(node)
-    assert node.raft.role is Role.FOLLOWER
+    assert node.raft.role is RaftRole.FOLLOWER
     assert left_ms - SETTINGS.heartbeat_ms <= node.raft.election_deadline_ms - cluster.now_ms <= left_ms
 
 
@@ -43,4 +43,4 @@ def test_a_pause_during_a_write_is_not_a_disk_stall(cluster):
     cluster.propose(cluster["n1"], b"x")
     cluster.now_ms += 60_000
     cluster.tick(cluster["n1"])
-    assert not cluster["n1"].raft.disk_stalled() and cluster["n1"].raft.role is Role.LEADER
+    assert not cluster["n1"].raft.disk_stalled() and cluster["n1"].raft.role is RaftRole.LEADER

@@ -2,7 +2,7 @@
 
 from tests.unit.raft.cluster_harness import SETTINGS, Packet, elected_cluster
 from zraft.messages import RequestVote, TimeoutNow
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 def transfer(cluster, target=""):
@@ -13,7 +13,7 @@ def test_a_lost_timeout_now_is_repeated(cluster):
     transfer(cluster, "n2")
     cluster.network.clear()
     cluster.run(SETTINGS.heartbeat_ms + 10)
-    assert cluster["n2"].raft.role is Role.LEADER
+    assert cluster["n2"].raft.role is RaftRole.LEADER
 
 
 def test_a_duplicate_or_late_timeout_now_is_ignored(cluster):
@@ -22,7 +22,7 @@ def test_a_duplicate_or_late_timeout_now_is_ignored(cluster):
     late = Packet("n1", "n2", TimeoutNow(1))
     cluster.deliver(late, late)
     cluster.run(500)
-    assert cluster["n2"].raft.role is Role.LEADER and cluster["n2"].raft.current_term == 2
+    assert cluster["n2"].raft.role is RaftRole.LEADER and cluster["n2"].raft.current_term == 2
 
 
 def test_an_invalid_transfer_is_rejected_with_a_reason(cluster):
@@ -36,7 +36,7 @@ def test_an_invalid_transfer_is_rejected_with_a_reason(cluster):
 def test_a_target_with_a_stalled_disk_does_not_campaign(cluster):
     cluster.input(cluster["n2"], lambda raft: raft.on_disk_full(True))
     cluster.deliver(Packet("n1", "n2", TimeoutNow(1)))
-    assert cluster["n2"].raft.role is Role.FOLLOWER and cluster["n2"].raft.current_term == 1
+    assert cluster["n2"].raft.role is RaftRole.FOLLOWER and cluster["n2"].raft.current_term == 1
 
 
 def test_elections_after_a_failed_transfer_use_pre_vote(cluster):
@@ -45,7 +45,7 @@ def test_elections_after_a_failed_transfer_use_pre_vote(cluster):
     cluster.drop = lambda packet: type(packet.message) is RequestVote and packet.message.transfer
     cluster.deliver(Packet("n1", "n2", TimeoutNow(1)))
     cluster.drop = lambda packet: packet.receiver == "n2"
-    assert cluster.run(3000, until=lambda: target.raft.role is Role.PRE_CANDIDATE and cluster.leaders())
+    assert cluster.run(3000, until=lambda: target.raft.role is RaftRole.PRE_CANDIDATE and cluster.leaders())
     assert target.raft.current_term == 2
     asked = [p.message for p in cluster.sent if p.sender == "n2" and type(p.message) is RequestVote]
     assert asked[-1].pre_vote and not asked[-1].transfer
@@ -56,11 +56,11 @@ def test_a_node_does_not_take_over_before_its_first_tick(cluster):
     cluster["n3"].begin()
     cluster.deliver(Packet("n1", "n3", TimeoutNow(1)))
     cluster.settle()
-    assert cluster["n3"].raft.role is Role.FOLLOWER
+    assert cluster["n3"].raft.role is RaftRole.FOLLOWER
     cluster.tick(cluster["n3"])
     transfer(cluster, "n3")
-    cluster.run(300, until=lambda: cluster["n3"].raft.role is Role.LEADER)
-    assert cluster["n3"].raft.role is Role.LEADER
+    cluster.run(300, until=lambda: cluster["n3"].raft.role is RaftRole.LEADER)
+    assert cluster["n3"].raft.role is RaftRole.LEADER
     cluster.propose(cluster["n3"], b"x")
     times = [cluster["n3"].entry(index).time_ms for index in range(1, cluster["n3"].raft.log.last_index + 1)]
     assert times[-1] - times[0] < 1_000

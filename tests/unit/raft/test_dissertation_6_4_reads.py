@@ -2,7 +2,7 @@
 
 from tests.unit.raft.cluster_harness import SETTINGS, Packet, elected_cluster
 from zraft.messages import Heartbeat, HeartbeatResponse
-from zraft.raft import Role
+from zraft.raft import RaftRole
 from zraft.raft.read_index import ReadIndex
 
 
@@ -54,7 +54,7 @@ def test_followers_and_deposed_leaders_reject_reads(cluster):
     cluster.read(leader, "in a round")
     cluster.read(leader, "waiting")
     cluster.run(4 * SETTINGS.election_timeout_ms[1])
-    assert leader.raft.role is not Role.LEADER
+    assert leader.raft.role is not RaftRole.LEADER
     assert leader.refused == ["in a round", "waiting"] and not leader.answers
     cluster.heal()
     cluster.run(2 * SETTINGS.election_timeout_ms[1])

@@ -2,7 +2,7 @@
 
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Packet
 from zraft.messages import RequestVote, VoteResponse
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 def test_a_pre_vote_changes_no_state_and_can_be_granted_to_several_candidates(cluster):
@@ -50,16 +50,16 @@ def test_a_pre_candidate_adopts_the_higher_term_of_a_rejection(cluster):
     cluster.restart("n2")
     cluster["n2"].raft.election_deadline_ms += 10_000
     cluster.run(10 * MAX_TIMEOUT_MS)
-    assert cluster["n3"].raft.role is Role.LEADER and cluster["n3"].raft.current_term == 8
+    assert cluster["n3"].raft.role is RaftRole.LEADER and cluster["n3"].raft.current_term == 8
 
 
 def test_a_late_pre_vote_for_another_term_does_not_count(cluster):
     cluster.isolate("n3")
     node = cluster["n3"]
     cluster.run(3 * MAX_TIMEOUT_MS)
-    assert node.raft.role is Role.PRE_CANDIDATE and node.raft.leader_id is None
+    assert node.raft.role is RaftRole.PRE_CANDIDATE and node.raft.leader_id is None
     cluster.heal()
     cluster.deliver(Packet("n2", "n3", VoteResponse(1, True, True)), Packet("n2", "n3", VoteResponse(5, True, True)))
-    assert node.raft.role is Role.PRE_CANDIDATE and node.raft.current_term == 1
+    assert node.raft.role is RaftRole.PRE_CANDIDATE and node.raft.current_term == 1
     cluster.deliver(Packet("n2", "n3", VoteResponse(2, True, True)))
-    assert node.raft.role is Role.CANDIDATE
+    assert node.raft.role is RaftRole.CANDIDATE

@@ -16,7 +16,7 @@ from tests.unit.raft.membership_scenes import (
 )
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, HeartbeatResponse, Removed, RequestVote, VoteResponse
-from zraft.raft import Membership, Role
+from zraft.raft import Membership, RaftRole
 from zraft.raft.change import ChangeRejected
 
 
@@ -36,7 +36,7 @@ def test_new_disk_is_a_new_node__an_old_configuration_does_not_misdirect_replies
     assert [config.stores["n2"] for config in cluster["n5"].raft.configs_in_doubt() if "n2" in config.stores]
     cluster.heal()
     cluster.run(1_000)
-    assert cluster["n2"].raft.role is Role.LEADER
+    assert cluster["n2"].raft.role is RaftRole.LEADER
     assert cluster["n5"].raft.commit_index == cluster["n2"].raft.commit_index
     assert not cluster["n5"].raft.unknown_stores
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SETTINGS, Cluster, Packet
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, RequestVote, VoteResponse
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 def bootstrapped(size=3):
@@ -25,7 +25,7 @@ def candidate(cluster):
     """n1, whose requests for votes are lost."""
     node = cluster["n1"]
     cluster.drop = lambda packet: type(packet.message) is RequestVote and not packet.message.pre_vote
-    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: node.raft.role is Role.CANDIDATE)
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: node.raft.role is RaftRole.CANDIDATE)
     return node
 
 
@@ -59,19 +59,19 @@ def test_a_leader_sends_heartbeats_periodically_and_so_prevents_new_elections(cl
 )
 def test_stale_votes_rejections_and_pre_votes_do_not_elect(cluster, candidate, response):
     cluster.deliver(Packet("n2", "n1", response), Packet("n3", "n1", response))
-    assert candidate.raft.role is Role.CANDIDATE and candidate.raft.current_term == 2
+    assert candidate.raft.role is RaftRole.CANDIDATE and candidate.raft.current_term == 2
 
 
 @pytest.mark.parametrize("message", [AppendEntries(2, 1, 1, 0, ()), Heartbeat(2, 0, 0)])
 def test_a_candidate_that_hears_from_the_leader_of_its_term_becomes_its_follower(cluster, candidate, message):
     cluster.deliver(Packet("n2", "n1", message))
     raft = candidate.raft
-    assert (raft.role, raft.leader_id, raft.current_term) == (Role.FOLLOWER, "n2", 2)
+    assert (raft.role, raft.leader_id, raft.current_term) == (RaftRole.FOLLOWER, "n2", 2)
 
 
 def test_a_candidate_refuses_the_leader_of_an_older_term_and_stays_candidate(cluster, candidate):
     cluster.deliver(Packet("n2", "n1", AppendEntries(1, 1, 1, 0, ())))
-    assert candidate.raft.role is Role.CANDIDATE and candidate.raft.log.last_index == 1
+    assert candidate.raft.role is RaftRole.CANDIDATE and candidate.raft.log.last_index == 1
     response = [packet.message for packet in cluster.network if packet.receiver == "n2"][-1]
     assert (response.term, response.success) == (2, False)
 

@@ -2,7 +2,7 @@
 
 from tests.unit.raft.cluster_harness import Cluster, Packet, elected_cluster, log_of_terms
 from zraft.messages import AppendEntries, AppendResponse, Entry, EntryKind, Heartbeat
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 def appends(cluster, to):
@@ -77,14 +77,14 @@ def test_disk_reads_for_a_peer_that_is_not_a_follower_are_ignored(cluster):
 
 
 def test_on_a_slow_link_messages_are_smaller(cluster):
-    cluster["n1"].raft.leader.progress["n2"].flow.window_bytes = 2_000
+    cluster["n1"].raft.leader.progress["n2"].window.window_bytes = 2_000
     cluster.propose(cluster["n1"], *[bytes(100)] * 50)
     assert [len(appends(cluster, name)[0].entries) for name in ("n2", "n3")] == [5, 50]
 
 
 def test_an_applier_that_dies_with_a_full_queue_gets_all_entries_after_restart(monkeypatch):
     monkeypatch.setattr("zraft.raft.log.MAX_RUN_BYTES", 1)
-    monkeypatch.setattr("zraft.raft.applying.MAX_APPLYING_RUNS", 4)
+    monkeypatch.setattr("zraft.flow.limits.MAX_APPLYING_RUNS", 4)
     cluster = elected_cluster(1)
     node = cluster["n1"]
     cluster.propose(node, *[b"%d" % number for number in range(9)])
@@ -127,7 +127,7 @@ def test_the_log_clock_is_monotonic_and_stops_without_a_leader(cluster):
 
 def test_a_leader_rejects_commands_while_its_tail_is_full(cluster, monkeypatch):
     cluster["n1"].disk.stalled = True
-    monkeypatch.setattr("zraft.raft.raft.MAX_TAIL_BYTES", 1_000)
+    monkeypatch.setattr("zraft.flow.limits.MAX_TAIL_BYTES", 1_000)
     while cluster.propose(cluster["n1"], bytes(200)):
         pass
     assert cluster["n1"].raft.log.last_index < 10
@@ -135,7 +135,7 @@ def test_a_leader_rejects_commands_while_its_tail_is_full(cluster, monkeypatch):
 
 
 def test_a_follower_with_a_full_tail_drops_entries_but_answers_heartbeats(cluster, monkeypatch):
-    monkeypatch.setattr("zraft.raft.follower.MAX_TAIL_BYTES", 100)
+    monkeypatch.setattr("zraft.flow.limits.MAX_TAIL_BYTES", 100)
     before = cluster["n2"].raft.log.last_index
     entry = log_of_terms([1, 1], cluster["n1"].initial)[1]
     cluster.deliver(Packet("n1", "n2", AppendEntries(1, 1, 1, 1, (entry,))))
@@ -154,7 +154,7 @@ def test_a_restarted_consensus_resumes_from_the_applied_index():
     leader.disk.lose_queue()
     leader.begin()
     cluster.tick(leader)
-    assert leader.raft.role is Role.FOLLOWER and leader.raft.commit_index == len(applied) == 2
+    assert leader.raft.role is RaftRole.FOLLOWER and leader.raft.commit_index == len(applied) == 2
     cluster.run(2_000)
     assert cluster.leader().raft.current_term > term
     assert leader.applied[:2] == applied

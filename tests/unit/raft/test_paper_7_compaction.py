@@ -8,7 +8,7 @@ from tests.wording import facts, mentions
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries
 from zraft.raft.node import MAX_SNAPSHOT_WAIT_MS
-from zraft.volume import MIB
+from zraft.storage.volume import MIB
 
 
 def test_compaction_keeps_entries_after_the_older_snapshot():

@@ -15,7 +15,7 @@ from zraft.messages import (
     RequestVote,
     VoteResponse,
 )
-from zraft.raft import Durable, Raft, Role, SavedSnapshot
+from zraft.raft import Durable, Raft, RaftRole, SavedSnapshot
 from zraft.raft.log import RaftLog
 from zraft.raft.progress import ProgressState
 
@@ -35,7 +35,9 @@ def first_chunks(cluster):
     cluster.heal()
     for _ in range(200):
         cluster.now_ms += 5
-        cluster.tick(*[node for node in cluster.nodes.values() if node.id != "n3" or node.raft.role is Role.FOLLOWER])
+        cluster.tick(
+            *[node for node in cluster.nodes.values() if node.id != "n3" or node.raft.role is RaftRole.FOLLOWER]
+        )
         for _ in range(3):
             for packet in [p for p in cluster.network if type(p.message) is not InstallSnapshot]:
                 cluster.deliver(packet)
@@ -282,7 +284,7 @@ def test_a_node_does_not_campaign_while_loading_a_snapshot():
     cluster.input(node, lambda raft: raft.on_snapshot_saved(saved_snapshot(node, 5, 2)))
     node.raft.election_deadline_ms = cluster.now_ms
     cluster.tick(node)
-    assert node.raft.role is Role.FOLLOWER
+    assert node.raft.role is RaftRole.FOLLOWER
 
 
 def test_a_restore_is_requested_again_if_the_applier_is_behind_the_base(cluster):

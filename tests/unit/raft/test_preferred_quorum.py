@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster, elected_cluster
 from zraft.messages import AppendEntries, Heartbeat
-from zraft.raft import Address, Membership, Role
+from zraft.raft import Address, Membership, RaftRole
 from zraft.raft.preferred_quorum import SWITCH_AFTER_HEARTBEATS, PreferredQuorum
 
 pytestmark = pytest.mark.slow
@@ -205,5 +205,5 @@ def test_a_follower_with_a_slow_disk_is_not_preferred():
             cluster.settle()
         cluster[slow].disk.stalled = False
         cluster.settle()
-    assert leader.raft.role is Role.LEADER
+    assert leader.raft.role is RaftRole.LEADER
     assert quorum.members != (slow,)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zraft.raft.flow import INITIAL_WINDOW_BYTES, MAX_INFLIGHT_MESSAGES, MAX_WINDOW_BYTES
+from zraft.flow.limits import INITIAL_PEER_WINDOW, MAX_PEER_MESSAGES, MAX_PEER_WINDOW
 from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_WINDOW_BYTES, Progress, ProgressState
 
 
@@ -29,17 +29,17 @@ def test_one_probe_at_a_time():
 def test_an_acknowledged_probe_opens_the_pipeline():
     progress = replicating()
     assert progress.state is ProgressState.REPLICATE and progress.next_index == 6
-    for number in range(MAX_INFLIGHT_MESSAGES):
+    for number in range(MAX_PEER_MESSAGES):
         assert progress.may_send()
         progress.sent(6 + number, 10, 0)
     assert not progress.may_send()
     progress.matched(6, 1)
-    assert progress.may_send() and progress.next_index == 6 + MAX_INFLIGHT_MESSAGES
+    assert progress.may_send() and progress.next_index == 6 + MAX_PEER_MESSAGES
 
 
 def test_the_window_is_bounded_in_bytes(monkeypatch):
-    monkeypatch.setattr("zraft.raft.flow.INITIAL_WINDOW_BYTES", 200)
-    monkeypatch.setattr("zraft.raft.progress.MIN_INFLIGHT_BYTES", 0)
+    monkeypatch.setattr("zraft.flow.limits.INITIAL_PEER_WINDOW", 200)
+    monkeypatch.setattr("zraft.flow.limits.MIN_PEER_ENTRY_BYTES", 0)
     progress = replicating()
     progress.sent(6, 99, 0)
     assert progress.may_send()
@@ -131,7 +131,7 @@ def sending(chunks=20, match=3):
     """Start sending the snapshot at index 50, with a window of eight chunks."""
     progress = replicating(match)
     progress.begin_snapshot(50, 2, chunks * SNAPSHOT_CHUNK_BYTES - 1, 0)
-    progress.flow.window_bytes = MAX_WINDOW_BYTES
+    progress.window.window_bytes = MAX_PEER_WINDOW
     return progress
 
 
@@ -172,10 +172,10 @@ def test_a_transfer_that_is_resumed_skips_what_the_follower_has():
 
 def test_a_transfer_starts_with_a_small_window():
     progress = sending(20)
-    progress.flow.window_bytes = INITIAL_WINDOW_BYTES
+    progress.window.window_bytes = INITIAL_PEER_WINDOW
     assert chunks(progress) == [0, 1]
     progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 1)
-    progress.flow.window_bytes = SNAPSHOT_CHUNK_BYTES
+    progress.window.window_bytes = SNAPSHOT_CHUNK_BYTES
     half = SNAPSHOT_CHUNK_BYTES // 2
     assert progress.next_chunk(1) == (4 * half, half), "a slow link gets smaller chunks"
     assert progress.next_chunk(1) == (5 * half, half)

@@ -21,7 +21,7 @@ from tests.unit.raft.membership_scenes import (
 )
 from tests.wording import facts
 from zraft.messages import AppendResponse, HeartbeatResponse, TimeoutNow
-from zraft.raft import Address, Membership, Role
+from zraft.raft import Address, Membership, RaftRole
 from zraft.raft.change import ChangeRejected, parse_change
 from zraft.raft.progress import Progress
 
@@ -113,7 +113,7 @@ def test_a_removed_leader_whose_successor_does_not_take_over_steps_down():
     cluster.drop = lambda packet: type(packet.message).__name__ == "TimeoutNow"
     ask(cluster, remove("n1"))
     assert cluster.run(2_000, until=lambda: any(node.id != "n1" for node in cluster.leaders()))
-    assert done(cluster, "n2", "n3") and cluster["n1"].raft.role is Role.FOLLOWER
+    assert done(cluster, "n2", "n3") and cluster["n1"].raft.role is RaftRole.FOLLOWER
 
 
 def test_setting_the_current_voters_cancels_a_change_unless_it_is_joint():
@@ -205,7 +205,7 @@ def test_a_leader_with_only_one_of_two_majorities_steps_down():
     cluster = joint_cluster()
     cluster.isolate("n1", "n2")
     cluster.run(2 * SETTINGS.election_timeout_ms[1])
-    assert cluster["n1"].raft.role is not Role.LEADER
+    assert cluster["n1"].raft.role is not RaftRole.LEADER
 
 
 # ---- one at a time, and not too early ------------------------------------------------------------------------------
@@ -318,7 +318,7 @@ def test_only_voters_are_handed_leadership():
     assert "not a voting member" in cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n4"))
     term = cluster["n1"].raft.current_term
     cluster.deliver(Packet("n1", "n4", TimeoutNow(term), STORES["n1"], STORES["n4"]))
-    assert (cluster["n4"].raft.role, cluster["n4"].raft.current_term) == (Role.FOLLOWER, term), "nor takes it"
+    assert (cluster["n4"].raft.role, cluster["n4"].raft.current_term) == (RaftRole.FOLLOWER, term), "nor takes it"
     cluster.isolate("n1", "n4")
     cluster.input(cluster["n1"], lambda raft: raft.give_up_leadership("test"))
     assert not any(type(p.message).__name__ == "TimeoutNow" and p.receiver == "n4" for p in cluster.sent)

@@ -9,7 +9,7 @@ from tests.unit.raft.cluster_harness import Node, Packet
 from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, elected_cluster, members, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, AppendResponse, Heartbeat, Removed, RequestVote, VoteResponse
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 # ---- removed nodes
 
@@ -145,7 +145,7 @@ def test_new_disk_is_a_new_node__a_lagging_node_follows_the_replacement():
     cluster.stop(cluster["n1"])
     index = cluster.propose(leader, b"needs n3")
     cluster.run(500)
-    assert leader.id == "n2" and leader.raft.role is Role.LEADER
+    assert leader.id == "n2" and leader.raft.role is RaftRole.LEADER
     assert index is not None and leader.raft.commit_index >= index
     assert members(cluster["n3"]).stores["n2"] == 222 and not cluster["n3"].raft.unknown_stores
     assert not any("different data directory" in note for note in leader.notes), "n3 is behind, n2 is a member"
@@ -215,7 +215,7 @@ def test_a_replacement_does_not_inherit_its_predecessors_vote_from_the_log(clust
     cluster.deliver(Packet("n1", "n3", message, STORES["n1"], 333))
     assert "n3" in members(node).voters and not node.raft.is_voter
     cluster.run(1_000)
-    assert node.raft.role is Role.FOLLOWER and node.raft.current_term == 1
+    assert node.raft.role is RaftRole.FOLLOWER and node.raft.current_term == 1
 
 
 def test_learners_answer_candidates__a_learner_that_is_asked_to_vote_answers():

@@ -22,7 +22,7 @@ from zraft.messages import (
     TimeoutNow,
     VoteResponse,
 )
-from zraft.raft import Role
+from zraft.raft import RaftRole
 
 
 def test_commit_own_term__only_entries_of_the_current_term_commit_by_counting():
@@ -51,7 +51,7 @@ def test_own_commit_first__no_read_before_the_leaders_own_no_op_has_committed(cl
     assert leader.raft.commit_index < last
     cluster.read(leader, "r")
     cluster.run(2 * SETTINGS.heartbeat_ms)
-    assert leader.raft.role is Role.LEADER and not leader.answers
+    assert leader.raft.role is RaftRole.LEADER and not leader.answers
     cluster.drop = lambda packet: False
     cluster.run(2 * SETTINGS.heartbeat_ms)
     assert leader.answers == [(last + 1, "r")]
@@ -112,12 +112,12 @@ def test_durable_before_said__a_vote_is_granted_only_when_it_is_durable(cluster)
 def test_durable_before_said__a_candidate_asks_and_counts_itself_only_when_its_own_vote_is_durable(cluster):
     node = cluster["n2"]
     cluster.deliver(Packet("n1", "n2", TimeoutNow(1)))
-    assert node.raft.role is Role.CANDIDATE and not cluster.network
+    assert node.raft.role is RaftRole.CANDIDATE and not cluster.network
     cluster.deliver(*[Packet(peer, "n2", VoteResponse(2, True, False)) for peer in ("n1", "n3")])
-    assert node.raft.role is Role.CANDIDATE, "two of three have voted, but its own vote is not on disk"
+    assert node.raft.role is RaftRole.CANDIDATE, "two of three have voted, but its own vote is not on disk"
     cluster.complete(node)
     cluster.notify(node)
-    assert node.raft.role is Role.LEADER
+    assert node.raft.role is RaftRole.LEADER
 
 
 def test_durable_before_said__no_answer_carries_a_term_that_is_not_durable(cluster):
@@ -198,7 +198,7 @@ def test_leader_counts_synced_entries__a_single_voter_commits_only_after_its_fsy
 def test_check_quorum__cloudflare_2020_one_link_of_three_is_cut_and_the_leader_stays(cluster):
     cluster.cut = {("n1", "n3"), ("n3", "n1")}
     cluster.run(20 * MAX_TIMEOUT_MS)
-    assert cluster["n1"].raft.role is Role.LEADER and cluster["n1"].raft.current_term == 1
+    assert cluster["n1"].raft.role is RaftRole.LEADER and cluster["n1"].raft.current_term == 1
     last = cluster.propose(cluster["n1"], b"x")
     cluster.run(100)
     assert cluster["n1"].raft.commit_index == last
@@ -209,13 +209,13 @@ def test_check_quorum__omnipaxos_quorum_loss_only_the_hub_reaches_a_majority_and
     """Five nodes, every link is cut but those of n3; the leader n1 steps down, and n3 is the only one that can win."""
     cluster = elected_cluster(5)
     cluster.connect_only(("n3", "n1"), ("n3", "n2"), ("n3", "n4"), ("n3", "n5"))
-    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not Role.LEADER)
-    assert cluster.run(10 * MAX_TIMEOUT_MS, until=lambda: cluster["n3"].raft.role is Role.LEADER)
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not RaftRole.LEADER)
+    assert cluster.run(10 * MAX_TIMEOUT_MS, until=lambda: cluster["n3"].raft.role is RaftRole.LEADER)
     term = cluster["n3"].raft.current_term
     last = cluster.propose(cluster["n3"], b"x")
     cluster.run(20 * MAX_TIMEOUT_MS)
     assert cluster["n3"].raft.commit_index >= last
-    assert cluster["n3"].raft.role is Role.LEADER and cluster["n3"].raft.current_term == term, "and it stays"
+    assert cluster["n3"].raft.role is RaftRole.LEADER and cluster["n3"].raft.current_term == term, "and it stays"
 
 
 def test_check_quorum__omnipaxos_chained_the_ends_of_a_chain_do_not_depose_each_others_leader(cluster):
@@ -229,12 +229,14 @@ def test_no_leader_without_disk__a_leader_whose_disk_stalls_gives_leadership_up_
     leader.disk.stalled = True
     cluster.propose(leader, b"x")
     applied = len(leader.applied)
-    assert cluster.run(SETTINGS.disk_stall_ms + 2 * MAX_TIMEOUT_MS, until=lambda: leader.raft.role is not Role.LEADER)
+    assert cluster.run(
+        SETTINGS.disk_stall_ms + 2 * MAX_TIMEOUT_MS, until=lambda: leader.raft.role is not RaftRole.LEADER
+    )
     assert len(leader.applied) == applied
     cluster.run(MAX_TIMEOUT_MS)
     assert any(node.id != "n1" for node in cluster.leaders()), "a successor was sent TimeoutNow"
     cluster.run(5 * MAX_TIMEOUT_MS)
-    assert leader.raft.role is not Role.LEADER and len(leader.applied) == applied
+    assert leader.raft.role is not RaftRole.LEADER and len(leader.applied) == applied
     leader.disk.stalled = False
     cluster.run(500)
     assert leader.applied == cluster.leader().applied
@@ -244,16 +246,16 @@ def test_no_leader_without_disk__a_full_disk_ends_leadership_at_once_and_candida
     leader = cluster["n1"]
     leader.disk.stalled = True
     cluster.input(leader, lambda raft: raft.on_disk_full(True))
-    assert leader.raft.role is Role.FOLLOWER
+    assert leader.raft.role is RaftRole.FOLLOWER
     assert cluster.propose(leader, b"x") is None
     cluster.stop(cluster["n2"])
     cluster.stop(cluster["n3"])
     cluster.run(5 * MAX_TIMEOUT_MS)
-    assert leader.raft.role is Role.FOLLOWER and leader.raft.current_term == 1
+    assert leader.raft.role is RaftRole.FOLLOWER and leader.raft.current_term == 1
     leader.disk.stalled = False
     cluster.input(leader, lambda raft: raft.on_disk_full(False))
     cluster.run(MAX_TIMEOUT_MS)
-    assert leader.raft.role is Role.PRE_CANDIDATE
+    assert leader.raft.role is RaftRole.PRE_CANDIDATE
 
 
 @pytest.mark.slow
@@ -274,9 +276,9 @@ def test_no_campaign_in_vain__a_nonmember_never_campaigns(cluster):
     node.raft.configs.append((node.raft.log.last_index, members._replace(voters=others)))
     cluster.isolate("n3")
     cluster.run(10 * MAX_TIMEOUT_MS)
-    assert node.raft.role is Role.FOLLOWER and node.raft.current_term == 1
+    assert node.raft.role is RaftRole.FOLLOWER and node.raft.current_term == 1
     cluster.deliver(Packet("n1", "n3", TimeoutNow(1)))
-    assert node.raft.role is Role.FOLLOWER
+    assert node.raft.role is RaftRole.FOLLOWER
 
 
 def test_read_joins_a_later_round__a_leader_that_was_paused_and_deposed_serves_no_stale_read(cluster):
@@ -296,7 +298,7 @@ def test_read_joins_a_later_round__a_leader_that_was_paused_and_deposed_serves_n
     assert new is not old and new.raft.commit_index > old.raft.commit_index
     cluster.heal()
     cluster.tick(old)
-    assert old.raft.role is Role.LEADER
+    assert old.raft.role is RaftRole.LEADER
     cluster.read(old, "stale")
     cluster.deliver(*waiting)
     assert [context for _, context in old.answers] == ["before"]
@@ -399,7 +401,7 @@ def test_wiped_disk_does_not_vote__a_node_without_a_log_does_not_campaign_when_t
     cluster = Cluster(3)
     cluster.write_log("n1", [], term=1, voted_for="n2")
     cluster.deliver(Packet("n2", "n1", TimeoutNow(1)))
-    assert cluster["n1"].raft.role is Role.FOLLOWER and cluster["n1"].raft.current_term == 1
+    assert cluster["n1"].raft.role is RaftRole.FOLLOWER and cluster["n1"].raft.current_term == 1
 
 
 def test_wiped_disk_does_not_vote__the_first_election_succeeds_though_some_are_a_term_ahead():

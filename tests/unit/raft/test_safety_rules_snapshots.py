@@ -6,7 +6,7 @@ from tests.sampling import sampled
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, Packet, command, elected_cluster, messages_to
 from tests.unit.raft.model_disk import Snapshot
 from zraft.messages import AppendEntries, AppendResponse, Entry, EntryKind, InstallSnapshot
-from zraft.raft import Address, Role
+from zraft.raft import Address, RaftRole
 
 
 def moved(cluster, number):
@@ -87,7 +87,7 @@ def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_a
     old = cluster["n3"]
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n3"))
     cluster.run(200)
-    assert old.raft.role is Role.LEADER
+    assert old.raft.role is RaftRole.LEADER
     cluster.isolate("n3")
     cluster.propose(old, *[b"alone"] * 20)
     cluster.complete(old)

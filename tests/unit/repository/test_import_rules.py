@@ -57,12 +57,13 @@ RULES = {
             "zraft.protocol.enums",
             "zraft.protocol.levels",
             "zraft.protocol.limits",
-            "zraft.volume",
+            "zraft.flow.limits",
+            "zraft.flow.windows",
         ),
     ),
     "statemachine is pure": Allowed(
         ("zraft/statemachine/",),
-        (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol"),
+        (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol", "zraft.flow.costs"),
     ),
     "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol.rejections")),
     "the client core is pure": Allowed(
@@ -75,22 +76,18 @@ RULES = {
             "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
             "zraft.client.endpoints",
             "zraft.protocol",
+            "zraft.flow",
             "zraft.errors",
         ),
     ),  # fmt: skip
     "the dependencies of raft and statemachine are pure": Allowed(
-        (
-            "zraft/messages.py",
-            "zraft/errors.py",
-            "zraft/protocol/enums.py",
-            "zraft/protocol/levels.py",
-            "zraft/volume.py",
-        ),
+        ("zraft/messages.py", "zraft/errors.py", "zraft/protocol/enums.py", "zraft/protocol/levels.py"),
         (*PURE, "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels"),
     ),
     "the protocol is pure": Allowed(
         ("zraft/protocol/",), (*PURE, "msgpack", "zraft.protocol", "zraft.errors", "zraft.messages")
     ),
+    "overload control is pure": Allowed(("zraft/flow/",), (*PURE, "zraft.flow", "zraft.protocol")),
     "clients do not import the state machine": Forbidden(
         ("zraft/client/", "zraft/recipes/", "zraft/etcd/", "zraft/web/", "zraft/cli/"), ("zraft.statemachine",)
     ),
@@ -141,8 +138,9 @@ RULES = {
 
 
 LAYERS = (
-    "errors version volume system",
+    "errors version system",
     "messages protocol diagnosis",
+    "flow",
     "raft statemachine storage",
     "net",
     "auth",

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zraft.raft import Role
+from zraft.raft import RaftRole
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.cluster import SLICE_US, SimCluster
 from zraft.sim.mutants import mutated
@@ -16,7 +16,7 @@ def test_wiped_member_does_not_count_as_healthy():
     cluster = SimCluster(1, Options(faults=("kill-actor",), fault_interval_ms=10**9, faults_ms=1_000), Trace())
     cluster.run()
     rafts = {name: raft_of(machine) for name, machine in cluster.machines.items()}
-    leader = next(name for name, raft in rafts.items() if raft is not None and raft.role is Role.LEADER)
+    leader = next(name for name, raft in rafts.items() if raft is not None and raft.role is RaftRole.LEADER)
     wiped = next(name for name in cluster.machines if name != leader)
     assert wiped in cluster.availability._healthy_with(leader)
     cluster.invariants.disk_models[wiped].store_id += 1

@@ -108,11 +108,11 @@ def test_a_revision_beyond_the_history_is_compacted_only_for_those_who_need_it(m
     _, before = user.do(Op.SET, b"other", b"2")
     watches = Watches()
     watches.add([(1, WatchPosition(b"k/", True, before).next_request().body)])
-    assert watches.answer(user.machine, 0) == []
+    assert watches.respond(user.machine, 0) == []
     user.transact([], [DELETE_ALL])
     user.do(Op.SET, b"other", b"3")
     compacted = (ResultCode.FORGOTTEN, before + 1)
-    assert [decode_result(body) for _, _, body in watches.answer(user.machine, 0)] == [compacted]
+    assert [decode_result(body) for _, _, body in watches.respond(user.machine, 0)] == [compacted]
 
     unrelated = next_changes(WatchPosition(b"o", True, start, PREVIOUS), user.machine)
     assert [change.previous.value for change in unrelated] == [b"1", b"2"]

@@ -18,6 +18,7 @@ from zraft.actors.applier.snapshot_taker import SnapshotTaker
 from zraft.actors.applier.watches import Watches
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.errors import impossible
+from zraft.flow import limits
 from zraft.messages import (
     Applied,
     Apply,
@@ -42,13 +43,12 @@ from zraft.messages import (
 from zraft.protocol.status import ApplierStatus
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import unpack_rows
-from zraft.raft.applying import MAX_APPLYING_RUNS
 from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
 from zraft.storage.snapshots.format import SnapshotHeader
 
-ANNOUNCED_RUNS = MAX_APPLYING_RUNS // 2
+ANNOUNCED_RUNS = limits.MAX_APPLYING_RUNS // 2
 """The number of Apply messages between progress reports to consensus: half of its flow control window."""
 CREDIT_RETRY_MS = 10
 """Responses to reads and watches can be large, so they wait while the frontend's mailbox is full."""
@@ -129,7 +129,7 @@ class Applier(Actor):
             log.info(text, loaded.header.index, self.machine.key_count)
         if self.loader.loading is None:
             self.respond_to_consensus()
-            self.reads.answer(self.machine)
+            self.reads.attempt_due(self.machine)
             self.serve_watches()
 
     def on_restore_snapshot(self, sender: str, message: RestoreSnapshot) -> None:
@@ -209,7 +209,7 @@ class Applier(Actor):
         if self.watches:
             self.serve_watches()
         if self.reads.waiting:
-            self.reads.answer(machine)
+            self.reads.attempt_due(machine)
 
     def skip(self, time_ms: int, kind: int, data: bytes) -> None:
         """Apply an entry that is not a command."""
@@ -224,7 +224,7 @@ class Applier(Actor):
     def on_read_at(self, sender: str, message: ReadAt) -> None:
         """Serve reads as soon as their index is applied."""
         self.reads.add(message, self.machine if self.loader.loading is None else None)
-        self.reads.answer(self.machine)
+        self.reads.attempt_due(self.machine)
 
     def on_watch(self, sender: str, message: Watch) -> None:
         """Register watch requests. An empty message redirects all watchers to the new leader."""
@@ -248,7 +248,7 @@ class Applier(Actor):
         if self.watches_deferred or now_ms < self.watches_resume_ms:
             self.watches.observe(self.machine)
             return
-        self.responses += self.watches.answer(self.machine, now_ms)
+        self.responses += self.watches.respond(self.machine, now_ms)
         if self.watches.next_ms == 0:  # without a pause, other responses would queue behind the whole fan-out
             self.watches_resume_ms = self.context.now_ms() + PAUSE_MS
         if ahead := self.watches.take_ahead():
@@ -270,7 +270,7 @@ class Applier(Actor):
 
     def on_wakeup(self, now_ms: int) -> None:
         """Continue deferred work."""
-        self.reads.answer(self.machine)
+        self.reads.attempt_due(self.machine)
         self.reads.run_slice(self.machine, now_ms)
         self.taker.on_wakeup(now_ms)
         self.loader.discard_slice()

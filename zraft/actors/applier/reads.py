@@ -93,7 +93,7 @@ class Reads:
         else:
             self.responses += [(read.token, ResponseStatus.BUSY, b"") for read in reads]
 
-    def answer(self, machine: StateMachine) -> None:
+    def attempt_due(self, machine: StateMachine) -> None:
         """Attempt the reads whose index has been applied, as far as this batch's budget allows."""
         waiting, ready, turns = self.waiting, self._ready, self._ready_turns
         budget = BATCH_STEPS * self._step if self.context.has_credit("frontend") else 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zraft.volume import Volume
+from zraft.storage.volume import Volume
 
 SMALL_SNAPSHOT_BYTES = 1024 * 1024  # snapshots up to this size are cheap
 MIN_LOG_BYTES = 12 * 1024 * 1024  # the minimum log growth after a snapshot that is not small

@@ -22,7 +22,7 @@ from zraft.messages import (
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
-from zraft.volume import Volume
+from zraft.storage.volume import Volume
 
 SLICE_PAUSE_MS = 2
 """The pause between serialization steps, which lets client requests run during a snapshot."""

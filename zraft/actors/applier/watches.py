@@ -26,7 +26,7 @@ PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
 history saved in a snapshot, and the watcher must not fall behind that.
 """
 
-# Limits of one call of `answer`; the applier reads its mailbox between two calls.
+# Limits of one call of `respond`; the applier reads its mailbox between two calls.
 MAX_REQUESTS = 128
 MAX_PROGRESS_RESPONSES = 512
 MAX_CHANGES = 2048
@@ -55,7 +55,7 @@ class WatchRequest(NamedTuple):
 
 
 class Watches:
-    """Pending watch requests. Call `answer` to collect responses after applying entries, and at `next_ms`."""
+    """Pending watch requests. Call `respond` to collect responses after applying entries, and at `next_ms`."""
 
     def __init__(self) -> None:
         self._requests: dict[int, WatchRequest] = {}  # by token
@@ -74,7 +74,7 @@ class Watches:
 
     @property
     def next_ms(self) -> int | None:
-        """When `answer` is next due: 0 if it has unfinished work, or None if no request is pending."""
+        """When `respond` is next due: 0 if it has unfinished work, or None if no request is pending."""
         if self._unchecked:
             return 0
         return next(iter(self._deadlines.values()))[0] if self._deadlines else None
@@ -98,7 +98,7 @@ class Watches:
         return [(self._remove(token).token, ResponseStatus.BUSY, b"") for token in tokens if token in self._requests]
 
     def observe(self, machine: StateMachine) -> None:
-        """Take note of applied entries before the history can evict them. `answer` includes this."""
+        """Take note of applied entries before the history can evict them. `respond` includes this."""
         self._find_changed(machine)
         if self._compacted != machine.compacted_revision:
             # Idle watchers need a newer revision now: after a leader change they could not resume from their old one.
@@ -106,7 +106,7 @@ class Watches:
             idle = {token: (0, 0) for token in self._deadlines if self._requests[token].since <= self._seen}
             self._deadlines = {**idle, **self._deadlines, **idle}  # moves them to the front
 
-    def answer(self, machine: StateMachine, now_ms: int) -> list[ResponseRow]:
+    def respond(self, machine: StateMachine, now_ms: int) -> list[ResponseRow]:
         """Return responses for the requests that have matching changes or have timed out.
 
         The timeout frees the requests of disconnected clients. Live clients simply poll again.

@@ -87,7 +87,7 @@ from zraft.protocol.wire.peers import EntriesCache, unpack_peer
 from zraft.protocol.wire.values import WireError
 from zraft.raft import NOTHING, Address, Membership, Output, Raft, SavedSnapshot, Settings, Write
 from zraft.raft.change import ChangeRejected
-from zraft.volume import Volume
+from zraft.storage.volume import Volume
 
 log = logging.getLogger(__name__)
 

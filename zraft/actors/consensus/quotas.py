@@ -10,7 +10,7 @@ from __future__ import annotations
 from zraft.messages import Quota, QuotaNotice
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft import Annotator, Membership, Raft
-from zraft.volume import Volume
+from zraft.storage.volume import Volume
 
 REPEAT_MS = 250
 EXPIRY_MS = 5_000

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterable, Sequence
 
 from zraft.messages import Inbound
-from zraft.raft import Membership, Raft, Role
+from zraft.raft import Membership, Raft, RaftRole
 from zraft.raft.leader import Leader
 
 SILENT_MS = 1000
@@ -48,7 +48,7 @@ class Reachability:
             if self.leaderless_since_ms is not None:
                 self.leaderless_since_ms += missed_ms
         self.checked_ms = raft.now_ms
-        if raft.role is not Role.LEADER:
+        if raft.role is not RaftRole.LEADER:
             self.leads_since_ms = None
         if raft.leader_id is not None and self.last_leader != (raft.leader_id, raft.current_term):
             self.leader_changes += self.last_leader is not None

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from zraft.messages import VACANT
 from zraft.protocol.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
-from zraft.raft import Address, Membership, Raft, Role
+from zraft.raft import Address, Membership, Raft, RaftRole
 
 MAX_LOG_TERMS = 32
 
@@ -17,7 +17,7 @@ def role_of(raft: Raft) -> str:
     """Return a voter's Raft role, or "learner", "removed" or "joining" (waiting to be added, or catching up)."""
     if raft.removed_at:
         return "removed"
-    if raft.is_voter or raft.role is not Role.FOLLOWER:
+    if raft.is_voter or raft.role is not RaftRole.FOLLOWER:
         return raft.role.value
     if raft.id in raft.membership.learners:
         return "learner"

@@ -91,7 +91,7 @@ class DeferredReads:
                 del queues[connection]
 
     def _queues_for(self, size: int) -> Queues:
-        return self._small if size <= limits.SMALL_UNSENT_BYTES else self._large
+        return self._small if size <= limits.SMALL_QUEUE_BYTES else self._large
 
     def _resume_large(self) -> None:
         while self._large and self._total_bytes() < self._limit.total:

@@ -48,7 +48,7 @@ class ResponseBuffer:
         """Send one frame. Without room, tell the client to retry instead, which is safe for every request."""
         total = self._port.total_unsent_bytes()
         if total and not self.limit.has_room(size, self._port.unsent_bytes(connection), total):
-            if self._port.unsent_bytes(connection) > limits.SMALL_UNSENT_BYTES:
+            if self._port.unsent_bytes(connection) > limits.SMALL_QUEUE_BYTES:
                 return  # it is not reading
             responses = [(request_id, ResponseStatus.UNKNOWN, b"") for request_id, _, _ in responses]
         self._port.send(connection, pack_responses(self._frontend_id, responses))

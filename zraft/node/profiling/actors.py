@@ -53,13 +53,13 @@ class ProfiledFrontend(_Profiled, Frontend):
         self.stopwatch.mark(stages.ARRIVED, self.write_tokens(), began_us)
 
     def on_responses(self, sender: str, message: Responses) -> None:
-        self._responded += self.stopwatch.mark(stages.ANSWERED, [token for token, _, _ in message.responses])
+        self._responded += self.stopwatch.mark(stages.RESPONDED, [token for token, _, _ in message.responses])
         super().on_responses(sender, message)
 
     def end_batch(self) -> None:
         self.stopwatch.mark(stages.PROPOSED, self.write_tokens())
         super().end_batch()
-        self.stopwatch.mark(stages.REPLIED, self._responded)
+        self.stopwatch.mark(stages.DELIVERED, self._responded)
         self._responded.clear()
         self.stages.add(self.stopwatch.take())
 

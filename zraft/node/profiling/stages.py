@@ -17,7 +17,7 @@ MAX_OPEN = 4096
 """The maximum number of writes with incomplete timestamps. A rejected or interrupted write never completes."""
 
 # The points that a write passes on the leader, in order (see docs/PERFORMANCE.md).
-ARRIVED, PROPOSED, TAKEN, SENT, DURABLE, COMMITTED, APPLYING, APPLIED, ANSWERED, REPLIED = range(10)
+ARRIVED, PROPOSED, TAKEN, SENT, DURABLE, COMMITTED, APPLYING, APPLIED, RESPONDED, DELIVERED = range(10)
 
 STAGES: dict[str, tuple[int, int]] = {
     "frontend": (ARRIVED, PROPOSED),
@@ -27,9 +27,9 @@ STAGES: dict[str, tuple[int, int]] = {
     "network": (SENT, COMMITTED),
     "to applier": (-1, APPLYING),
     "apply": (APPLYING, APPLIED),
-    "to frontend": (APPLIED, ANSWERED),
-    "reply": (ANSWERED, REPLIED),
-    "node": (ARRIVED, REPLIED),
+    "to frontend": (APPLIED, RESPONDED),
+    "reply": (RESPONDED, DELIVERED),
+    "node": (ARRIVED, DELIVERED),
 }
 """Stage -> (start point, end point). "log" and "network" run concurrently, and point -1 is when both are done."""
 
@@ -74,7 +74,7 @@ class Stages:
                 self._open[token] = {}
             if (stamps := self._open.get(token)) is not None:
                 stamps[point] = at_us
-                if len(stamps) == REPLIED + 1:
+                if len(stamps) == DELIVERED + 1:
                     self._count(self._open.pop(token))
         while len(self._open) > MAX_OPEN:
             del self._open[next(iter(self._open))]

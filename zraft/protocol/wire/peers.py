@@ -174,7 +174,7 @@ class PeerFrame(NamedTuple):
         receiver_store_id: The id of the receiver's data directory, or 0 if unknown.
         bodies: The encoded messages.
         level: The highest feature level that the sender supports.
-        part: Usually empty. (number, offset, size) marks the only body as a part of a large message (`wire.parts`).
+        part: Usually empty. (number, offset, size) marks the only body as a part of a large message (`flow.parts`).
             (number,) acknowledges parts, and comes without a body.
     """
 

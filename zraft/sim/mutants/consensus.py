@@ -10,9 +10,9 @@ from zraft.actors.consensus import term_reads
 from zraft.actors.log_writer import LogWriter
 from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.term_check import TermChecks
+from zraft.flow.parts import Part, PartReceiver
 from zraft.messages import Applied, EntryKind
 from zraft.protocol.wire.clients import Condition
-from zraft.protocol.wire.parts import Part, PartReceiver
 from zraft.raft import follower, identity, membership, replication
 from zraft.raft.applying import ApplyQueue
 from zraft.raft.election import Election

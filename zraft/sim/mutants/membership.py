@@ -142,12 +142,12 @@ def _former_life_acks(
 
 def _accept_frames_by_name(patch: Any) -> None:
     """Make a joining node accept frames that are addressed to an existing member with the same name."""
-    original = Transport.why_refused
+    original = Transport.why_dropped
 
-    def why_refused(self: Transport, frame: Any) -> str:
+    def why_dropped(self: Transport, frame: Any) -> str:
         return "" if self.identity.waiting and frame.receiver == self.node else original(self, frame)
 
-    patch(Transport, "why_refused", why_refused)
+    patch(Transport, "why_dropped", why_dropped)
 
 
 @mutant("stores-ignored", "wiped-disk-does-not-vote")

@@ -75,7 +75,7 @@ def test_a_write_on_its_own_is_timed_exactly():
     """The timestamps of consensus and the applier may reach the frontend after the response has left."""
     recorder = Stages()
     for points in (
-        {stages.ARRIVED: 5, stages.PROPOSED: 10, stages.ANSWERED: 351, stages.REPLIED: 353},
+        {stages.ARRIVED: 5, stages.PROPOSED: 10, stages.RESPONDED: 351, stages.DELIVERED: 353},
         {stages.APPLYING: 340, stages.APPLIED: 350},
         {stages.TAKEN: 30, stages.SENT: 35, stages.COMMITTED: 235, stages.DURABLE: 335},
     ):
@@ -104,6 +104,6 @@ def test_profiling_survives_actor_crashes(recorders, monkeypatch, name):
 
 def test_rejected_writes_are_not_counted():
     recorder = Stages()
-    points = (stages.ARRIVED, stages.PROPOSED, stages.ANSWERED, stages.REPLIED)
+    points = (stages.ARRIVED, stages.PROPOSED, stages.RESPONDED, stages.DELIVERED)
     recorder.add(Timestamps(tuple((1, point, 0) for point in points), ()))
     assert not times(recorder)["node"].count

@@ -4,7 +4,8 @@ from collections import deque
 
 import pytest
 
-from zraft.raft.flow import INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES, MIN_WINDOW_BYTES, Flow
+from zraft.flow.limits import INITIAL_PEER_WINDOW, MAX_PEER_WINDOW, MIN_PEER_WINDOW
+from zraft.flow.windows import PeerWindow
 
 TICK_MS = 50  # the resolution of a leader's clock
 
@@ -20,7 +21,7 @@ def carry(flow, bytes_a_ms, delay_ms, size, seconds, began_ms=0):
         clock_ms = now_ms // TICK_MS * TICK_MS
         while in_flight and in_flight[0][0] <= now_ms:
             arrived = in_flight.popleft()[1]
-            flow.answered(arrived, clock_ms)
+            flow.acknowledged(arrived, clock_ms)
         while flow.has_room():
             portion = flow.portion(size)
             free_ms = max(free_ms, now_ms) + portion / bytes_a_ms
@@ -35,19 +36,19 @@ def carry(flow, bytes_a_ms, delay_ms, size, seconds, began_ms=0):
 @pytest.mark.slow
 @pytest.mark.parametrize(("bytes_a_ms", "delay_ms"), [(1_000, 100), (150, 100), (1_000, 10), (100, 400), (5_000, 200)])
 def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms):
-    arrived, peak = carry(Flow(), bytes_a_ms, delay_ms, 128 * 1024, 60)
+    arrived, peak = carry(PeerWindow(), bytes_a_ms, delay_ms, 128 * 1024, 60)
     assert arrived >= 0.5 * 60_000 * bytes_a_ms
     assert peak / bytes_a_ms <= delay_ms + 200, "the queuing delay is bounded"
 
 
 def test_a_fast_link_gets_the_maximum_window():
-    flow = Flow()
+    flow = PeerWindow()
     carry(flow, 100_000, 1, 1024 * 1024, 2)
-    assert flow.window_bytes == MAX_WINDOW_BYTES
+    assert flow.window_bytes == MAX_PEER_WINDOW
 
 
 def test_the_window_adapts_to_increased_latency():
-    flow = Flow()
+    flow = PeerWindow()
     carry(flow, 1_000, 10, 128 * 1024, 30)
     flow.clear()
     arrived, _ = carry(flow, 1_000, 400, 128 * 1024, 60, began_ms=30_000)
@@ -55,18 +56,18 @@ def test_the_window_adapts_to_increased_latency():
 
 
 def test_light_traffic_does_not_change_the_window():
-    flow = Flow()
+    flow = PeerWindow()
     for number in range(1, 100_000):
         flow.sent(number, 200, 10 * number)
-        flow.answered(number, 10 * number + number % 500)
-    assert flow.window_bytes == INITIAL_WINDOW_BYTES
+        flow.acknowledged(number, 10 * number + number % 500)
+    assert flow.window_bytes == INITIAL_PEER_WINDOW
 
 
 def test_a_message_larger_than_the_window_is_sent_alone():
-    flow = Flow()
-    flow.window_bytes = MIN_WINDOW_BYTES
-    assert flow.has_room() and flow.portion(1024 * 1024) == MIN_WINDOW_BYTES // 2
+    flow = PeerWindow()
+    flow.window_bytes = MIN_PEER_WINDOW
+    assert flow.has_room() and flow.portion(1024 * 1024) == MIN_PEER_WINDOW // 2
     flow.sent(1, 1024 * 1024, 0)
     assert not flow.has_room()
-    flow.answered(1, 5_000)
+    flow.acknowledged(1, 5_000)
     assert flow.has_room() and not flow

@@ -6,7 +6,7 @@ from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.statemachine.history import SAVED_REPLACED_BYTES
 from zraft.statemachine.quota import reserve_bytes
 from zraft.storage.log.wal import SEGMENT_BYTES
-from zraft.volume import MIB, Volume
+from zraft.storage.volume import MIB, Volume
 
 GIB = 1024 * MIB
 
