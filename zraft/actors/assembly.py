@@ -20,8 +20,9 @@ from zraft.bus.actor import ActorSpec, Context
 from zraft.messages import FaultRequest, Quota
 from zraft.protocol.status import ProcessStatus
 from zraft.raft import Address, Membership, Settings
-from zraft.storage import SnapshotStore, WriteAheadLog
+from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.repairs import Repairs
+from zraft.storage.snapshots.store import SnapshotStore
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.auth.node import NodeAuth

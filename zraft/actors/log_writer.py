@@ -42,7 +42,9 @@ from zraft.messages import (
     TermAndVote,
 )
 from zraft.protocol.status import LogWriterStatus
-from zraft.storage import Batch, CorruptLog, DiskFull, HardState, WriteAheadLog
+from zraft.storage.errors import CorruptLog, DiskFull
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.marker import COPY_NAME
 from zraft.storage.repairs import DamagedStore, Repairs
 from zraft.storage.scrub import Scrubber

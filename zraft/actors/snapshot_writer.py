@@ -24,8 +24,9 @@ from zraft.messages import (
     WriteSnapshot,
 )
 from zraft.protocol.status import SnapshotWriterStatus
-from zraft.storage import CorruptSnapshot, DiskFull, SnapshotStore, UnsupportedVersion
+from zraft.storage.errors import CorruptSnapshot, DiskFull, UnsupportedVersion
 from zraft.storage.scrub import Scrubber
+from zraft.storage.snapshots.store import SnapshotStore
 from zraft.storage.volume import Volume
 
 Kind = Literal["local", "received"]

@@ -20,7 +20,7 @@ from zraft.node.config import load_config, parse_config
 from zraft.node.logs import configure_logging
 from zraft.node.offline import settle
 from zraft.node.process import run
-from zraft.storage import RealDisk
+from zraft.storage.disk import RealDisk
 from zraft.system.hangup import defer_hangups
 
 POLL_SECONDS = 0.05

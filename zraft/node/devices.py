@@ -15,7 +15,7 @@ from zraft.bus.supervisor import FAULT_MAILBOXES
 from zraft.messages import FaultRequest
 from zraft.node.config import Config
 from zraft.ports.peers import PeerPort
-from zraft.storage import Disk, RealDisk
+from zraft.storage.disk import Disk, RealDisk
 
 if TYPE_CHECKING:
     from zraft.node.faults.state import Faults

@@ -42,10 +42,11 @@ from zraft.node.offline import settle
 from zraft.node.ports import Ports
 from zraft.node.reload import Reloader, quota_of
 from zraft.raft import Address, Membership, Settings
-from zraft.storage import Disk, SnapshotStore, WriteAheadLog
+from zraft.storage.disk import Disk
 from zraft.storage.kill_points import KillPointDisk
-from zraft.storage.log.wal import SEGMENT_BYTES
+from zraft.storage.log.wal import SEGMENT_BYTES, WriteAheadLog
 from zraft.storage.repairs import Repairs
+from zraft.storage.snapshots.store import SnapshotStore
 from zraft.storage.volume import Volume
 from zraft.system.hangup import defer_hangups, handling_hangups
 from zraft.system.memory import memory_warning, release_large_blocks, usable_memory_bytes

@@ -20,7 +20,7 @@ from pathlib import Path
 from zraft.errors import ZraftError
 from zraft.node.config import Config
 from zraft.node.offline import settle
-from zraft.storage import RealDisk
+from zraft.storage.disk import RealDisk
 from zraft.version import __version__
 
 FOLDER_NAME = ".shared"

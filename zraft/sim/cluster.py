@@ -29,10 +29,13 @@ from zraft.sim.slot import SimPort
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
 from zraft.sim.watching import SimWatch
-from zraft.storage import CorruptLog, HardState, SnapshotStore, WriteAheadLog
+from zraft.storage.errors import CorruptLog
 from zraft.storage.kill_points import KillPointDisk
+from zraft.storage.log.format import HardState
 from zraft.storage.log.opening import identify
+from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.repairs import Repairs
+from zraft.storage.snapshots.store import SnapshotStore
 
 PEER_INBOX = 100  # capacity of the peer port in frames; excess frames are dropped
 CLIENT_INBOX = 200

@@ -17,11 +17,12 @@ from zraft.sim.member_faults import MemberFaults
 from zraft.sim.node import DISK_OWNERS, SimMachine
 from zraft.sim.operators import MemberChange, as_json
 from zraft.sim.violation import Violation
-from zraft.storage import CorruptSnapshot, SnapshotParser
+from zraft.storage.errors import CorruptSnapshot
 from zraft.storage.log.format import BATCH_BODY_BYTES, RECORD_HEADER_BYTES
 from zraft.storage.log.opening import intact_meta
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers, segment_path
+from zraft.storage.snapshots.format import SnapshotParser
 
 
 class DamageFaults(MemberFaults):

@@ -16,8 +16,9 @@ from zraft.messages import Entry, LogPosition
 from zraft.protocol.levels import LEVEL_1
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
-from zraft.storage import Batch, HardState, SnapshotInfo, SnapshotStore, WriteAheadLog
-from zraft.storage.snapshots.store import Kind
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.store import Kind, SnapshotInfo, SnapshotStore
 
 
 class LogState(NamedTuple):

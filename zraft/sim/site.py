@@ -30,8 +30,9 @@ from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
 from zraft.sim.violation import Violation
-from zraft.storage import SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.store import SnapshotStore
 
 DATA_DIR = "/data"
 STEP_US = 2_000

@@ -6,8 +6,8 @@ from tests.unit.fake_bus import Clock, FakeContext, encoded, run_batch
 from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.log_writer import LogWriter
 from zraft.messages import Append, Recover
-from zraft.storage import WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
+from zraft.storage.log.wal import WriteAheadLog
 
 
 class Scene:

@@ -13,8 +13,8 @@ from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
-from zraft.storage import SnapshotStore
 from zraft.storage.snapshots.format import SnapshotParser
+from zraft.storage.snapshots.store import SnapshotStore
 
 NEVER = SnapshotPolicy(entries=1_000_000, bytes=1 << 40)
 VALUE = bytes(1_000)

@@ -25,7 +25,7 @@ from zraft.messages import (
     Recovered,
     SaveClusterId,
 )
-from zraft.storage import WriteAheadLog
+from zraft.storage.log.wal import WriteAheadLog
 
 
 @pytest.fixture

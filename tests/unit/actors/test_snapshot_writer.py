@@ -20,9 +20,10 @@ from zraft.messages import (
     SnapshotWritten,
     WriteSnapshot,
 )
-from zraft.storage import RealDisk, SnapshotStore
+from zraft.storage.disk import RealDisk
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
+from zraft.storage.snapshots.store import SnapshotStore
 
 CHUNK_BYTES = 100
 FULL = OSError(errno.ENOSPC, "no space")

@@ -14,10 +14,11 @@ from hypothesis import strategies as st
 
 import zraft.client
 import zraft.client.core
-from zraft.client.core.session import MAX_CACHED_RESULTS, ClientSession
+from zraft.client.core.session import ClientSession
 from zraft.client.endpoints import DEFAULT_ENDPOINTS, is_endpoint, resolve_endpoints
 from zraft.client.values import KeyValue
 from zraft.errors import ConfigError
+from zraft.flow.limits import MAX_IN_FLIGHT
 
 
 def test_endpoints_come_from_the_argument_then_the_environment_then_the_default(monkeypatch):
@@ -79,8 +80,8 @@ def test_the_low_water_mark_is_the_end_of_the_settled_prefix(count, seed):
 
 def test_a_session_has_room_for_a_window_above_its_low_water_mark():
     session = ClientSession(1)
-    assert session.room() == MAX_CACHED_RESULTS
-    for _ in range(MAX_CACHED_RESULTS):
+    assert session.room() == MAX_IN_FLIGHT
+    for _ in range(MAX_IN_FLIGHT):
         session.next_number()
     assert session.room() == 0
     session.settle(2)

@@ -3,13 +3,12 @@
 import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, A, Script, ok
-from zraft.client.core.byte_window import MAX_WINDOW_BYTES
-from zraft.client.core.route import MAX_IN_FLIGHT
 from zraft.client.leases import renew
+from zraft.flow.limits import MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
 
-QUARTER = bytes(MAX_WINDOW_BYTES // 4)
+QUARTER = bytes(MAX_IN_FLIGHT_BYTES // 4)
 
 
 @pytest.fixture

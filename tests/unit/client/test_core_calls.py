@@ -7,8 +7,8 @@ from tests.wording import facts
 from zraft.client import requests
 from zraft.client.core.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
 from zraft.client.core.route import MAX_PROBES
-from zraft.client.core.session import MAX_CACHED_RESULTS
 from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.flow.limits import MAX_IN_FLIGHT
 from zraft.protocol.codec import MAX_KEY_BYTES, Op, ResultCode, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
@@ -121,10 +121,10 @@ def test_frames_are_bounded_in_number_and_size(script):
 
 
 def test_numbers_stay_within_the_window_above_the_low_water_mark(script):
-    for _ in range(MAX_CACHED_RESULTS + 10):
+    for _ in range(MAX_IN_FLIGHT + 10):
         script.set()
     attempts = script.sent()
-    assert len(attempts) == MAX_CACHED_RESULTS
+    assert len(attempts) == MAX_IN_FLIGHT
     script.reply_all([(attempt, 0, ok(1)) for attempt in attempts[1:]])
     assert script.sent() == []  # one response is missing, and nodes must cache all results above it
     script.response(attempts[0], body=ok(1))

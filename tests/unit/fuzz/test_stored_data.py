@@ -17,8 +17,10 @@ from zraft.errors import StorageError
 from zraft.node.offline.backups import entries_in, read_backup
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Address, Membership
-from zraft.storage import Batch, HardState, RealDisk, documents
+from zraft.storage import documents
+from zraft.storage.disk import RealDisk
 from zraft.storage.log import format as layout
+from zraft.storage.log.format import Batch, HardState
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
 SEGMENTS = ("/data/0000000000000001.wal", "/data/0000000000000002.wal")

@@ -25,9 +25,6 @@ EXCEPTIONS = {
 }
 """The places that have no other signal than a text, as a file and a part of the expression, and why."""
 
-# TEMPORARY: these files have yet to be converted. Add nothing here, and delete the list once it is empty.
-NOT_YET_CONVERTED = {"auth/access.py", "auth/audit.py", "diagnosis/survivors.py", "diagnosis/view.py"}
-
 
 def name_of(node):
     return getattr(node, "id", None) or getattr(node, "attr", "")
@@ -108,7 +105,7 @@ def violations(source):
 @pytest.mark.slow
 def test_only_the_classifier_matches_the_text_of_errors():
     sources = {path.relative_to(PACKAGE).as_posix(): path for path in PACKAGE.rglob("*.py")}
-    checked = sorted(sources.keys() - {CLASSIFIER} - NOT_YET_CONVERTED)
+    checked = sorted(sources.keys() - {CLASSIFIER})
     found = [(name, code) for name in checked for code in violations(sources[name].read_text())]
     excused = {
         (file, part): [(name, code) for name, code in found if name == file and part in code]

@@ -1,7 +1,7 @@
 """The disk model: which writes are durable or in doubt, and which states recovery may find."""
 
 from zraft.sim.durable import DiskModel
-from zraft.storage import Batch, HardState
+from zraft.storage.log.format import Batch, HardState
 
 VOTE = HardState(1, "n1")
 

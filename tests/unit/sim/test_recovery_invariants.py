@@ -10,7 +10,7 @@ from zraft.raft import Address, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
 from zraft.sim.invariants import Invariants
 from zraft.sim.violation import Violation
-from zraft.storage import Batch, HardState
+from zraft.storage.log.format import Batch, HardState
 
 
 def entries(*terms):

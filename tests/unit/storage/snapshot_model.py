@@ -3,7 +3,8 @@
 from typing import NamedTuple
 
 from tests.unit.memory_disk import Image
-from zraft.storage import SnapshotEncoder, SnapshotHeader, SnapshotInfo, SnapshotStore
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
+from zraft.storage.snapshots.store import SnapshotInfo, SnapshotStore
 
 DIRECTORY = "/data"
 

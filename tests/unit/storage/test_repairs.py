@@ -10,7 +10,8 @@ from tests.unit.memory_disk import CRASH_MODES, MemoryDisk
 from tests.unit.storage.wal_model import DIRECTORY, STORE_ID, Contents, Script, contents_of, open_log, payload
 from tests.wording import facts
 from zraft.errors import StorageError
-from zraft.storage import Batch, CorruptLog, DirectoryInUse, HardState
+from zraft.storage.errors import CorruptLog, DirectoryInUse
+from zraft.storage.log.format import Batch, HardState
 from zraft.storage.marker import Stage, files_set_aside, load_marker
 from zraft.storage.repairs import DAY_SECONDS, KEEP_COPY_SECONDS, MIN_FREE_BYTES, Repairs
 

@@ -9,9 +9,11 @@ import pytest
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import Script, contents_of, open_log, payload
 from tests.wording import facts, mentions
-from zraft.storage import Batch, DirectoryInUse, HardState, WriteAheadLog, checksums, scrub
+from zraft.storage import checksums, scrub
 from zraft.storage.checksums import BlockChecksums, read_readable
-from zraft.storage.errors import DirectoryLost
+from zraft.storage.errors import DirectoryInUse, DirectoryLost
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 
 FIRST, SECOND = "/data/0000000000000001.wal", "/data/0000000000000002.wal"
 

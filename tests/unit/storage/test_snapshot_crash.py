@@ -19,8 +19,7 @@ from tests.unit.storage.snapshot_model import (
     run_steps,
 )
 from zraft.errors import ImpossibleState
-from zraft.storage import DiskFull
-from zraft.storage.errors import SyncFailed
+from zraft.storage.errors import DiskFull, SyncFailed
 from zraft.storage.snapshots import store as snapshots
 
 pytestmark = pytest.mark.slow

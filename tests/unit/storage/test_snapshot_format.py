@@ -9,9 +9,14 @@ from hypothesis import strategies as st
 
 from tests.wording import facts
 from zraft.errors import ImpossibleState
-from zraft.storage import MAX_CHUNK_BYTES, CorruptSnapshot, SnapshotEncoder, SnapshotHeader, SnapshotParser
-from zraft.storage.errors import UnsupportedVersion
-from zraft.storage.snapshots.format import MAX_CONFIG_BYTES
+from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion
+from zraft.storage.snapshots.format import (
+    MAX_CHUNK_BYTES,
+    MAX_CONFIG_BYTES,
+    SnapshotEncoder,
+    SnapshotHeader,
+    SnapshotParser,
+)
 
 HEADER = SnapshotHeader(7, 3, b"members")
 CHUNKS = [b"first chunk", b"", b"second", b"\xff" * 40]

@@ -13,9 +13,11 @@ from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.snapshot_model import DIRECTORY, bytes_of, info_of, open_store, path_of, put, read_all
 from tests.wording import facts, mentions
 from zraft.errors import ImpossibleState, StorageError
-from zraft.storage import CorruptSnapshot, RealDisk, SnapshotEncoder, SnapshotHeader, SnapshotStore, WriteAheadLog
-from zraft.storage.errors import SyncFailed, UnsupportedVersion
-from zraft.storage.snapshots.store import MAX_INDEX, SYNC_EVERY_BYTES, VERIFY_BYTES
+from zraft.storage.disk import RealDisk
+from zraft.storage.errors import CorruptSnapshot, SyncFailed, UnsupportedVersion
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
+from zraft.storage.snapshots.store import MAX_INDEX, SYNC_EVERY_BYTES, VERIFY_BYTES, SnapshotStore
 
 
 def changed(disk, index, offset, data):
@@ -307,7 +309,12 @@ def test_path_that_cannot_be_a_directory_is_rejected_in_one_line(tmp_path):
 
 SNAPSHOTS_UNTIL_KILLED = """
 import itertools, sys
-from zraft.storage import Batch, RealDisk, SnapshotEncoder, SnapshotHeader, SnapshotStore, WriteAheadLog
+from zraft.storage.log.format import Batch
+from zraft.storage.disk import RealDisk
+from zraft.storage.snapshots.format import SnapshotEncoder
+from zraft.storage.snapshots.format import SnapshotHeader
+from zraft.storage.snapshots.store import SnapshotStore
+from zraft.storage.log.wal import WriteAheadLog
 log = WriteAheadLog.open(RealDisk(), sys.argv[1], "n1", new_store_id=1, segment_bytes=20000)
 store = SnapshotStore.open(RealDisk(), sys.argv[1])
 for index in itertools.count(1):

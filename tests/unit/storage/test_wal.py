@@ -10,9 +10,11 @@ from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import Script, open_log, payload
 from tests.wording import facts
 from zraft.errors import ImpossibleState, StorageError, ZraftError
-from zraft.storage import MAX_PAYLOAD_BYTES, Batch, DirectoryInUse, HardState, RealDisk, WriteAheadLog
-from zraft.storage.errors import SyncFailed, WrongCluster, WrongNode
+from zraft.storage.disk import RealDisk
+from zraft.storage.errors import DirectoryInUse, SyncFailed, WrongCluster, WrongNode
 from zraft.storage.log import format as layout
+from zraft.storage.log.format import MAX_PAYLOAD_BYTES, Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 
 
 def open_real(directory, node_id="n1", segment_bytes=64 * 1024):
@@ -176,7 +178,9 @@ def test_second_log_on_a_directory_is_rejected_with_the_process_id(tmp_path):
 
 APPEND_UNTIL_KILLED = """
 import itertools, sys
-from zraft.storage import Batch, RealDisk, WriteAheadLog
+from zraft.storage.log.format import Batch
+from zraft.storage.disk import RealDisk
+from zraft.storage.log.wal import WriteAheadLog
 log = WriteAheadLog.open(RealDisk(), sys.argv[1], "n1", new_store_id=1, segment_bytes=20000)
 for index in itertools.count(1):
     log.append([Batch(index, 1, 1, b"%d" % index * 100)], None)

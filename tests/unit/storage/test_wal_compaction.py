@@ -12,8 +12,9 @@ from tests.unit.memory_disk import CRASH_MODES, MemoryDisk
 from tests.unit.storage.snapshot_model import open_store, put
 from tests.unit.storage.wal_model import Contents, Script, contents_of, damaged, open_log, payload
 from zraft.errors import ImpossibleState
-from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion
+from zraft.storage.errors import CorruptLog, UnsupportedVersion
 from zraft.storage.log import format as layout
+from zraft.storage.log.format import Batch, HardState
 
 BROKEN = OSError(errno.EIO, os.strerror(errno.EIO))
 

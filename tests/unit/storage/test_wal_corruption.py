@@ -12,9 +12,11 @@ import pytest
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, damaged, open_log, payload
 from tests.wording import facts, mentions
-from zraft.storage import Batch, CorruptLog, DiskFull, HardState, UnsupportedVersion, WriteAheadLog
 from zraft.storage.documents import save_document
+from zraft.storage.errors import CorruptLog, DiskFull, UnsupportedVersion
 from zraft.storage.log import format as layout
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 
 FIRST = "/data/0000000000000001.wal"
 SECOND = "/data/0000000000000002.wal"

@@ -5,8 +5,8 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
 from tests.unit.storage.wal_model import STEPS, STORE_ID, Contents, Script, contents_of, open_log, run_steps
-from zraft.storage import Batch, HardState
 from zraft.storage.errors import SyncFailed
+from zraft.storage.log.format import Batch, HardState
 
 pytestmark = pytest.mark.slow
 

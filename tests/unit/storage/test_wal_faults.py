@@ -8,8 +8,8 @@ import pytest
 from tests.unit.memory_disk import NOT_READS, MemoryDisk, each_failure
 from tests.unit.storage.wal_model import STEPS, Script, contents_of, open_log, payload
 from zraft.errors import StorageError
-from zraft.storage import Batch, DiskFull, HardState
-from zraft.storage.errors import SyncFailed
+from zraft.storage.errors import DiskFull, SyncFailed
+from zraft.storage.log.format import Batch, HardState
 
 FULL = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 BROKEN = OSError(errno.EIO, os.strerror(errno.EIO))

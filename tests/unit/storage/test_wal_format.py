@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zraft.errors import ImpossibleState
-from zraft.storage import Batch, HardState
 from zraft.storage.log import format as layout
+from zraft.storage.log.format import Batch, HardState
 from zraft.storage.log.index import BatchIndex, BatchLocation
 from zraft.storage.log.segment import segment_numbers, segment_path
 

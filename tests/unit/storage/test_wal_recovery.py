@@ -9,9 +9,10 @@ import pytest
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import SEGMENT_BYTES, STORE_ID, Script, contents_of, damaged, open_log, payload
 from zraft.errors import StorageError
-from zraft.storage import Batch, CorruptLog, HardState, WriteAheadLog
-from zraft.storage.errors import DirectoryInUse, WrongNode
+from zraft.storage.errors import CorruptLog, DirectoryInUse, WrongNode
 from zraft.storage.log import format as layout
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 
 FIRST, SECOND, THIRD = (f"/data/{number:016d}.wal" for number in (1, 2, 3))
 

@@ -6,7 +6,8 @@ import pytest
 
 from tests.unit.memory_disk import Image
 from zraft.errors import ImpossibleState
-from zraft.storage import Batch, HardState, WriteAheadLog
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 
 DIRECTORY = "/data"
 SEGMENT_BYTES = 8192 + 4096

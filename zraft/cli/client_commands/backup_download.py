@@ -17,7 +17,8 @@ from zraft.diagnosis import Report
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
 from zraft.node.offline.backup_stamp import Stamp, stamped
 from zraft.protocol.rejections import Reason, classify
-from zraft.storage import CorruptSnapshot, SnapshotEncoder, SnapshotParser
+from zraft.storage.errors import CorruptSnapshot
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotParser
 
 if TYPE_CHECKING:
     from zraft.cli.shared.session import CliSession

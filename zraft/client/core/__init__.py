@@ -2,7 +2,7 @@
 
 `outbox` packs calls into frames, and `route` chooses their destination. `link` holds the state of calls and
 connections, `calls` completes calls, and `session` numbers writes. `carry_over` handles pending calls when the cluster
-is replaced, and `byte_window` limits the bytes in flight.
+is replaced.
 
 The core also sends requests of its own: `cluster_check` identifies the cluster, `discovery` finds its members, and
 `term_check` fetches a second node's term so that a read takes a single round trip.

@@ -34,11 +34,12 @@ from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
 from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.core.route import Random, Route, describe_timeout, last_error
-from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
+from zraft.client.core.session import ClientSession
 from zraft.client.core.term_check import TermChecks
 from zraft.client.leases import KeptLeases
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, Request, get_value, rejection
 from zraft.errors import InvalidRequest, ZraftError
+from zraft.flow.limits import RENEWAL_RESERVE
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import classify, reason_of, with_reason

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from zraft.client.core.byte_window import ByteWindow
 from zraft.client.core.session import ClientSession
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
+from zraft.flow.windows import ByteWindow
 from zraft.protocol.wire.clients import WATCH_MS
 
 OnDone = Callable[[Any, ZraftError | None], None]

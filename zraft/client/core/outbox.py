@@ -8,11 +8,11 @@ from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
-from zraft.client.core.byte_window import SMALL_BYTES
 from zraft.client.core.link import Call, Link
-from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
+from zraft.client.core.session import ClientSession
 from zraft.client.core.term_check import MAX_CHECKED_READS, TermCheck
 from zraft.client.requests import OPEN_SESSION
+from zraft.flow.limits import RENEWAL_RESERVE, SMALL_BYTES
 from zraft.protocol.codec import (
     CodecError,
     Op,
@@ -24,7 +24,7 @@ from zraft.protocol.codec import (
 )
 from zraft.protocol.kinds import Effect, RequestKind
 from zraft.protocol.limits import MAX_BATCH_COMMANDS
-from zraft.protocol.wire.clients import cluster_text, pack_requests
+from zraft.protocol.wire.clients import WireRequest, cluster_text, pack_requests
 
 # Half of the frame size that a node accepts, which leaves ample room for the envelopes.
 MAX_FRAME_BODY_BYTES = 4 * 1024 * 1024
@@ -63,10 +63,6 @@ def split_results(body: bytes, count: int) -> Sequence[bytes]:
         return [b""] * count
 
 
-RequestRow = tuple[int, int, bytes]
-"""The wire id, kind and body of a request. There is one per read, and msgpack packs it at once, so it is no record."""
-
-
 class Outgoing(NamedTuple):
     """A frame to send to `endpoint`, and the calls that it carries. A ping carries none."""
 
@@ -97,7 +93,7 @@ class RequestOutbox:
         self.writes: deque[Call] = deque()
         self.renewals: deque[Call] = deque()
         self._cluster_id = cluster_id
-        self._heading: RequestRow = (0, RequestKind.CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
+        self._heading: WireRequest = (0, RequestKind.CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
 
     # ---- queues --------------------------------------------------------------------------------------------------
 
@@ -267,13 +263,13 @@ def _size_of(argument: Any) -> int:
     return 5 + len(argument) if isinstance(argument, bytes) else 9
 
 
-def _frame(link: Link, items: list[RequestRow], calls: Sequence[Call]) -> Outgoing:
+def _frame(link: Link, items: list[WireRequest], calls: Sequence[Call]) -> Outgoing:
     """Pack `items`, followed by `calls`, into one frame."""
     _add_calls(items, calls)
     return Outgoing(link.endpoint, pack_requests(items), calls)
 
 
-def _add_calls(items: list[RequestRow], calls: Sequence[Call]) -> None:
+def _add_calls(items: list[WireRequest], calls: Sequence[Call]) -> None:
     """Encode `calls` and append them to `items`.
 
     Writes with consecutive sequence numbers are batched, because replicating a batch costs about as much as replicating

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link
 from zraft.client.endpoints import is_endpoint
+from zraft.flow.limits import MAX_IN_FLIGHT
 from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.wire.clients import ResponseStatus
 
@@ -24,10 +25,7 @@ DEAD_SECONDS = 1.0
 # A leader search that takes this long also tries the configured endpoints that are no longer members.
 LAST_RESORT_SECONDS = 1.0
 
-# The limits on requests in flight. During a search the limit is low, because each follower would reject a full window
-# in turn. Otherwise it is half of the node's own limit, above which it responds with BUSY.
-MAX_PROBES = 32
-MAX_IN_FLIGHT = 4096
+MAX_PROBES = 32  # requests in flight during a search, because each follower would reject a full window in turn
 
 # The limit on known endpoints, well above any cluster size. Beyond it, the one that was silent longest is evicted.
 MAX_LINKS = 64

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-# The window of sequence numbers above the low-water mark. A node caches at most 8,192 results above the last mark that
-# it received (`TOO_MANY_UNANSWERED`). Every command is within 4,608 of the mark that it carries, so no reordering can
-# exceed that limit.
-MAX_CACHED_RESULTS = 4096
-RENEWAL_RESERVE = 512  # lease renewals may exceed the windows by this much, so that bulk writes cannot delay them
+from zraft.flow.limits import MAX_IN_FLIGHT
 
 
 class ClientSession:
@@ -28,7 +24,7 @@ class ClientSession:
 
     def room(self, reserve: int = 0) -> int:
         """Return how many more sequence numbers fit in the window."""
-        return max(0, MAX_CACHED_RESULTS + reserve - (self._last - self.low_water))
+        return max(0, MAX_IN_FLIGHT + reserve - (self._last - self.low_water))
 
     def next_number(self) -> int:
         """Allocate the next sequence number, starting at 1."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from zraft.node.faults.state import Faults
-from zraft.storage import RealDisk
+from zraft.storage.disk import RealDisk
 
 POLL_MS = 20
 """How often a slow operation checks whether the fault has been replaced."""

@@ -12,7 +12,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
-from zraft.storage import CorruptSnapshot, SnapshotHeader, SnapshotParser
+from zraft.storage.errors import CorruptSnapshot
+from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 
 _FIELD = "backup"
 _READ_BYTES = 4096

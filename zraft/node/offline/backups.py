@@ -30,7 +30,8 @@ from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import FullEntry
 from zraft.statemachine.snapshot_decoder import SnapshotError
-from zraft.storage import CorruptSnapshot, SnapshotParser, UnsupportedVersion
+from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion
+from zraft.storage.snapshots.format import SnapshotParser
 
 TERM_SPREAD = 1_000_000_000
 """The range from which a restored node draws a random increment for its term.

@@ -19,21 +19,14 @@ from zraft.raft import Membership
 from zraft.raft.bootstrap import MAX_SMALL_REVISION
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
-from zraft.storage import (
-    CorruptSnapshot,
-    DirectoryInUse,
-    HardState,
-    RealDisk,
-    SnapshotEncoder,
-    SnapshotHeader,
-    SnapshotParser,
-    SnapshotStore,
-    WriteAheadLog,
-)
-from zraft.storage.disk import Disk
+from zraft.storage.disk import Disk, RealDisk
+from zraft.storage.errors import CorruptSnapshot, DirectoryInUse
+from zraft.storage.log.format import HardState
 from zraft.storage.log.meta import load_meta
 from zraft.storage.log.opening import LOCK_NAME, take_lock
-from zraft.storage.log.wal import SEGMENT_BYTES
+from zraft.storage.log.wal import SEGMENT_BYTES, WriteAheadLog
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
+from zraft.storage.snapshots.store import SnapshotStore
 
 READ_BYTES = 1024 * 1024
 

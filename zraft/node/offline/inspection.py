@@ -14,9 +14,9 @@ from zraft.errors import StorageError
 from zraft.node.offline.data_directory import MARK_NAME, READ_BYTES, Progress
 from zraft.node.offline.new_cluster import NoData, ignore_progress
 from zraft.node.offline.replacement import STAGING_NAME
-from zraft.storage import CorruptSnapshot, SnapshotHeader, SnapshotParser, UnsupportedVersion
 from zraft.storage.checksums import read_readable
 from zraft.storage.disk import Disk, closing_file
+from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion
 from zraft.storage.log import meta as meta_file
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import identify, intact_meta
@@ -24,6 +24,7 @@ from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
 from zraft.storage.marker import COPY_NAME, Marker, Stage, load_marker
 from zraft.storage.read_only import ReadOnlyDisk
+from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
 
 

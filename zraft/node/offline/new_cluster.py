@@ -30,7 +30,12 @@ from zraft.raft import Address, Membership
 from zraft.raft.bootstrap import choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
-from zraft.storage import Batch, CorruptLog, CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
+from zraft.storage.disk import RealDisk
+from zraft.storage.errors import CorruptLog, CorruptSnapshot
+from zraft.storage.log.format import Batch
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.format import SnapshotHeader
+from zraft.storage.snapshots.store import SnapshotStore
 
 READ_LOG_BYTES = 4 * 1024 * 1024
 

@@ -17,8 +17,7 @@ from pathlib import Path
 
 from zraft.errors import StorageError
 from zraft.node.offline.data_directory import MARK_NAME, State, write_store
-from zraft.storage import RealDisk
-from zraft.storage.disk import closing_file
+from zraft.storage.disk import RealDisk, closing_file
 from zraft.storage.log.meta import NAME as META_NAME
 from zraft.storage.log.opening import take_lock
 

@@ -19,7 +19,7 @@ from zraft.protocol.wire.values import WireError
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
-from zraft.storage import CorruptLog, CorruptSnapshot
+from zraft.storage.errors import CorruptLog, CorruptSnapshot
 from zraft.storage.log.index import BatchIndex, BatchLocation
 from zraft.storage.log.reader import Reader
 

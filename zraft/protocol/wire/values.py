@@ -14,7 +14,6 @@ MAX_ARRAY = 16 * 1024  # elements; a run of log entries has fewer (raft.log.MAX_
 MAX_ELEMENTS = 6 * MAX_ARRAY  # in all arrays of a value together; a log entry counts as five
 UNCOUNTED_BYTES = 256 * 1024  # smaller values cannot do harm, and counting would slow down every message
 
-Packer = msgpack.Packer  # not thread-safe, so callers create one per value
 unpackb = msgpack.unpackb
 new_tuple = tuple.__new__  # for decoders: faster than NamedTuple._make, but does not check the number of fields
 
@@ -24,7 +23,7 @@ class WireError(ZraftError):
 
 
 def pack_value(value: object) -> bytes:
-    packed: bytes = Packer().pack(value)
+    packed: bytes = msgpack.Packer().pack(value)  # a Packer is not thread-safe
     return packed
 
 

@@ -12,9 +12,10 @@ from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.storage import SnapshotStore, WriteAheadLog
 from zraft.storage.log.format import DATA_START
 from zraft.storage.log.scan import Scan, Segment
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.store import SnapshotStore
 
 
 @mutant("cuts-damage", "cut-only-torn-tails")

@@ -10,8 +10,9 @@ from zraft.messages import SnapshotSaved
 from zraft.raft import SavedSnapshot, follower, snapshots
 from zraft.raft.node import RaftState
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.storage import SnapshotHeader, SnapshotInfo, SnapshotParser, SnapshotStore
 from zraft.storage.checksums import BlockChecksums
+from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
+from zraft.storage.snapshots.store import SnapshotInfo, SnapshotStore
 
 
 @mutant("adopts-any-snapshot", "no-snapshot-of-the-past")

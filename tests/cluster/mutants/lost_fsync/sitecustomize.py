@@ -9,11 +9,11 @@ import sys
 import time
 
 if "zraft-node" in sys.orig_argv:
-    from zraft import storage
+    from zraft.storage.disk import RealDisk
 
     AGE_SECONDS = 0.3
 
-    class ForgetfulDisk(storage.RealDisk):
+    class ForgetfulDisk(RealDisk):
         def __init__(self):
             super().__init__()
             self.sync = self.write_back
@@ -45,4 +45,4 @@ if "zraft-node" in sys.orig_argv:
             self.write_back(handle, time.monotonic())
             super().close(handle)
 
-    storage.RealDisk = ForgetfulDisk
+    RealDisk = ForgetfulDisk

@@ -19,7 +19,7 @@ from zraft.client.requests import SavedSnapshot
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.node.offline.backup_stamp import read_header, stamp_in
 from zraft.raft import Membership
-from zraft.storage import SnapshotEncoder, SnapshotHeader, SnapshotParser
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 CHUNK_BYTES = 1000
 N1, N2 = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"

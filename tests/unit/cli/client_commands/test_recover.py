@@ -22,7 +22,9 @@ from zraft.node.offline import probe
 from zraft.node.offline.data_directory import write_store
 from zraft.protocol.wire.peers import pack_entries
 from zraft.raft import Membership
-from zraft.storage import Batch, HardState, RealDisk, WriteAheadLog
+from zraft.storage.disk import RealDisk
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
 
 pytestmark = pytest.mark.slow
 

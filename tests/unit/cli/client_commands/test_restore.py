@@ -16,7 +16,8 @@ from tests.wording import mentions
 from zraft.node import offline
 from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
-from zraft.storage import SnapshotEncoder, SnapshotHeader, WriteAheadLog
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
 pytestmark = pytest.mark.slow
 

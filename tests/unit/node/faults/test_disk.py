@@ -7,8 +7,9 @@ import pytest
 
 from zraft.node.faults.disk import POLL_MS, FaultyDisk
 from zraft.node.faults.state import Faults
-from zraft.storage import Batch, DiskFull, WriteAheadLog
-from zraft.storage.errors import SyncFailed
+from zraft.storage.errors import DiskFull, SyncFailed
+from zraft.storage.log.format import Batch
+from zraft.storage.log.wal import WriteAheadLog
 
 
 class Scene:

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from tests.unit.node.offline.old_cluster import LAST_INDEX, encoded, state_at
-from zraft.storage import WriteAheadLog
+from zraft.storage.log.wal import WriteAheadLog
 
 
 @pytest.fixture(autouse=True)

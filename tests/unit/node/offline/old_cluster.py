@@ -11,7 +11,11 @@ from zraft.protocol.levels import LEVEL_3
 from zraft.protocol.wire.peers import pack_entries
 from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
-from zraft.storage import Batch, HardState, RealDisk, SnapshotEncoder, SnapshotHeader, SnapshotStore, WriteAheadLog
+from zraft.storage.disk import RealDisk
+from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
+from zraft.storage.snapshots.store import SnapshotStore
 
 OLD_CLUSTER = 77
 MEMBERS = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2, 3)}

@@ -30,17 +30,13 @@ from zraft.messages import VACANT
 from zraft.node import offline
 from zraft.node.offline import INDEX_JUMP
 from zraft.protocol.codec import Op, encode_command
-from zraft.storage import (
-    HardState,
-    RealDisk,
-    SnapshotEncoder,
-    SnapshotHeader,
-    SnapshotParser,
-    SnapshotStore,
-    WriteAheadLog,
-)
+from zraft.storage.disk import RealDisk
+from zraft.storage.log.format import HardState
+from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.marker import Marker, Stage, save_marker
 from zraft.storage.repairs import Repairs
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
+from zraft.storage.snapshots.store import SnapshotStore
 
 pytestmark = pytest.mark.slow
 

@@ -22,7 +22,9 @@ from tests.wording import facts, mentions
 from zraft.errors import StorageError
 from zraft.node import offline
 from zraft.node.offline import MARK_NAME, data_directory, new_cluster, replacement
-from zraft.storage import CorruptLog, RealDisk, WriteAheadLog
+from zraft.storage.disk import RealDisk
+from zraft.storage.errors import CorruptLog
+from zraft.storage.log.wal import WriteAheadLog
 
 pytestmark = pytest.mark.slow
 

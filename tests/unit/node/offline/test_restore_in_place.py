@@ -21,7 +21,7 @@ from tests.wording import mentions
 from zraft.errors import StorageError
 from zraft.node import offline
 from zraft.node.offline.data_directory import replaced_data
-from zraft.storage import RealDisk
+from zraft.storage.disk import RealDisk
 from zraft.storage.log.meta import load_meta, save_meta
 
 pytestmark = pytest.mark.slow

@@ -27,9 +27,10 @@ from zraft.node.offline import MARK_NAME, stopped_node
 from zraft.node.offline.inspection import Condition, inspect_directory
 from zraft.node.offline.salvage import salvage
 from zraft.protocol.wire.peers import pack_entries
-from zraft.storage import Batch, HardState, RealDisk, WriteAheadLog
-from zraft.storage.log.format import BATCH_BODY_BYTES, RECORD_HEADER_BYTES
+from zraft.storage.disk import RealDisk
+from zraft.storage.log.format import BATCH_BODY_BYTES, RECORD_HEADER_BYTES, Batch, HardState
 from zraft.storage.log.segment import segment_path
+from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.marker import Marker, Stage, save_marker, set_aside
 
 
