@@ -88,7 +88,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
         "compact",
         lambda node, *_: node.log.compact(node.snapshot.older_index) if node.snapshot.older_index > 4 else None,
     ),
-    "replicate_pause": (Progress, "may_send", lambda self: not self.flow),
+    "replicate_pause": (Progress, "may_send", lambda self: not self.window),
     "slow_follower": (replication, "on_log_read", lambda *_: None),
     "snapshot_and_recovery": (RaftState, "adopt_snapshot", lambda self: None),
     "snapshot_ignored": (

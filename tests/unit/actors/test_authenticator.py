@@ -31,7 +31,7 @@ class Scene:
         """Return the client names in each access list sent since the last call."""
         sent = self.context.taken()
         assert all(to == "frontend" and type(message) is AccessListUpdate for to, message in sent)
-        return [sorted(name for name, _ in message.clients.values()) for _, message in sent]
+        return [sorted(client.name for client in message.clients.values()) for _, message in sent]
 
     def poll(self):
         self.context.clock.now_ms, self.actor.wakeup_ms = self.actor.wakeup_ms, None

@@ -12,7 +12,7 @@ from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
 from zraft.flow.limits import LARGE_MESSAGE_BYTES
 from zraft.flow.parts import PROBE_AFTER_MS, Part, PartReceiver, PartSender
-from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, Outbound
+from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, Outbound, Peer
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError
@@ -126,7 +126,7 @@ class Node:
         self.port = FakePort()
         self.context = FakeContext("transport", ports={"peers": self.port})
         self.transport = Transport(self.context, name, Address(f"tcp://{name}-client", f"tcp://{name}"), level)
-        self.say(Identity(7, 1, False, {peer: (f"tcp://{peer}", 1)}))
+        self.say(Identity(7, 1, False, {peer: Peer(f"tcp://{peer}", 1)}))
 
     def say(self, message):
         run_batch(self.transport, ("consensus", message))
@@ -185,7 +185,7 @@ def test_queued_parts_are_dropped_when_the_follower_is_replaced_or_downgraded(le
     assert leader.port.sent
     leader.port.sent.clear()
     if follower == "has another data directory":
-        leader.say(Identity(7, 1, False, {"n2": ("tcp://n2", 2)}))
+        leader.say(Identity(7, 1, False, {"n2": Peer("tcp://n2", 2)}))
     else:
         earlier = Node("n2", "n1", 1)
         earlier.say(Outbound((("n1", 0, HEARTBEAT),)))

@@ -18,6 +18,7 @@ from zraft.messages import (
     InstallSnapshot,
     NodeFound,
     Outbound,
+    Peer,
     RequestVote,
     TimeoutNow,
 )
@@ -167,7 +168,7 @@ def test_an_unknown_node_of_this_cluster_gets_a_temporary_link(scene):
     scene.say(Outbound((("n7", 0, b"b"),)))
     assert scene.port.peers == {**ADDRESSES, "n7": "tcp://n7"}
     assert unpack_peer_frame(scene.port.sent[-1][1]).receiver == "n7"
-    scene.say(Identity(CLUSTER, STORE, False, {**PEERS, "n7": ("tcp://elsewhere", 5)}))
+    scene.say(Identity(CLUSTER, STORE, False, {**PEERS, "n7": Peer("tcp://elsewhere", 5)}))
     assert scene.port.peers == {**ADDRESSES, "n7": "tcp://elsewhere"}, "the configured address takes over"
 
 
@@ -185,7 +186,7 @@ def test_a_sender_that_knows_the_store_id_is_accepted_without_a_cluster_id():
 def test_a_member_link_replaces_the_temporary_link_and_closes_on_removal(scene):
     scene.say(FindNode("tcp://four"))
     scene.frames(frame(b"a", sender="n7"))
-    joined = {**PEERS, "n4": ("tcp://four", 44), "n7": ("tcp://elsewhere", 5)}
+    joined = {**PEERS, "n4": Peer("tcp://four", 44), "n7": Peer("tcp://elsewhere", 5)}
     scene.say(Identity(CLUSTER, STORE, False, joined))
     assert scene.port.peers == {**ADDRESSES, "n4": "tcp://four", "n7": "tcp://elsewhere"}
     scene.say(Identity(CLUSTER, STORE, False, PEERS))
@@ -221,7 +222,7 @@ def test_a_response_to_another_store_also_goes_to_its_advertised_address(scene):
     answered = [("n2", 99, (b"answer",)), ("tcp://moved", 99, (b"answer",))]
     assert sent_to(scene) == [*answered, *asked], "the configured address is used too, as it may be an override"
     assert scene.port.peers == {**ADDRESSES, "tcp://moved": "tcp://moved"}
-    scene.say(Identity(CLUSTER, STORE, False, {**PEERS, "n2": ("tcp://moved", 99)}), Outbound((("n2", 0, b"b"),)))
+    scene.say(Identity(CLUSTER, STORE, False, {**PEERS, "n2": Peer("tcp://moved", 99)}), Outbound((("n2", 0, b"b"),)))
     assert sent_to(scene) == [("n2", 99, (b"b",))], "the new store is now the configured one"
 
 

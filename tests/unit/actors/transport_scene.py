@@ -4,13 +4,14 @@ from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
 from zraft.messages import (
     Identity,
+    Peer,
 )
 from zraft.protocol.wire.peers import PeerFrame, pack_peer_frame
 from zraft.raft import Address
 
 CLUSTER, STORE = 0xABC, 11
 ADDRESSES = {"n2": "tcp://two", "n3": "tcp://three"}
-PEERS = {"n2": ("tcp://two", 22), "n3": ("tcp://three", 0)}
+PEERS = {"n2": Peer("tcp://two", 22), "n3": Peer("tcp://three", 0)}
 OWN = Address("tcp://one-client", "tcp://one")
 
 

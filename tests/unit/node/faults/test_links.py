@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.fake_bus import Clock, FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
-from zraft.messages import AppendEntries, Entry, Identity, Inbound, Outbound
+from zraft.messages import AppendEntries, Entry, Identity, Inbound, Outbound, Peer
 from zraft.node.faults import links as faulty_links
 from zraft.node.faults.links import FaultyPeerPort, FaultyTransport
 from zraft.node.faults.state import Faults
@@ -39,7 +39,8 @@ class Scene:
         self.actor = FaultyTransport(self.context, "n1", OWN)
         self.actor.on_start()
         run_batch(
-            self.actor, ("consensus", Identity(1, 11, False, {name: (address, 0) for name, address in PEERS.items()}))
+            self.actor,
+            ("consensus", Identity(1, 11, False, {name: Peer(address, 0) for name, address in PEERS.items()})),
         )
 
     def rules(self, **rules):
