@@ -13,7 +13,7 @@ write or node to act on is an error.
     given n1 log=1,1,2 term=3 vote=n2
                                     set n1's initial state: the terms of its entries, its term and its vote
     limit inflight 3                limit the messages in flight; also run-bytes (message size),
-                                    and chunk-bytes and window-bytes (snapshot transfer)
+                                    and chunk-bytes (snapshot transfer)
     timeout n1 200ms                set n1's election timeout
 
     campaign n1                     expire n1's election timeout
@@ -88,7 +88,6 @@ LIMITS = {
     "inflight": "zraft.flow.limits.MAX_PEER_MESSAGES",
     "run-bytes": "zraft.raft.log.MAX_RUN_BYTES",
     "chunk-bytes": "zraft.raft.progress.SNAPSHOT_CHUNK_BYTES",
-    "window-bytes": "zraft.raft.progress.SNAPSHOT_WINDOW_BYTES",
 }
 
 

@@ -181,7 +181,7 @@ def test_every_verb_is_described() -> None:
         ("nodes n1 n2\nlose n1 n2 Append\n----\n", "there is no kind of message Append"),
         (
             "nodes n1 n2\nlimit speed 3\n----\n",
-            "there is no limit speed, only inflight, run-bytes, chunk-bytes, window-bytes",
+            "there is no limit speed, only inflight, run-bytes, chunk-bytes",
         ),
         ("nodes n1 n2\ncampaign n1\n", "the last commands have no ----"),
     ],

@@ -124,7 +124,7 @@ class PeerWindow:
     PERIOD_MS = 10_000
 
     def __init__(self) -> None:
-        self.window_bytes = limits.INITIAL_PEER_WINDOW
+        self.size_bytes = limits.INITIAL_PEER_WINDOW
         self._messages: deque[_Message] = deque()
         self._bytes = 0
         self._round_trip = BaseLatency(self.PERIOD_MS)
@@ -142,11 +142,11 @@ class PeerWindow:
         """Whether another message may be sent. `min_bytes` may be in flight regardless of the window."""
         if len(self._messages) >= limits.MAX_PEER_MESSAGES:
             return False
-        return self._bytes < min_bytes or 2 * self._bytes <= self.window_bytes
+        return self._bytes < min_bytes or 2 * self._bytes <= self.size_bytes
 
     def portion(self, max_bytes: int) -> int:
         """Return the size limit for the next message, such that two messages fill the window."""
-        return min(max_bytes, self.window_bytes // 2)
+        return min(max_bytes, self.size_bytes // 2)
 
     def sent(self, end: int, size_bytes: int, now_ms: int) -> None:
         self._messages.append(_Message(end, size_bytes, now_ms))
@@ -157,7 +157,7 @@ class PeerWindow:
         messages = self._messages
         while messages and messages[0].end <= end:
             _, size_bytes, sent_ms = messages.popleft()
-            if 4 * self._bytes >= self.window_bytes:  # a mostly empty window says nothing about link capacity
+            if 4 * self._bytes >= self.size_bytes:  # a mostly empty window says nothing about link capacity
                 self._adapt(size_bytes, sent_ms, now_ms)
             self._bytes -= size_bytes
 
@@ -169,11 +169,11 @@ class PeerWindow:
     def _adapt(self, size_bytes: int, sent_ms: int, now_ms: int) -> None:
         rtt_ms = now_ms - sent_ms
         if self._round_trip.add(rtt_ms, now_ms):
-            self.window_bytes = max(limits.MIN_PEER_WINDOW, self.window_bytes // 2)  # to measure without a queue
+            self.size_bytes = max(limits.MIN_PEER_WINDOW, self.size_bytes // 2)  # to measure without a queue
         queued_ms = rtt_ms - self._round_trip.ms
         if queued_ms <= limits.MAX_PEER_QUEUING_MS // 2:
             widened_bytes = size_bytes if self._narrowed_ms < 0 else size_bytes // 8
-            self.window_bytes = min(limits.MAX_PEER_WINDOW, self.window_bytes + widened_bytes)
+            self.size_bytes = min(limits.MAX_PEER_WINDOW, self.size_bytes + widened_bytes)
         elif queued_ms > limits.MAX_PEER_QUEUING_MS and sent_ms >= self._narrowed_ms:  # at most once per round trip
-            self.window_bytes = max(limits.MIN_PEER_WINDOW, self.window_bytes // 2)
+            self.size_bytes = max(limits.MIN_PEER_WINDOW, self.size_bytes // 2)
             self._narrowed_ms = now_ms

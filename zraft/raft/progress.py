@@ -13,7 +13,6 @@ from zraft.flow.windows import PeerWindow
 from zraft.protocol.enums import direct_members
 
 SNAPSHOT_CHUNK_BYTES = 128 * 1024  # the maximum snapshot chunk per message
-SNAPSHOT_WINDOW_BYTES = 8 * SNAPSHOT_CHUNK_BYTES
 
 
 @direct_members
@@ -143,8 +142,7 @@ class Progress:
     def next_chunk(self, now_ms: int) -> tuple[int, int] | None:
         """Mark the next snapshot chunk as sent and return (offset, maximum size), or None if none may be sent now."""
         offset = self.snapshot_next
-        has_room = offset < self.snapshot_acked + SNAPSHOT_WINDOW_BYTES and self.window.has_room()
-        if offset >= self.snapshot_size or not has_room:
+        if offset >= self.snapshot_size or not self.window.has_room():
             return None
         max_bytes = self.window.portion(SNAPSHOT_CHUNK_BYTES)
         self.snapshot_next = min(offset + max_bytes, self.snapshot_size)

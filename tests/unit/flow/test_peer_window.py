@@ -44,7 +44,7 @@ def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms)
 def test_a_fast_link_gets_the_maximum_window():
     flow = PeerWindow()
     carry(flow, 100_000, 1, 1024 * 1024, 2)
-    assert flow.window_bytes == MAX_PEER_WINDOW
+    assert flow.size_bytes == MAX_PEER_WINDOW
 
 
 def test_the_window_adapts_to_increased_latency():
@@ -60,12 +60,12 @@ def test_light_traffic_does_not_change_the_window():
     for number in range(1, 100_000):
         flow.sent(number, 200, 10 * number)
         flow.acknowledged(number, 10 * number + number % 500)
-    assert flow.window_bytes == INITIAL_PEER_WINDOW
+    assert flow.size_bytes == INITIAL_PEER_WINDOW
 
 
 def test_a_message_larger_than_the_window_is_sent_alone():
     flow = PeerWindow()
-    flow.window_bytes = MIN_PEER_WINDOW
+    flow.size_bytes = MIN_PEER_WINDOW
     assert flow.has_room() and flow.portion(1024 * 1024) == MIN_PEER_WINDOW // 2
     flow.sent(1, 1024 * 1024, 0)
     assert not flow.has_room()

@@ -77,7 +77,7 @@ def test_disk_reads_for_a_peer_that_is_not_a_follower_are_ignored(cluster):
 
 
 def test_on_a_slow_link_messages_are_smaller(cluster):
-    cluster["n1"].raft.leader.progress["n2"].window.window_bytes = 2_000
+    cluster["n1"].raft.leader.progress["n2"].window.size_bytes = 2_000
     cluster.propose(cluster["n1"], *[bytes(100)] * 50)
     assert [len(appends(cluster, name)[0].entries) for name in ("n2", "n3")] == [5, 50]
 

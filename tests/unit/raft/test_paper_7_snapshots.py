@@ -23,7 +23,7 @@ from zraft.raft.progress import ProgressState
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch):
     monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_CHUNK_BYTES", 100)
-    monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_WINDOW_BYTES", 300)
+    monkeypatch.setattr("zraft.flow.limits.MAX_PEER_MESSAGES", 3)
 
 
 def chunks(cluster, to="n3"):

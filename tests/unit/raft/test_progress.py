@@ -4,8 +4,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zraft.flow.limits import INITIAL_PEER_WINDOW, MAX_PEER_MESSAGES, MAX_PEER_WINDOW
-from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_WINDOW_BYTES, Progress, ProgressState
+from zraft.flow.limits import INITIAL_PEER_WINDOW, MAX_PEER_WINDOW
+from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES, Progress, ProgressState
+
+MAX_PEER_MESSAGES = 8
+
+
+@pytest.fixture(autouse=True)
+def few_messages(monkeypatch):
+    monkeypatch.setattr("zraft.flow.limits.MAX_PEER_MESSAGES", MAX_PEER_MESSAGES)
 
 
 def replicating(match=5, last=5):
@@ -131,7 +138,7 @@ def sending(chunks=20, match=3):
     """Start sending the snapshot at index 50, with a window of eight chunks."""
     progress = replicating(match)
     progress.begin_snapshot(50, 2, chunks * SNAPSHOT_CHUNK_BYTES - 1, 0)
-    progress.window.window_bytes = MAX_PEER_WINDOW
+    progress.window.size_bytes = MAX_PEER_WINDOW
     return progress
 
 
@@ -172,10 +179,10 @@ def test_a_transfer_that_is_resumed_skips_what_the_follower_has():
 
 def test_a_transfer_starts_with_a_small_window():
     progress = sending(20)
-    progress.window.window_bytes = INITIAL_PEER_WINDOW
+    progress.window.size_bytes = INITIAL_PEER_WINDOW
     assert chunks(progress) == [0, 1]
     progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 1)
-    progress.window.window_bytes = SNAPSHOT_CHUNK_BYTES
+    progress.window.size_bytes = SNAPSHOT_CHUNK_BYTES
     half = SNAPSHOT_CHUNK_BYTES // 2
     assert progress.next_chunk(1) == (4 * half, half), "a slow link gets smaller chunks"
     assert progress.next_chunk(1) == (5 * half, half)
@@ -289,7 +296,12 @@ def test_match_never_goes_back_and_stays_below_next(inputs):
         if progress.state is ProgressState.SNAPSHOT:
             chunk = progress.next_chunk(0)
             assert 0 <= progress.snapshot_acked <= progress.snapshot_size >= progress.snapshot_next
-            assert chunk is None or chunk[0] < progress.snapshot_acked + SNAPSHOT_WINDOW_BYTES
+            assert chunk is None or chunk[0] <= progress.snapshot_acked + MAX_PEER_WINDOW // 2
             assert progress.match_index < progress.snapshot_index
         assert before <= progress.match_index < progress.next_index
         before = progress.match_index
+
+
+def test_a_snapshot_on_a_fast_link_is_bounded_by_the_window(monkeypatch):
+    monkeypatch.setattr("zraft.flow.limits.MAX_PEER_MESSAGES", 1_000)
+    assert len(chunks(sending(1_000))) == MAX_PEER_WINDOW // 2 // SNAPSHOT_CHUNK_BYTES + 1
