@@ -132,11 +132,15 @@ def test_corrupt_storage_is_reported(config):
 
 
 def test_a_corrupt_meta_file_is_written_again(config):
-    zraft.start_node(config).stop()
+    def run_until_a_write_commits():  # `meta` gains the cluster id only after an election
+        with zraft.start_node(config) as node, zraft.Client(node.endpoints, 20) as client:
+            client.set("k", "v")
+
+    run_until_a_write_commits()
     meta = config["data_dir"] / "meta"
     before = meta.read_bytes()
     meta.write_bytes(b"corrupt")
-    zraft.start_node(config).stop()
+    run_until_a_write_commits()
     assert meta.read_bytes() == before
 
 
