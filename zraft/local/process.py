@@ -11,7 +11,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
@@ -24,6 +23,8 @@ STOP_SECONDS = 10.0
 
 PACKAGES = Path(__file__).parents[2]
 """The directory from which this process imported zraft."""
+
+_IGNORE_WORKING_DIRECTORY = "import sys; sys.path[:] = filter(None, sys.path)"  # its files could shadow modules
 
 
 def find_interpreter() -> str:
@@ -38,20 +39,14 @@ def find_interpreter() -> str:
 
 
 def python_command(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs `main` of a module. In the process list, `zraft.cli.node` appears as `zraft-node`.
-
-    Python puts the working directory first on `sys.path`. Unless zraft was imported from there, that directory is
-    removed from the path, because its files could shadow modules.
-    """
-    set_path = "" if _is_working_directory(PACKAGES) else "sys.path[:] = filter(None, sys.path); "
-    program = f"import sys; {set_path}del sys.argv[0]; from {module} import main; main()"
-    return [find_interpreter(), "-c", program, module.replace(".cli.", "-"), *arguments]
+    """Return the command that runs `main` of a module."""
+    return [find_interpreter(), "-c", f"{_IGNORE_WORKING_DIRECTORY}; from {module} import main; main()", *arguments]
 
 
-def _is_working_directory(path: Path) -> bool:
-    with suppress(OSError):  # a deployment may have deleted the application's working directory
-        return Path.cwd() == path
-    return False
+def program_command(name: str, *arguments: str) -> list[str]:
+    """Return the command that runs the program `zraft-NAME`, under that name in the process list."""
+    code = f"{_IGNORE_WORKING_DIRECTORY}; del sys.argv[0]; from zraft.cli.{name} import main; main()"
+    return [sys.executable, "-c", code, f"zraft-{name}", *arguments]
 
 
 def python_environment(**variables: str) -> dict[str, str]:
@@ -140,7 +135,9 @@ class NodeProcess(ChildProcess):
 
     def command(self) -> list[str]:
         """Return the command line that starts the node."""
-        return python_command("zraft.cli.node", str(self.config_path))
+        if Path.cwd() == PACKAGES:  # zraft may be importable only from there
+            return [sys.executable, "-m", "zraft.cli.node", str(self.config_path)]
+        return program_command("node", str(self.config_path))
 
 
 class GatewayProcess(ChildProcess):
@@ -154,7 +151,7 @@ class GatewayProcess(ChildProcess):
 
     def command(self) -> list[str]:
         named = [part for node, url in self._members.items() for part in ("--members", f"{node}={url}")]
-        return python_command("zraft.cli.etcd", "-c", str(self._config_path), "--listen", self.url, *named)
+        return program_command("etcd", "-c", str(self._config_path), "--listen", self.url, *named)
 
 
 class ConsoleProcess(ChildProcess):
@@ -170,7 +167,7 @@ class ConsoleProcess(ChildProcess):
 
     def command(self) -> list[str]:
         listen = f"http://{HOST}:{self._port if is_free(self._port) else 0}"
-        return python_command("zraft.cli.web", "-e", ",".join(self._endpoints), "--listen", listen)
+        return program_command("web", "-e", ",".join(self._endpoints), "--listen", listen)
 
     def start(self) -> None:
         """Start the process, and wait until it prints its address or exits."""

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from zraft.client import requests
 from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
-from zraft.client.operations import At
+from zraft.client.operations import At, Step
+from zraft.protocol.kinds import Effect
 
 STATUS_SECONDS = 2.5
 """A node waits up to 2 s for a stalled actor before it responds without that actor's fields."""
@@ -25,9 +27,6 @@ class ConsoleClient(AsyncClient):
         super().__init__(endpoints, timeout)
         self._read_times: deque[float] = deque(maxlen=10_000)
 
-    def count_own_reads(self, count: int) -> None:
-        self._read_times.extend([time.monotonic()] * count)
-
     def claim_own_reads(self, counted: int) -> int:
         """Return how many of the reads that a node has just counted are this client's. Each is claimed once."""
         claimed, oldest = 0, time.monotonic() - OWN_READ_SECONDS
@@ -38,3 +37,10 @@ class ConsoleClient(AsyncClient):
     async def node_status(self, endpoint: str) -> dict[str, Any]:
         status = await AsyncAdapter(self).send(At(endpoint, requests.status()), STATUS_SECONDS)
         return {**status, "endpoint": endpoint}
+
+    def _execute(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
+        for part in step if isinstance(step, list) else [step]:
+            request = part.request if isinstance(part, At) else part
+            if isinstance(request, requests.Request) and request.kind.effect is Effect.READ:
+                self._read_times.append(time.monotonic())
+        return super()._execute(step, deadline, loop)

@@ -93,15 +93,14 @@ async def get_locks(request: web.Request) -> web.Response:
 
 async def _read(request: web.Request, action: Callable[[DataReader], Awaitable[T]]) -> tuple[T, bool]:
     """Return the result of `action`, and whether it is stale because no quorum responded."""
-    client = request.app[CLIENT]
     try:
-        return await action(DataReader(client, None, client.count_own_reads)), False
+        return await action(DataReader(request.app[CLIENT])), False
     except Unavailable:
         # While the client searches for a leader, its requests visit every node, including those that hang or lag.
         endpoint = await request.app[SAMPLER].most_current_endpoint()
         if endpoint is None:
             raise
-        return await action(DataReader(client, endpoint, client.count_own_reads)), True
+        return await action(DataReader(request.app[CLIENT], endpoint)), True
 
 
 def _lock(lock: LockQueue) -> dict[str, Any]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from itertools import takewhile
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -62,13 +61,10 @@ def _at_node(endpoint: str, steps: Steps[T]) -> Steps[T]:
 
 
 class DataReader:
-    """Reads linearizably or, with an `endpoint`, from that node's local state. `on_reads` counts requests."""
+    """Reads linearizably or, with an `endpoint`, from that node's local state."""
 
-    def __init__(
-        self, client: AsyncClient, endpoint: str | None = None, on_reads: Callable[[int], None] = lambda count: None
-    ) -> None:
+    def __init__(self, client: AsyncClient, endpoint: str | None = None) -> None:
         self._adapter = AsyncAdapter(client)
-        self._on_reads = on_reads
         self._client = client
         self._endpoint = endpoint
 
@@ -133,7 +129,6 @@ class DataReader:
         return [LockQueue(name, queues[name][:MAX_CONTENDERS], len(queues[name])) for name in names]
 
     async def _range(self, keys: bytes | txn.Keys, **options: Any) -> Entries:
-        self._on_reads(1)
         if self._endpoint:
             return await self._adapter.run(_at_node(self._endpoint, OPERATIONS.range(keys, stale=True, **options)))
         if options.get("revision"):  # which determines the result, so no round trip to a quorum is needed
@@ -141,7 +136,6 @@ class DataReader:
         return await self._client.range(keys, timeout=LINEARIZABLE_SECONDS, **options)
 
     async def _query(self, requests: list[Request]) -> list[Any]:
-        self._on_reads(len(requests))
         if self._endpoint:
             local = [At(self._endpoint, request._replace(kind=RequestKind.READ_HERE)) for request in requests]
             return await asyncio.gather(*map(self._adapter.send, local))

@@ -71,6 +71,14 @@ def wait_until(condition):
         time.sleep(0.01)
 
 
+def test_a_node_runs_as_a_module_only_in_the_checkout(configs, monkeypatch):
+    node = NodeProcess(load_config(configs / "n1.yaml"))
+    monkeypatch.chdir(processes.PACKAGES)
+    assert node.command() == [sys.executable, "-m", "zraft.cli.node", str(node.config_path)]
+    monkeypatch.chdir(configs)
+    assert node.command()[-2:] == ["zraft-node", str(node.config_path)]
+
+
 def test_init_writes_valid_configs_and_never_overwrites(tmp_path):
     result = run("--init", str(tmp_path / "a"))
     assert result.exit_code == 0
@@ -376,9 +384,9 @@ def test_without_a_terminal_only_changes_are_printed(capsys):
 
 def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypatch):
     prints = "import sys, time; print(*sys.argv[1:], flush=True); time.sleep(60)"
-    command = processes.python_command
+    command = processes.program_command
     monkeypatch.setattr(
-        processes, "python_command", lambda *given: [sys.executable, "-c", prints, *command(*given)[3:]]
+        processes, "program_command", lambda *given: [sys.executable, "-c", prints, *command(*given)[3:]]
     )
     monkeypatch.setattr("zraft.local.ports.is_free", lambda port: True)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]

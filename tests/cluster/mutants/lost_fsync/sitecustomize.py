@@ -8,7 +8,7 @@ import os
 import sys
 import time
 
-if "zraft-node" in sys.orig_argv:
+if "zraft.cli.node" in sys.orig_argv:
     from zraft.storage.disk import RealDisk
 
     AGE_SECONDS = 0.3

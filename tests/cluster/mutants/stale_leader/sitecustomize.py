@@ -2,7 +2,7 @@
 
 import sys
 
-if "zraft-node" in sys.orig_argv:
+if "zraft.cli.node" in sys.orig_argv:
     from zraft.sim.mutants import MUTANTS
 
     for name in ("read-without-round", "no-check-quorum"):

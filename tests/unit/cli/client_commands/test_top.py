@@ -53,6 +53,11 @@ def test_a_restarted_node_counts_from_zero():
     assert row.split()[2] == "10"
 
 
+def test_a_restart_is_detected_although_the_new_total_is_higher():
+    *_, row, _ = render([node("n1", HERE, 400, 4)], {HERE: node("n1", HERE, 300, 40)}, 1.0)
+    assert row.split()[2] == "400"
+
+
 def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
     lines = render([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
