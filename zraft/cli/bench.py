@@ -48,8 +48,6 @@ MIN_WATCHED_BYTES = 8  # a watched value carries a timestamp (`zraft.bench.load`
 
 
 class BenchCommand(ClusterCommand):
-    """A command of zraft-bench."""
-
     global_flags = (*CLUSTER, *JSON)
 
 

@@ -156,8 +156,6 @@ def _find_credentials(settings: Sequence[Config]) -> str | None:
 
 
 class Row(NamedTuple):
-    """One node's row in the status table."""
-
     node: str
     role: str
     term: str
@@ -169,9 +167,7 @@ class Row(NamedTuple):
 class ClusterRunner:
     """Runs the node processes of a cluster and displays their status."""
 
-    def __init__(
-        self, settings: Sequence[Config], signals: Signals, gateways: Mapping[str, str] | None = None, web: bool = False
-    ) -> None:
+    def __init__(self, settings: Sequence[Config], signals: Signals, gateways: Mapping[str, str], web: bool) -> None:
         self._settings = settings
         self._signals = signals
         self._nodes = [NodeProcess(config) for config in settings]

@@ -36,16 +36,8 @@ EFFECTS = (
     "--seed", type=int, metavar="N", help="Run one seed, and show the events that lead to any invariant violation."
 )
 @click.option("--seeds", metavar="A:B", help="Run the seeds A to B-1 on all CPUs.")
-@click.option(
-    "--nodes",
-    type=click.IntRange(1, 9),
-    default=None,
-    metavar="N",
-    help="Number of nodes. Default: chosen by the seed.",
-)
-@click.option(
-    "--seconds", type=Number(0), default=60.0, show_default=True, help="Virtual seconds of faults, before recovery."
-)
+@click.option("--nodes", type=click.IntRange(1, 9), metavar="N", help="Number of nodes. Default: chosen by the seed.")
+@click.option("--seconds", type=Number(0), default=60.0, help="Virtual seconds of faults, before recovery.")
 @click.option(
     "--steps",
     type=click.IntRange(min=0),
@@ -70,13 +62,7 @@ EFFECTS = (
     help="naive: replication without Raft loses a write. histories: repeated bootstraps, restores and forced clusters. "
     "replicated: programs share a replicated object.",
 )
-@click.option(
-    "--lines",
-    default=SHOWN_LINES,
-    show_default=True,
-    metavar="N",
-    help="Transcript lines shown on a violation; 0 for all.",
-)
+@click.option("--lines", default=SHOWN_LINES, metavar="N", help="Transcript lines shown on a violation; 0 for all.")
 @click.option("--transcript", is_flag=True, help="Show the transcript even without a violation.")
 @version_option(PROGRAM)
 def cli(
@@ -127,8 +113,7 @@ def _run_one(plan: SimPlan, lines: int, transcript: bool) -> None:
     if result.invariant or transcript:
         trace = Trace(recording=True)
         run(plan, time.monotonic, trace)
-        shown = trace.lines if lines == 0 or (transcript and not result.invariant) else None
-        click.echo("\n".join(shown if shown is not None else transcript_tail(trace.lines, lines)))
+        click.echo("\n".join(transcript_tail(trace.lines, lines) if lines and result.invariant else trace.lines))
     click.echo(f"{time.monotonic() - started:.1f} s of wall time", err=True)
     click.echo(result.line())
     if result.invariant:

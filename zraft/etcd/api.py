@@ -14,8 +14,7 @@ from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.feeds import Feeds
 from zraft.etcd.load import MANY_KEYS, Load, compute
 from zraft.etcd.locks import Locks
-from zraft.etcd.maintenance import Maintenance
-from zraft.etcd.members import MemberDirectory
+from zraft.etcd.maintenance import Maintenance, MemberDirectory
 from zraft.etcd.ranges import range_response, read_of
 from zraft.etcd.reader import RangeReader
 from zraft.etcd.renewals import RenewalStream
@@ -215,7 +214,6 @@ class Api:
         return response
 
     async def compact(self, request: pb.CompactionRequest) -> pb.CompactionResponse:
-        """Compact the history before a revision."""
         if request.revision <= 0:
             raise errors.Compacted()
         await self._feeds.catch_up(request.revision)

@@ -24,8 +24,6 @@ log = logging.getLogger(__name__)
 
 
 class Validity(NamedTuple):
-    """The period in which a certificate is valid."""
-
     start: datetime
     end: datetime
 

@@ -118,12 +118,6 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 _DECODER = json.JSONDecoder(object_pairs_hook=_reject_duplicates, parse_float=_Fraction)
 
 
-def write(message: Message) -> dict[str, Any]:
-    """Convert a message to a dictionary, omitting fields with default values."""
-    fields: dict[str, Any] = MessageToDict(message, preserving_proto_field_name=True)
-    return fields
-
-
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -136,8 +130,12 @@ def dump(fields: dict[str, Any]) -> bytes:
     return ("{" + ",".join(texts) + "}").encode()
 
 
+def dump_message(message: Message) -> bytes:
+    """Encode a message, omitting fields with default values."""
+    return dump(MessageToDict(message, preserving_proto_field_name=True))
+
+
 def dump_error(error: EtcdError) -> bytes:
-    """Return the body of an error response."""
     return dump({"error": error.message, "code": int(error.code), "message": error.message})
 
 

@@ -52,7 +52,6 @@ class EtcdError(ZraftError):
 
 
 def invalid(message: str) -> EtcdError:
-    """Return an INVALID_ARGUMENT error."""
     return EtcdError(Code.INVALID_ARGUMENT, message)
 
 
@@ -141,7 +140,6 @@ def outpaced() -> EtcdError:
 
 
 def no_leader() -> EtcdError:
-    """Return the error for an unreachable cluster."""
     return EtcdError(Code.UNAVAILABLE, "etcdserver: no leader")
 
 

@@ -30,7 +30,7 @@ from zraft.etcd.authentication import Authentication, AuthPolicy, IdentityAuthen
 from zraft.etcd.front import Factory, Front
 from zraft.etcd.identities import CredentialsDirectory, Identities
 from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Load
-from zraft.etcd.members import MemberDirectory
+from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.probes import HEALTH_METHODS, Probes
 from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore

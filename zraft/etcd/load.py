@@ -6,12 +6,13 @@ import asyncio
 import logging
 import resource
 import time
+import zlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from math import ceil
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
-from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.errors import Code, EtcdError, invalid
 from zraft.etcd.lists import ListQueue
 
 if TYPE_CHECKING:
@@ -49,6 +50,8 @@ SLOW_READER_SECONDS = 5.0
 MANY_KEYS = 1000
 """A response with more keys takes milliseconds to build, so it is built in a thread."""
 
+ENCODINGS = ("gzip", "deflate")
+
 POLL_SECONDS = 0.05
 
 P = ParamSpec("P")
@@ -60,6 +63,30 @@ log = logging.getLogger(__name__)
 async def compute(is_long: bool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call `function`, in a thread if `is_long`, so that it does not delay lease renewals."""
     return await asyncio.to_thread(function, *args, **kwargs) if is_long else function(*args, **kwargs)
+
+
+def decompress(data: bytes, encoding: str, limit: int) -> bytes:
+    """Return a request of at most `limit` bytes, without ever allocating much more. Raises `EtcdError`."""
+    if encoding not in ENCODINGS:
+        raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support the compression {encoding!r}: use gzip")
+    stream = zlib.decompressobj(_window_bits(data, encoding))
+    try:
+        result = stream.decompress(data, limit + 1)
+    except zlib.error as error:
+        raise invalid(f"the request is not valid {encoding} data: {error}") from None
+    if len(result) > limit:
+        text = f"grpc: received message after decompression larger than max ({limit} bytes)"
+        raise EtcdError(Code.RESOURCE_EXHAUSTED, text)
+    if not stream.eof or stream.unused_data:
+        raise invalid(f"the request is not exactly one complete {encoding} stream")
+    return result
+
+
+def _window_bits(data: bytes, encoding: str) -> int:
+    """Select the container. Some HTTP clients omit the zlib header of `deflate`."""
+    if encoding == "gzip":
+        return 16 + zlib.MAX_WBITS
+    return zlib.MAX_WBITS if data and data[0] & 0xF == zlib.DEFLATED else -zlib.MAX_WBITS
 
 
 def too_many_requests() -> EtcdError:

@@ -41,8 +41,6 @@ class _Contender:
 
 
 class Locks:
-    """The handlers of both services."""
-
     def __init__(self, feeds: Feeds) -> None:
         self._feeds = feeds
         self._client, self._ask, self._header = feeds.store.client, feeds.store.ask, feeds.store.header

@@ -1,14 +1,18 @@
-"""The Maintenance service. Status and alarms come from the nodes' status reports, so they need no quorum."""
+"""The Maintenance service and the member list. Both come from the nodes' status reports, so they need no quorum."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
+from urllib.parse import urlsplit
 
 from zraft.diagnosis import most_authoritative
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.rpc_pb2 import Member
 from zraft.etcd.store import GatewayStore, cluster_id_in, member_id_of
 
 VERSION = "3.5.30"
@@ -19,10 +23,11 @@ Kubernetes relies on the order of progress notifications.
 ALARM_MARGIN_BYTES = 2 * 1024 * 1024
 """NOSPACE is active when the largest request may not fit. A store rejects writes before it reaches its quota."""
 
+REFRESH_SECONDS = 5.0
+"""How long members are cached. They are refreshed in the background, because that takes a second if a node is down."""
+
 
 class Maintenance:
-    """The handlers of the service."""
-
     def __init__(self, store: GatewayStore) -> None:
         self._store = store
 
@@ -86,3 +91,53 @@ class Maintenance:
         quota = report.get("quota_bytes") or 0
         is_full = quota and quota - report.get("store_bytes", 0) < min(ALARM_MARGIN_BYTES, quota // 8)
         return [pb.AlarmMember(memberID=self._store.header().member_id, alarm=pb.NOSPACE)] if is_full else []
+
+
+class MemberDirectory:
+    """The cached member list, in which each member's client URL is that of its gateway.
+
+    `gateways` maps node ids to gateway URLs. Other nodes are assumed to have a gateway on their own host, at `port`.
+    """
+
+    def __init__(self, store: GatewayStore, port: int, gateways: Mapping[str, str], scheme: str = "http") -> None:
+        self._store = store
+        self._port = port
+        self._scheme = scheme
+        self._gateways = gateways
+        self._known: list[Member] = []
+        self._refresh: asyncio.Task[None] | None = None
+        self._fetched_at = 0.0
+
+    async def all(self) -> list[Member]:
+        """Return all members. Raises `EtcdError` if the list is not cached and cannot be fetched."""
+        now = asyncio.get_running_loop().time()
+        if not self._known:
+            await self._fetch()
+        elif now > self._fetched_at + REFRESH_SECONDS and (self._refresh is None or self._refresh.done()):
+            self._fetched_at = now
+            self._refresh = asyncio.create_task(self._refetch())
+        return self._known
+
+    async def _refetch(self) -> None:
+        with suppress(EtcdError):  # the old list is better than none
+            await self._fetch()
+
+    async def _fetch(self) -> None:
+        members = await self._store.ask_any_node(self._store.client.members)
+        self._fetched_at = asyncio.get_running_loop().time()
+        self._known = [
+            Member(
+                ID=member_id_of(member["id"]),
+                name=member["id"],
+                peerURLs=[member["peer"]],
+                clientURLs=[self._gateway_url(member["id"], member["client"])],
+                isLearner=member["role"] == "learner",
+            )
+            for member in members
+        ]
+
+    def _gateway_url(self, node: str, client_address: str) -> str:
+        if node in self._gateways:
+            return self._gateways[node]
+        host = urlsplit(client_address).netloc.rpartition(":")[0]
+        return f"{self._scheme}://{host}:{self._port}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import Any
 
 from zraft import Entries, KeyValue
 from zraft.client import txn
@@ -27,16 +27,8 @@ def keys_of(key: bytes, range_end: bytes) -> Keys:
     return Keys(key, None if range_end == b"\0" else range_end)
 
 
-class Reading(NamedTuple):
-    """The arguments for zraft's `range`. A `limit` of None reads all keys."""
-
-    keys: Keys
-    limit: int | None
-    options: dict[str, Any]
-
-
-def range_arguments(request: RangeRequest) -> Reading:
-    """Convert a range request to arguments for zraft's `range`. Raises `EtcdError`.
+def range_arguments(request: RangeRequest) -> dict[str, Any]:
+    """Convert a range request to keyword arguments for zraft's `range`. Raises `EtcdError`.
 
     zraft cannot sort by value, so in that case the whole range is read and `range_response` sorts it.
     """
@@ -44,15 +36,16 @@ def range_arguments(request: RangeRequest) -> Reading:
         raise no_key()
     keys = keys_of(request.key, request.range_end)
     if request.count_only:
-        return Reading(keys, 0, {})
+        return {"keys": keys, "limit": 0}
     sorts_here = request.sort_target == RangeRequest.VALUE
-    options = {
+    return {
+        "keys": keys,
+        "limit": request.limit if request.limit > 0 and not sorts_here else None,
         "order": _ORDERS.get(request.sort_target),
         "descending": request.sort_order == RangeRequest.DESCEND and not sorts_here,
         "keys_only": request.keys_only and not sorts_here,
         "where": list(_conditions(request)),
     }
-    return Reading(keys, request.limit if request.limit > 0 and not sorts_here else None, options)
 
 
 def _conditions(request: RangeRequest) -> Iterable[Comparison]:
@@ -68,8 +61,7 @@ def _conditions(request: RangeRequest) -> Iterable[Comparison]:
 
 def read_of(request: RangeRequest) -> Read:
     """Convert a range request to the wire form of a zraft read. Raises `EtcdError`."""
-    keys, limit, options = range_arguments(request)
-    return txn.read(keys, limit=limit, **options)
+    return txn.read(**range_arguments(request))
 
 
 def range_response(request: RangeRequest, found: Entries, header: ResponseHeader) -> RangeResponse:
@@ -86,7 +78,6 @@ def range_response(request: RangeRequest, found: Entries, header: ResponseHeader
 
 
 def key_value(found: KeyValue, with_value: bool = True) -> EtcdKeyValue:
-    """Convert an entry to etcd's KeyValue message."""
     return EtcdKeyValue(
         key=found.key,
         value=found.value if with_value else b"",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Coroutine
+from typing import Any
 
 from zraft.etcd.errors import EtcdError, LeaseNotFound
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
@@ -13,54 +13,6 @@ from zraft.etcd.store import GatewayStore
 
 MAX_CONCURRENT_REQUESTS = 1024
 """The number of requests that one stream may have in progress."""
-
-Request = TypeVar("Request")
-Response = TypeVar("Response")
-
-
-async def handle_concurrently(
-    requests: AsyncIterator[Request],
-    handler: Callable[[Request], Coroutine[Any, Any, Response]],
-    monitor: Callable[[], Coroutine[Any, Any, None]] | None = None,
-) -> AsyncIterator[Response]:
-    """Handle requests concurrently, and yield the responses in request order. An error of `monitor` ends the stream."""
-    pending: deque[asyncio.Task[Response]] = deque()
-    slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
-    wakeup = asyncio.Event()
-
-    def start(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.create_task(work)
-        task.add_done_callback(on_done)
-        return task
-
-    def on_done(task: asyncio.Task[Any]) -> None:
-        if not task.cancelled():
-            task.exception()  # only the first error is raised, and asyncio would log the others
-        wakeup.set()
-
-    async def read() -> None:
-        async for request in requests:
-            await slots.acquire()
-            pending.append(start(handler(request)))
-
-    reading = start(read())
-    monitoring = start(monitor()) if monitor else None
-    try:
-        while pending or not reading.done():
-            if pending and pending[0].done():
-                yield pending.popleft().result()
-                slots.release()
-            elif monitoring is not None and monitoring.done():
-                await monitoring
-                monitoring = None
-            else:
-                wakeup.clear()
-                await wakeup.wait()
-        await reading  # raises the error with which the requests ended, if any
-    finally:
-        for task in (reading, monitoring, *pending):
-            if task is not None:
-                task.cancel()
 
 
 class RenewalStream:
@@ -72,9 +24,44 @@ class RenewalStream:
         self._first_lease: int | None = None
         self._is_shared = False
 
-    def responses(self, requests: AsyncIterator[LeaseKeepAliveRequest]) -> AsyncIterator[LeaseKeepAliveResponse]:
-        """Yield the responses in request order. Raises `EtcdError`."""
-        return handle_concurrently(requests, self._renew, self._store.leader.monitor if self._needs_leader else None)
+    async def responses(self, requests: AsyncIterator[LeaseKeepAliveRequest]) -> AsyncIterator[LeaseKeepAliveResponse]:
+        """Renew concurrently, and yield the responses in request order. Raises `EtcdError`."""
+        pending: deque[asyncio.Task[LeaseKeepAliveResponse]] = deque()
+        slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+        wakeup = asyncio.Event()
+
+        def start(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+            task = asyncio.create_task(work)
+            task.add_done_callback(on_done)
+            return task
+
+        def on_done(task: asyncio.Task[Any]) -> None:
+            if not task.cancelled():
+                task.exception()  # only the first error is raised, and asyncio would log the others
+            wakeup.set()
+
+        async def read() -> None:
+            async for request in requests:
+                await slots.acquire()
+                pending.append(start(self._renew(request)))
+
+        reading = start(read())
+        monitoring = start(self._store.leader.monitor()) if self._needs_leader else None
+        try:
+            while pending or not reading.done():
+                if pending and pending[0].done():
+                    yield pending.popleft().result()
+                    slots.release()
+                elif monitoring is not None and monitoring.done():
+                    await monitoring  # it ends only with an error
+                else:
+                    wakeup.clear()
+                    await wakeup.wait()
+            await reading  # raises the error with which the requests ended, if any
+        finally:
+            for task in (reading, monitoring, *pending):
+                if task is not None:
+                    task.cancel()
 
     async def _renew(self, request: LeaseKeepAliveRequest) -> LeaseKeepAliveResponse:
         store = self._store

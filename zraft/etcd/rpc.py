@@ -9,19 +9,20 @@ import string
 import struct
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from functools import partial
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError, Message
 
 from zraft.etcd.api import MAX_REQUEST_BYTES
 from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
-from zraft.etcd.compression import decompress
 from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.http2 import Headers, Http2Connection
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
     Load,
+    decompress,
     incomplete_request,
     response_dropped,
     too_many_requests,
@@ -49,8 +50,6 @@ log = logging.getLogger(__name__)
 
 
 class RpcServer:
-    """Serves gRPC."""
-
     def __init__(self, authentication: Authentication, load: Load) -> None:
         self.authentication = authentication
         self.load = load
@@ -60,10 +59,7 @@ class RpcServer:
 
     def connection(self) -> Http2Connection:
         """Return the protocol for a new connection."""
-        return Http2Connection(self._accept, self.load, self._connections)
-
-    def _accept(self, connection: Http2Connection, stream_id: int, headers: dict[bytes, bytes]) -> RpcCall:
-        return RpcCall(self, connection, stream_id, headers)
+        return Http2Connection(partial(RpcCall, self), self.load, self._connections)
 
     async def shut_down(self, timeout_seconds: float) -> None:
         """Send clients elsewhere, end the long calls, and wait for the others to complete."""

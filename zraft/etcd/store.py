@@ -30,7 +30,6 @@ from zraft.errors import (
 )
 from zraft.etcd import errors
 from zraft.etcd.errors import Code, EtcdError
-from zraft.etcd.leader import RETRY_SECONDS, LeaderCheck
 from zraft.etcd.rpc_pb2 import ResponseHeader
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.txn import Keys
@@ -70,9 +69,13 @@ _BY_REASON: dict[Reason, Callable[[], EtcdError]] = {
     Reason.TOO_LARGE: errors.too_large,
 }
 
+CHECK_LEADER_SECONDS = 1.0
+"""The timeout of a leader check, and how long its success is cached. A normal election is shorter, so nothing fails."""
+
+RETRY_SECONDS = 0.05
+
 
 def translated(error: ZraftError) -> EtcdError:
-    """Convert a zraft error to the equivalent etcd error."""
     if isinstance(error, EtcdError):
         return error
     for kind, make in _BY_CLASS.items():
@@ -94,6 +97,60 @@ def member_id_of(name: str) -> int:
 def cluster_id_in(report: Mapping[str, Any]) -> int:
     """Return the cluster id in a node's status, or 0 if the node does not know it yet."""
     return int(report.get("cluster_id") or "0", 16)
+
+
+class LeaderCheck:
+    """Implements etcd's require-leader flag for all requests. It runs on demand, and continuously without a leader."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._valid_until = -inf
+        self._is_lost = False
+        self._decided = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    async def require(self) -> None:
+        """Raise `EtcdError` if there is no reachable leader."""
+        if monotonic() < self._valid_until:
+            return
+        if self._task is None or self._task.done():
+            self._decided.clear()
+            self._task = asyncio.create_task(self._check())
+        await self._decided.wait()
+        if self._is_lost:
+            raise errors.no_leader()
+
+    async def monitor(self) -> None:
+        """Wait until there is no reachable leader, and then raise `EtcdError`."""
+        while True:
+            await self.require()
+            await asyncio.sleep(CHECK_LEADER_SECONDS)
+
+    async def _check(self) -> None:
+        try:
+            # A read also times out if the leader is merely overloaded.
+            if not await self._can_read() and not await self._is_leader_reported():
+                self._is_lost = True
+                self._decided.set()
+                while not await self._can_read():
+                    await asyncio.sleep(RETRY_SECONDS)
+        except ZraftError:
+            pass  # the request itself reports rejected credentials or a closed client
+        finally:
+            self._is_lost, self._valid_until = False, monotonic() + CHECK_LEADER_SECONDS
+            self._decided.set()
+
+    async def _can_read(self) -> bool:
+        try:
+            await self._client.revision(timeout=CHECK_LEADER_SECONDS)
+        except Closed:
+            raise
+        except Unavailable:
+            return False
+        return True
+
+    async def _is_leader_reported(self) -> bool:
+        return any(report.get("role") == "leader" for report in await self._client.status(all_members=True))
 
 
 class GatewayStore:

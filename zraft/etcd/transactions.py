@@ -108,7 +108,6 @@ def is_serializable(request: TxnRequest) -> bool:
 
 
 def check_put(request: PutRequest) -> None:
-    """Validate a put request. Raises `EtcdError`."""
     if not request.key:
         raise errors.no_key()
     if request.ignore_value and request.value:
@@ -159,8 +158,7 @@ async def _operation(request: RequestOp, old_reads: HistoricalReads) -> Operatio
     read = request.request_range
     if read.revision > 0:
         return await old_reads.operation(read)
-    keys, limit, options = range_arguments(read)
-    return _map_result(txn.range(keys, limit=limit, **options), lambda found: _range(read, found))
+    return _map_result(txn.range(**range_arguments(read)), lambda found: _range(read, found))
 
 
 def _map_result(operation: Operation, convert: Callable[[Any], Any]) -> Operation:

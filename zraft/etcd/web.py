@@ -12,15 +12,16 @@ from google.protobuf.message import Message
 
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
-from zraft.etcd.compression import ENCODINGS, decompress
-from zraft.etcd.documents import dump, dump_error, dump_stream_error, read_all, write
+from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_all
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
+    ENCODINGS,
     RECEIVE_TIMEOUT_SECONDS,
     SLOW_READER_SECONDS,
     SMALL_BYTES,
     Load,
     compute,
+    decompress,
     incomplete_request,
     response_dropped,
     too_many_requests,
@@ -52,7 +53,6 @@ class Web:
         self._long_calls: set[asyncio.Task[Any]] = set()  # streams and lock waiters, which may never end
 
     def application(self) -> web.Application:
-        """Return the aiohttp application."""
         application = web.Application()
         application.on_shutdown.append(self._end_long_calls)
         application.router.add_route("*", "/{path:.*}", self._handle)
@@ -295,7 +295,7 @@ async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:
 
 
 async def _document(message: Message) -> bytes:
-    return await compute(message.ByteSize() > LONG_RESPONSE_BYTES, lambda: dump(write(message)))
+    return await compute(message.ByteSize() > LONG_RESPONSE_BYTES, dump_message, message)
 
 
 def _json(document: bytes, status: int, headers: dict[str, str]) -> web.Response:

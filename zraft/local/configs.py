@@ -12,9 +12,9 @@ PEER_PORT_OFFSET, JSON_PORT_OFFSET = 100, 200
 """Offsets from a node's client port to its peer port and its JSON lines port."""
 
 _TEMPLATE = """\
-# One of three nodes that form a cluster on this machine: {cluster} runs all three, {single} only this one.
+# One of three nodes that form a cluster on this machine: zraft-cluster runs all three, zraft-node only this one.
 node: {node}
-data_dir: {data_dir}
+data_dir: var/{node}
 cluster:
 {members}
 json: tcp://127.0.0.1:{json_port}
@@ -31,40 +31,19 @@ json_role: write
 """
 
 
-def render(node: str, data_root: str, programs: str = "", first_port: int = FIRST_PORT) -> str:
-    """Return the text of a node's configuration file.
-
-    Args:
-        node: The node's name.
-        data_root: The parent of all data directories, relative to the file.
-        programs: A prefix, such as `bin/`, for the program names in the file's comment.
-        first_port: See `write_configs`.
-    """
+def _render(node: str, first_port: int) -> str:
     members = [
         f'  {name}: {{client: "tcp://127.0.0.1:{port}", peer: "tcp://127.0.0.1:{port + PEER_PORT_OFFSET}"}}'
         for port, name in enumerate(NODES, first_port)
     ]
-    return _TEMPLATE.format(
-        node=node,
-        members="\n".join(members),
-        json_port=first_port + NODES.index(node) + JSON_PORT_OFFSET,
-        data_dir=f"{data_root}/{node}",
-        cluster=f"{programs}zraft-cluster",
-        single=f"{programs}zraft-node",
-    )
+    json_port = first_port + NODES.index(node) + JSON_PORT_OFFSET
+    return _TEMPLATE.format(node=node, members="\n".join(members), json_port=json_port)
 
 
 def write_configs(directory: Path, first_port: int = FIRST_PORT, auth: bool = False) -> list[Path]:
-    """Write n1.yaml, n2.yaml and n3.yaml, and return their paths.
+    """Write n1.yaml, n2.yaml and n3.yaml, and return their paths. The client ports start at `first_port`.
 
-    Args:
-        directory: Where to write them; created if missing.
-        first_port: The client port of n1. The other nodes use the next two ports. Peer ports are 100 higher, and JSON
-            lines ports 200 higher.
-        auth: Whether to require authentication and generate credentials in `directory / "keys"`.
-
-    Raises:
-        ConfigError: A file cannot be written, or already exists and may be in use.
+    `auth` also generates credentials. Raises ConfigError if a file cannot be written, or exists and may be in use.
     """
     paths = [directory / f"{node}.yaml" for node in NODES]
     for path in paths:
@@ -77,7 +56,7 @@ def write_configs(directory: Path, first_port: int = FIRST_PORT, auth: bool = Fa
 
             create(directory / AUTH_DIRECTORY)
         for node, path in zip(NODES, paths, strict=True):
-            path.write_text(render(node, "var", first_port=first_port) + _AUTH_SETTINGS * auth, encoding="utf-8")
+            path.write_text(_render(node, first_port) + _AUTH_SETTINGS * auth, encoding="utf-8")
     except OSError as error:
         raise ConfigError(f"{error.filename}: cannot write this file: {error.strerror}") from error
     return paths

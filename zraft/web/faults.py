@@ -14,7 +14,7 @@ from zraft.diagnosis import Report
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.node.faults import inject
 from zraft.node.faults.state import MAX_DELAY_MS
-from zraft.web.api import ApiError
+from zraft.web.api import ApiError, json_body
 from zraft.web.sampler import Sampler
 
 TIMEOUT_SECONDS = 3.0
@@ -39,8 +39,8 @@ class FaultInjector:
         self._client, self._sampler = client, sampler
         self._lock = asyncio.Lock()  # rules are read, merged and replaced, so concurrent actions would lose one
 
-    async def apply(self, action: Mapping[str, Any]) -> dict[str, str]:
-        """Perform the body of a POST /api/faults, and return the response."""
+    async def post(self, request: web.Request) -> web.Response:
+        action = await json_body(request)
         kind = _choice(action, "action", _FIELDS)
         if unknown := sorted(action.keys() - {"action", *_FIELDS[kind]}):
             raise ApiError(400, "invalid", f"{kind} has no field {reprlib.repr(unknown[0])}")
@@ -64,7 +64,7 @@ class FaultInjector:
             raise error
         if kind == "heal" and (silent := [name for name in names if name not in statuses]):
             message += f", except on {', '.join(silent)}, which did not respond"
-        return {"message": message}
+        return web.json_response({"message": message})
 
     async def _send(self, node: str, endpoint: str, fault: Mapping[str, Any]) -> None:
         try:
@@ -128,6 +128,3 @@ def _choice(action: Mapping[str, Any], field: str, choices: Collection[str]) -> 
     if not isinstance(value, str) or value not in choices:
         raise ApiError(400, "invalid", f"{field}: expected one of {', '.join(choices)}, got {reprlib.repr(value)}")
     return value
-
-
-FAULTS = web.AppKey("faults", FaultInjector)

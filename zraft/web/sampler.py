@@ -14,7 +14,7 @@ from aiohttp import web
 from zraft.client.endpoints import is_endpoint
 from zraft.diagnosis import Report, diagnose, most_authoritative
 from zraft.errors import ZraftError
-from zraft.web.client import ConsoleClient
+from zraft.web.api import ConsoleClient
 from zraft.web.nodes import SampledNode, link_view, node_view, throughput_view
 from zraft.web.timeline import Timeline
 

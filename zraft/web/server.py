@@ -12,9 +12,8 @@ from aiohttp import web
 from zraft import __version__
 from zraft.system.hangup import handling_hangups
 from zraft.web import assets, data, tour
-from zraft.web.api import CLIENT, json_body, json_errors
-from zraft.web.client import ConsoleClient
-from zraft.web.faults import FAULTS, FaultInjector
+from zraft.web.api import CLIENT, ConsoleClient, json_errors
+from zraft.web.faults import FaultInjector
 from zraft.web.sampler import SAMPLER, Sampler
 from zraft.web.security import POLICY, Policy, add_headers, enforce_policy
 
@@ -28,20 +27,15 @@ async def get_cluster(request: web.Request) -> web.Response:
     return web.json_response({**view, "version": __version__, "read_only": request.app[POLICY].read_only})
 
 
-async def post_fault(request: web.Request) -> web.Response:
-    return web.json_response(await request.app[FAULTS].apply(await json_body(request)))
-
-
 def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) -> web.Application:
     app = web.Application(middlewares=[json_errors, enforce_policy], client_max_size=MAX_BODY_BYTES)
     app[CLIENT] = client
     app[POLICY] = policy
     app[SAMPLER] = Sampler(client, endpoints)
-    app[FAULTS] = FaultInjector(client, app[SAMPLER])
     app.on_cleanup.append(lambda app: app[SAMPLER].aclose())
     app.on_response_prepare.append(add_headers)
     app.router.add_get("/api/cluster", get_cluster)
-    app.router.add_post("/api/faults", post_fault)
+    app.router.add_post("/api/faults", FaultInjector(client, app[SAMPLER]).post)
     app.add_routes(data.routes)
     tour.setup(app)
     app.add_routes(assets.routes)

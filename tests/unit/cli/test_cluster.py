@@ -21,7 +21,7 @@ from zraft.cli.shared.program import how_to_run
 from zraft.errors import ConfigError
 from zraft.local import process as processes
 from zraft.local.cluster import Cluster
-from zraft.local.configs import NODES, render
+from zraft.local.configs import NODES
 from zraft.local.ports import PortReservation
 from zraft.local.process import NodeProcess, Signals, stop_all
 from zraft.node.config import load_config
@@ -97,8 +97,9 @@ def test_init_writes_valid_configs_and_never_overwrites(tmp_path):
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_init_and_the_checkout_have_the_same_files(node):
-    assert (ROOT / "configs" / f"{node}.yaml").read_text() == render(node, "../var", "bin/")
+def test_init_and_the_checkout_have_the_same_files(node, configs):
+    generated = (configs / f"{node}.yaml").read_text().replace(" var/", " ../var/").replace(" zraft-", " bin/zraft-")
+    assert (ROOT / "configs" / f"{node}.yaml").read_text() == generated
 
 
 def test_missing_configs_suggest_init(tmp_path, monkeypatch):

@@ -12,7 +12,7 @@ from zraft.client.operations import At, Survey
 from zraft.client.requests import Request, rejection
 from zraft.errors import ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
-from zraft.etcd.members import MemberDirectory
+from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.codec import Op, decode_result, encode_command
 from zraft.protocol.kinds import RequestKind

@@ -11,8 +11,8 @@ from tests.unit.etcd.raw_client import PUT, WATCH, until
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import MAX_REQUEST_BYTES
 from zraft.etcd.authentication import AUTHENTICATE, MAX_PUBLIC_BYTES
-from zraft.etcd.compression import decompress
 from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.load import decompress
 from zraft.etcd.web import MAX_BODY_BYTES
 
 GZIP = {"grpc-encoding": "gzip"}

@@ -10,21 +10,23 @@ import pytest
 from tests.unit.etcd.http_client import http_request
 from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
-from zraft.etcd import api, errors, web
+from zraft.etcd import api, documents, errors
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest
 from zraft.etcd.store import GatewayStore
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("place", "name"), [(web, "write"), (web, "dump"), (api, "range_response")])
+@pytest.mark.parametrize(
+    ("place", "name"), [(documents, "MessageToDict"), (documents, "dump"), (api, "range_response")]
+)
 def test_building_a_large_response_does_not_block_other_requests(gateway, monkeypatch, place, name):
     make = getattr(place, name)
     others_are_answered = Event()
 
-    def make_slowly(*args):
+    def make_slowly(*args, **kwargs):
         if "large" in str(args) or "bGFyZ2Ux" in str(args):
             assert others_are_answered.wait(10)
-        return make(*args)
+        return make(*args, **kwargs)
 
     for key in ("bGFyZ2Ux", "bGFyZ2Uy"):  # large1, large2
         http_request(gateway, "/v3/kv/put", json.dumps({"key": key, "value": "AAAA" * 20_000}).encode())

@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.etcd.raw_client import until
 from zraft.auth.passwords import PasswordHash
-from zraft.etcd import logins
+from zraft.etcd import authentication
 from zraft.etcd.errors import EtcdError
 
 
@@ -17,7 +17,7 @@ class Hashing:
 
     def __init__(self):
         self.started, self.permits = [], Semaphore(0)
-        self.logins = logins.Logins()
+        self.logins = authentication.Logins()
         self.hashes = {"app": PasswordHash(b"salt", b"right")}
 
     def scrypt(self, password, salt):
@@ -68,7 +68,7 @@ async def test_clients_with_the_old_password_cost_one_hash_after_a_rotation(hash
 
 @scenario
 async def test_the_oldest_result_is_evicted(hashing, monkeypatch):
-    monkeypatch.setattr(logins, "MAX_RESULTS", 2)
+    monkeypatch.setattr(authentication, "MAX_RESULTS", 2)
     hashing.permits.release(10)
     for password in (b"1", b"2", b"3", b"2", b"1"):
         await hashing.login("a", password)
@@ -80,20 +80,20 @@ async def test_abandoned_hashes_still_delay_every_login(hashing):
     hashing.permits.release()
     assert await hashing.login("a", b"right")
     abandoned = [hashing.login(host, b"guess") for host in "abcd"]
-    await until(lambda: len(hashing.started) == 1 + logins.MAX_HASHES)
+    await until(lambda: len(hashing.started) == 1 + authentication.MAX_HASHES)
     for task in abandoned:
         task.cancel()
     waiting = hashing.login("e", b"right")
     assert not (await asyncio.wait([waiting], timeout=0.02))[0]
-    hashing.permits.release(logins.MAX_HASHES)
+    hashing.permits.release(authentication.MAX_HASHES)
     assert await waiting
-    assert len(hashing.started) == 1 + logins.MAX_HASHES
+    assert len(hashing.started) == 1 + authentication.MAX_HASHES
 
 
 @scenario
 async def test_one_host_cannot_crowd_out_the_others(hashing, monkeypatch):
-    monkeypatch.setattr(logins, "MAX_LOGINS_PER_HOST", 5)
-    monkeypatch.setattr(logins, "MAX_LOGINS", 6)
+    monkeypatch.setattr(authentication, "MAX_LOGINS_PER_HOST", 5)
+    monkeypatch.setattr(authentication, "MAX_LOGINS", 6)
     admitted = [hashing.login("a", b"guess") for _ in range(5)]
     with pytest.raises(EtcdError, match="too many requests"):
         await hashing.login("a", b"guess")

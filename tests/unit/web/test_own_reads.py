@@ -6,7 +6,7 @@ from zraft.client.adapters import AsyncAdapter
 from zraft.client.operations import At
 from zraft.client.requests import get_value
 from zraft.protocol.kinds import RequestKind
-from zraft.web.client import ConsoleClient
+from zraft.web.api import ConsoleClient
 
 
 async def test_every_read_is_claimed_once_however_it_was_sent(monkeypatch):

@@ -54,18 +54,11 @@ def find(nodes: Nodes, name: str) -> Mapping[str, Any]:
 
 def add_links(nodes: Nodes, added: Mapping[str, inject.Links]) -> None:
     """Add link faults to each node's active ones. Raises Failure, before any change, if a node did not respond."""
-    reports = {name: find(nodes, name) for name in added}
-    send_all(
-        nodes,
-        {
-            name: inject.links_fault(inject.combine_links(inject.in_force(reports[name], "links"), links))
-            for name, links in added.items()
-        },
-    )
+    active = {name: inject.in_force(find(nodes, name), "links") for name in added}
+    send_all(nodes, {name: inject.links_fault(inject.combine_links(active[name], added[name])) for name in added})
 
 
 def add_disk(nodes: Nodes, name: str, added: inject.Rule) -> None:
-    """Add disk faults to the active ones of a node."""
     rule = inject.combine_disk(inject.in_force(find(nodes, name), "disk"), added)
     send_all(nodes, {name: inject.disk_fault(rule)})
 

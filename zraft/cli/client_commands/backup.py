@@ -87,7 +87,7 @@ def backup_command(session: CliSession, file: str, stale: bool, keep: int | None
     a success, and only those of the same cluster that still have their generated names.
     """
     # Imported here, because --help and usage errors do not need the storage formats.
-    from zraft.cli.client_commands.backup_directory import unused_path
+    from zraft.cli.client_commands.backup_directory import rotate, unused_path
     from zraft.cli.client_commands.backup_download import Download
     from zraft.node.offline.backup_stamp import Stamp
 
@@ -109,7 +109,7 @@ def backup_command(session: CliSession, file: str, stale: bool, keep: int | None
         for report in () if stale else download.responding:
             with suppress(ZraftError):
                 client.record_backup(report["endpoint"], timeout=RECORD_SECONDS)
-    deleted, warnings = _rotate(path, keep) if keep else ([], [])
+    deleted, warnings = rotate(path, keep) if keep else ([], [])
     if session.as_json:
         result = {"file": str(path), "node": node, "index": index, "bytes": size, "time": now.isoformat()}
         failures = {name: str(failure) for name, failure in download.failures.items()}
@@ -121,17 +121,3 @@ def backup_command(session: CliSession, file: str, stale: bool, keep: int | None
             output.echo(f"deleted {each}")
     for warning in warnings:
         output.echo(f"warning: {warning}", err=True)
-
-
-def _rotate(new: Path, keep: int) -> tuple[list[str], list[str]]:
-    """Delete the backups that `new` displaces. Return their paths, and warnings."""
-    from zraft.cli.client_commands.backup_directory import plan_rotation
-
-    obsolete, warnings = plan_rotation(new, keep)
-    for path in obsolete:
-        try:
-            path.unlink(missing_ok=True)
-        except OSError as error:
-            text = f"{new} was written, but {path} cannot be deleted: {error.strerror}"
-            raise Failure(text, ExitStatus.FAILED) from error
-    return [str(path) for path in obsolete], warnings

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 
+from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
 from zraft.node.offline.backup_stamp import read_header, stamp_in
 from zraft.node.offline.data_directory import members_in
@@ -24,9 +25,7 @@ class StoredBackup(NamedTuple):
 
 
 class Rotation(NamedTuple):
-    """The files to delete, and warnings about what was found."""
-
-    obsolete: list[Path]
+    deleted: list[str]
     warnings: list[str]
 
 
@@ -37,8 +36,8 @@ def unused_path(directory: Path, time: datetime) -> Path:
     return path
 
 
-def plan_rotation(new_file: Path, keep: int) -> Rotation:
-    """Select the files beside `new_file` that are older than the `keep` newest backups of the same cluster.
+def rotate(new_file: Path, keep: int) -> Rotation:
+    """Delete the files beside `new_file` that are older than the `keep` newest backups of the same cluster.
 
     A new cluster, perhaps empty by accident, has another id, so it never displaces the backups of its predecessor.
     """
@@ -61,7 +60,13 @@ def plan_rotation(new_file: Path, keep: int) -> Rotation:
         )
     if later := [each.path.name for each in older if each.time > new.time]:
         warnings.append(f"{max(later)} is older than this backup, but has a later time: check this machine's clock")
-    return Rotation([each.path for each in obsolete], warnings)
+    for each in obsolete:
+        try:
+            each.path.unlink(missing_ok=True)
+        except OSError as error:
+            text = f"{new_file} was written, but {each.path} cannot be deleted: {error.strerror}"
+            raise Failure(text, ExitStatus.FAILED) from error
+    return Rotation([str(each.path) for each in obsolete], warnings)
 
 
 def _precedes(backup: StoredBackup, new: StoredBackup) -> bool:

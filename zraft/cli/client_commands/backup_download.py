@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from collections.abc import Sequence
 from concurrent.futures import Future, wait
 from typing import IO, TYPE_CHECKING
 
@@ -43,18 +42,11 @@ class SourceFailed(Exception):
         self.is_transient = is_transient
 
 
-def ranked_sources(status: Sequence[Report]) -> list[Report]:
-    """Return the members that responded, best backup source first. Raises Failure if none responded.
-
-    Prefers healthy nodes, then followers (which are less busy than the leader), then the highest applied index.
-    """
-
-    def rank(node: Report) -> tuple[bool, bool, bool, int]:
-        loading = bool(node.get("loading")) or node.get("last_applied") is None
-        impaired = bool(node.get("disk_full")) or not node.get("leader")
-        return loading, impaired, node.get("role") == "leader", -int(node.get("last_applied") or 0)
-
-    return sorted(current_members(status), key=rank)
+def _rank(node: Report) -> tuple[bool, bool, bool, int]:
+    """Prefer healthy nodes, then followers (which are less busy than the leader), then the highest applied index."""
+    loading = bool(node.get("loading")) or node.get("last_applied") is None
+    impaired = bool(node.get("disk_full")) or not node.get("leader")
+    return loading, impaired, node.get("role") == "leader", -int(node.get("last_applied") or 0)
 
 
 class Download:
@@ -100,7 +92,7 @@ class Download:
     def _remaining_sources(self) -> list[Report]:
         """Return the nodes that may still deliver, least tried first. Nodes may have failed or returned meanwhile."""
         try:
-            self.responding = ranked_sources(self._session.status_of(self._client))
+            self.responding = sorted(current_members(self._session.status_of(self._client)), key=_rank)
         except Failure:
             if not self.failures:
                 raise

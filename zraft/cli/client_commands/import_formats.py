@@ -18,8 +18,6 @@ AMBIGUOUS = (
 
 
 class ImportRecord(NamedTuple):
-    """One decoded key."""
-
     key: bytes
     value: bytes
     is_leased: bool = False

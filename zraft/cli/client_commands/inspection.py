@@ -1,4 +1,4 @@
-"""zraft-cli inspect: verifies and compares backups and data directories."""
+"""zraft-cli inspect and salvage: verify backups and data directories, and write a backup from what is readable."""
 
 from __future__ import annotations
 
@@ -8,19 +8,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from zraft.cli.client_commands.salvage import (
-    describe_salvage,
-    files_before_repair,
-    members_json,
-    read_directory,
-    salvage_fields,
-)
-from zraft.cli.shared.files import name_of, progress_bar, seekable_input
-from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.cli.shared.files import buffered_stdout, name_of, new_file, progress_bar, seekable_input
+from zraft.cli.shared.output import echo, print_json
+from zraft.cli.shared.program import FILE, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand
+from zraft.system.platforms import require_unix
 
 if TYPE_CHECKING:
     from zraft.node.offline.inspection import Inspection
+    from zraft.node.offline.salvage import Salvaged
+    from zraft.raft import Membership
 
 INPUT = click.Path(path_type=Path, readable=False, allow_dash=True)
 
@@ -104,7 +101,7 @@ def _backup(file: Path) -> Summary:
         "time": stamp and stamp.time.isoformat(),
         "node": stamp and stamp.node,
         "stale": stamp and stamp.stale,
-        "members": members_json(members),
+        "members": _members_json(members),
     }
     lines = [
         f"{name_of(file)}: whole; {size} bytes, {machine.key_count} keys at revision {machine.revision}",
@@ -118,7 +115,7 @@ def _backup(file: Path) -> Summary:
 def _directory(directory: Path) -> Summary:
     from zraft.node.offline.salvage import newest_members
 
-    found, result, is_running = read_directory(directory)
+    found, result, is_running = _read_directory(directory)
     members, (condition, reason) = newest_members(found, result.state), found.verdict
     status, verdict = CONDITIONS[condition.value]
     meta, marker, (last_index, last_term) = found.meta, found.marker, found.last_entry
@@ -133,14 +130,14 @@ def _directory(directory: Path) -> Summary:
         "running": is_running,
         "node": (meta and meta.node_id) or next(iter(owners), None),
         "cluster_id": f"{cluster_id:016x}" if cluster_id else None,
-        "members": members_json(members),
+        "members": _members_json(members),
         "term": hard_state and hard_state.term,
         "last_index": last_index,
         "last_term": last_term,
         "snapshots": [{"index": file.last_index, "intact": not file.damage} for file in found.snapshots],
         "repair": marker and {"stage": marker.stage.value, "reason": marker.reason},
         "damage": found.damage,
-        "salvage": salvage_fields(result),
+        "salvage": _salvage_fields(result),
     }
     node, cluster, term = (fields[name] or "unknown" for name in ("node", "cluster_id", "term"))
     snapshots = [f"entry {file.last_index}{' (damaged)' if file.damage else ''}" for file in found.snapshots]
@@ -152,13 +149,111 @@ def _directory(directory: Path) -> Summary:
         f"snapshots: {', '.join(snapshots) or 'none'}",
         *_describe_repair(found),
         *(f"damage: {damage}" for damage in found.damage),
-        *describe_salvage(result, "usable"),
+        *_describe_salvage(result, "usable"),
     ]
     return Summary(str(directory), fields, lines, result.state.term, result.state.machine.last_applied, status)
 
 
 def _describe_repair(found: Inspection) -> list[str]:
     lines = [] if found.marker is None else [f"repair: {found.marker.stage.value}; cause: {found.marker.reason}"]
-    if copy := files_before_repair(found.directory):
+    if copy := _files_before_repair(found.directory):
         lines.append(f"files from before the repair: {copy}")
     return lines
+
+
+@click.command("salvage", cls=SessionCommand, short_help="Write a backup from a damaged data directory.")
+@click.argument("data_dir", type=click.Path(path_type=Path, file_okay=False, readable=False))
+@click.argument("file", type=FILE)
+@click.pass_obj
+def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
+    """Write the most recent backup that a stopped node's DATA_DIR allows to FILE (- for stdout).
+
+    The backup has the newest usable snapshot and every log entry that provably continues it. DATA_DIR is not modified,
+    and may be read-only. Salvage every node, compare the files with `zraft-cli inspect FILE FILE...`, and `restore`
+    the one that it names.
+
+    Exit status: 0 the backup has everything that this node held; 5 it was written, but entries may be missing; 1 no
+    backup was written.
+    """
+    require_unix("this command")
+    # Imported here, because --help and usage errors do not need the state machine.
+    from zraft.node.offline.data_directory import encode_state
+
+    to_stdout = str(file) == "-"
+    if not to_stdout and data_dir.resolve() in file.resolve().parents:
+        raise click.UsageError(f"{file} is inside {data_dir}, which must not change: write it to another disk")
+    with buffered_stdout() if to_stdout else new_file(file) as target:
+        _, result, is_running = _read_directory(data_dir)
+        if copy := _files_before_repair(data_dir):
+            echo(f"{copy} has the files from before a repair: salvage that directory too", err=True)
+        if not result.state.machine.last_applied:
+            raise Failure(
+                f"{data_dir}: nothing can be salvaged, because it has neither an intact snapshot nor the beginning of "
+                "the log: keep it, and salvage another node or restore a backup",
+                ExitStatus.FAILED,
+            )
+        target.writelines(encode_state(result.state))
+    if session.as_json:
+        fields = {"file": str(file), "data_dir": str(data_dir), "running": is_running, **_salvage_fields(result)}
+        print_json(fields, err=to_stdout)
+    else:
+        echo("\n".join(_describe_salvage(result, "stdout" if to_stdout else str(file))), err=to_stdout)
+        echo("other nodes may hold more: salvage each, and compare with `zraft-cli inspect FILE FILE...`", err=True)
+    click.get_current_context().exit(ExitStatus.PARTIAL if result.missing else ExitStatus.DONE)
+
+
+def _read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
+    """Return what a directory holds, the state that it allows, and whether a node runs there, with a warning if so."""
+    require_unix("reading a data directory")
+    from zraft.node.offline.inspection import inspect_directory
+    from zraft.node.offline.salvage import salvage
+    from zraft.storage.marker import COPY_NAME
+    from zraft.storage.read_only import is_in_use
+
+    is_running, real = is_in_use(str(directory)), directory.resolve()
+    if is_running:
+        text = "its files change while they are read, which can look like damage. Stop it for a reliable result"
+        echo(f"warning: a node is running in {directory}: {text}", err=True)
+    elif real.name == COPY_NAME and is_in_use(str(real.parent)):
+        echo(f"warning: a node is running in {real.parent}, and may remove these files: copy them first", err=True)
+    with progress_bar(f"verifying {directory}") as show:
+        found = inspect_directory(directory, show)
+    with progress_bar("replaying the log") as show:
+        return found, salvage(found, show), is_running
+
+
+def _files_before_repair(directory: Path) -> Path | None:
+    """Return the subdirectory with the files that a repair set aside, unless there are none."""
+    from zraft.storage.marker import COPY_NAME
+
+    return directory / COPY_NAME if any((directory / COPY_NAME).glob("*")) else None
+
+
+def _salvage_fields(result: Salvaged) -> dict[str, Any]:
+    machine, term, members = result.state
+    return {
+        "keys": machine.key_count,
+        "revision": machine.revision,
+        "index": machine.last_applied,
+        "term": term,
+        "cluster_id": f"{members.cluster_id:016x}",
+        "snapshot_index": result.snapshot_index,
+        "complete": not result.missing,
+        "missing": result.missing,
+    }
+
+
+def _describe_salvage(result: Salvaged, label: str) -> list[str]:
+    machine, term, _ = result.state
+    index, start = machine.last_applied, result.snapshot_index
+    lines = [f"{label}: nothing"]
+    if index:
+        lines = [f"{label}: {machine.key_count} keys at revision {machine.revision}, to entry {index} of term {term}"]
+    if index > start:
+        base = f"the snapshot of entry {start}" if start else "no snapshot"
+        lines.append(f"source: {base}, and {index - start} log entries, of which the last may be unacknowledged writes")
+    return lines + [f"missing: {what}" for what in result.missing or ["nothing that this node held"]]
+
+
+def _members_json(members: Membership) -> dict[str, dict[str, str]]:
+    return {name: {"client": at.client, "peer": at.peer} for name, at in members.members.items()}

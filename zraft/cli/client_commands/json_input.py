@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import difflib
 import json
 import re
@@ -32,14 +31,9 @@ class InputError(ValueError):
 
 
 def parse(text: str, source: str, line: int = 1, hint: str = "", max_digits: int = MAX_DIGITS) -> Any:
-    """Parse JSON. Raises Failure for a syntax error or a duplicate field.
+    """Parse JSON that starts at `line` of `source`. Raises Failure for a duplicate field or a syntax error.
 
-    Args:
-        text: The JSON document.
-        source: The name of the input, for error messages.
-        line: The line number in `source` at which `text` starts.
-        hint: Advice to append to a syntax error.
-        max_digits: The length of the longest integer to accept.
+    `hint` is appended to a syntax error, and `max_digits` is the length of the longest integer to accept.
     """
     if not text.strip():
         raise Failure(f"{source} is empty", ExitStatus.USAGE)
@@ -127,14 +121,13 @@ def to_bytes(value: object, location: str) -> bytes:
     if isinstance(value, dict) and set(value) == {"base64"}:
         try:
             return base64.b64decode(value["base64"], validate=True)
-        except (binascii.Error, TypeError, ValueError) as error:
+        except (TypeError, ValueError) as error:
             raise InputError(location, f"not base64: {error}") from error
     hint = f"; write {shown(str(value))}" if isinstance(value, int | float) and not isinstance(value, bool) else ""
     raise InputError(location, f'expected a string or {{"base64": "..."}}, got {shown(value)}{hint}')
 
 
 def to_integer(value: object, location: str) -> int:
-    """Return `value` if it is an integer, or raise InputError."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise InputError(location, f"expected an integer, got {shown(value)}")
     return value

@@ -298,7 +298,6 @@ def _progress_marker(best: Report | None, reports: Sequence[Report]) -> object:
 
 
 def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) -> str:
-    """Explain why the membership change makes no progress."""
     what = f"no progress for {timeout:g} s"
     if best is None or best["role"] != "leader":
         return f"{what}: no leader responded; the change may still complete: see `members list`"

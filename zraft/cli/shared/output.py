@@ -50,7 +50,6 @@ def json_bytes(data: bytes) -> str | dict[str, str]:
 
 
 def json_entry(entry: KeyValue, keys_only: bool = False) -> dict[str, object]:
-    """Return a key with its value and revisions as JSON data."""
     return {
         "key": json_bytes(entry.key),
         **({} if keys_only else {"value": json_bytes(entry.value)}),
@@ -84,7 +83,7 @@ def _width(text: str) -> int:
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print rows below their column names: aligned on a terminal, otherwise with tabs between the cells."""
-    lines = [tuple(columns), *(tuple(row) for row in rows)]
+    lines = [columns, *rows]
     for line in align(lines) if sys.stdout.isatty() else map("\t".join, lines):
         click.echo(line)
 

@@ -49,8 +49,6 @@ _FATAL = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.
 
 
 class ExitStatus(IntEnum):
-    """The exit statuses of every program."""
-
     DONE = 0
     FAILED = 1
     """The key does not exist, a condition is false, or the request was rejected."""
@@ -119,8 +117,7 @@ def _one_line_errors() -> Iterator[None]:
 def _discard_unwritable_output() -> None:
     """Keep Python from flushing stdout again at exit, which would print a second error and exit with status 120."""
     try:
-        if sys.stdout is not None:
-            sys.stdout.flush()
+        sys.stdout.flush()
     except OSError:
         with open(os.devnull, "wb") as null:
             os.dup2(null.fileno(), sys.stdout.fileno())
@@ -229,8 +226,6 @@ class Number(click.FloatRange):
 
 
 class WholeNumber(click.IntRange):
-    """A bounded integer."""
-
     name = "integer"
 
 

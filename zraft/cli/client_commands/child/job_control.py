@@ -68,7 +68,6 @@ class JobControl:
             signal_group(group, signal.SIGTSTP)
 
     def on_command_stopped(self, group: int, number: int) -> None:
-        """Handle the command having been stopped by the signal `number`."""
         if number in _TERMINAL_ACCESS:
             if not self._move_terminal(self._own_group, group) and not _stop(_OWN_GROUP, number):
                 signal_group(group, signal.SIGHUP)  # no shell is left to give it the terminal: it would wait forever
