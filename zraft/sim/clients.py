@@ -191,7 +191,7 @@ class SimClient:
         elif op == "get":
             result = value.decode() if isinstance(value, bytes) else value
             if calls[0].request_id == calls[0].in_term_id:
-                self._shared.answers.arrive(self.name, calls[0].in_term_id, committed)
+                self._shared.conditional_reads.arrive(self.name, calls[0].in_term_id, committed)
             self._seen[key] = result
         elif op in ("cas", "delete"):
             result = value

@@ -56,9 +56,9 @@ class SimLoop:
     def _add(self, handle: asyncio.Handle) -> None:
         self._ready.append(handle)
         if len(self._ready) == 1 and not self._running:
-            self._scheduler.at(self.paused_until_us, self.run_ready, None)
+            self._scheduler.at(self.paused_until_us, self.run_ready)
 
-    def run_ready(self, _argument: None = None) -> None:
+    def run_ready(self) -> None:
         self._running = True
         asyncio._set_running_loop(self._self)
         try:
@@ -70,7 +70,7 @@ class SimLoop:
             asyncio._set_running_loop(None)
             self._running = False
         if self._ready:
-            self._scheduler.at(self.paused_until_us, self.run_ready, None)
+            self._scheduler.at(self.paused_until_us, self.run_ready)
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self._self)

@@ -14,13 +14,12 @@ from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import pack_requests
 from zraft.sim.damage_faults import DamageFaults
-from zraft.sim.link_faults import both_ways
+from zraft.sim.link_faults import DOWN_US, both_ways
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS
 from zraft.sim.slow_faults import SlowFaults
 from zraft.sim.violation import Violation
 
-DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 MAX_KILL_POINTS = 12
 MINORITY_US = 1_000_000
 SEEK_US = 1_000
@@ -37,7 +36,6 @@ class SimFaults(DamageFaults, SlowFaults):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._kinds = self._shared.options.faults
         self._actions: dict[str, Callable[[SimMachine], str]] = {
             "kill-actor": self._kill_actor,
             "crash-process": partial(self._crash, power=False),
@@ -97,17 +95,17 @@ class SimFaults(DamageFaults, SlowFaults):
             self._scheduler.at(self._rng.randrange(300_000), self._start, machine)
         self._schedule_next(self._shared.options.first_fault_ms * 1000)
         if self._shared.options.finalizes_upgrade:
-            self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade, None)
+            self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade)
 
     def _schedule_next(self, delay_us: int = 0) -> None:
         mean_us = self._shared.options.fault_interval_ms * 1000
         delay_us += int(self._rng.expovariate(1 / mean_us))
-        self._scheduler.at(self._scheduler.now_us + delay_us, self._inject_next, None)
+        self._scheduler.at(self._scheduler.now_us + delay_us, self._inject_next)
 
-    def _inject_next(self, _argument: None) -> None:
+    def _inject_next(self) -> None:
         if not self._active:
             return
-        kind = self._rng.choice(self._kinds)
+        kind = self._rng.choice(self._shared.options.faults)
         machine = self._pick()
         done = self._actions[kind](machine)
         if done:
@@ -136,18 +134,7 @@ class SimFaults(DamageFaults, SlowFaults):
             self._heal_disk(machine)
             self._start(machine)
 
-    def _later(self, action: Callable[[SimMachine], None], machine: SimMachine, min_us: int, max_us: int) -> int:
-        delay_us = self._rng.randint(min_us, max_us)
-        self._scheduler.at(self._scheduler.now_us + delay_us, action, machine)
-        return delay_us
-
     # --- processes
-
-    def _start(self, machine: SimMachine) -> None:
-        if machine.process is None and not machine.given_up:
-            self._shared.trace.event(self._scheduler.now_us, f"{machine.name} starts")
-            self._availability.disturbed(machine.name)
-            machine.start()
 
     def on_process_ended(self, machine: SimMachine, status: int, reason: str) -> None:
         """Check that an injected fault explains a process exit, and restart the node unless its data is lost."""
@@ -161,13 +148,6 @@ class SimFaults(DamageFaults, SlowFaults):
             self._later(self._start, machine, 100_000, 1_500_000)
         else:
             self._scheduler.at(self._scheduler.now_us + 100_000, self._start, machine)
-
-    def _crash(self, machine: SimMachine, power: bool) -> str:
-        if machine.process is None:
-            return ""
-        machine.crash(power)
-        down_us = self._later(self._start, machine, *DOWN_US)
-        return f"{machine.name} for {down_us} us"
 
     def _crash_all(self, machine: SimMachine) -> str:
         machines = self._network.machines.values()
@@ -211,11 +191,10 @@ class SimFaults(DamageFaults, SlowFaults):
             return ""
         machine.disk.factor = self._rng.choice([20, 100])
         self._later(self._heal_disk, machine, SEEK_FOR_US, 2 * SEEK_FOR_US)
-        self._seek_write((process, self._scheduler.now_us + SEEK_FOR_US))
+        self._seek_write(process, self._scheduler.now_us + SEEK_FOR_US)
         return f"consensus of {machine.name}, with a {machine.disk.factor}x slower disk"
 
-    def _seek_write(self, sought: tuple[SimProcess, int]) -> None:
-        process, end_us = sought
+    def _seek_write(self, process: SimProcess, end_us: int) -> None:
         if not (self._active and process.alive):
             return
         now_us, writer = self._scheduler.now_us, process.slots["log_writer"]
@@ -224,17 +203,16 @@ class SimFaults(DamageFaults, SlowFaults):
             self._availability.disturbed(process.machine.name)
             process.kill("consensus", 0)
         elif now_us < end_us:
-            self._scheduler.at(now_us + SEEK_US, self._seek_write, sought)
+            self._scheduler.at(now_us + SEEK_US, self._seek_write, process, end_us)
 
     def _crash_in_snapshot(self, machine: SimMachine) -> str:
         """Crash an actor or a node that is creating or installing a snapshot (snapshot-survives-a-crash)."""
         if machine.process is None:
             return ""
-        self._seek_snapshot((machine.process, self._scheduler.now_us + 4 * SEEK_FOR_US))
+        self._seek_snapshot(machine.process, self._scheduler.now_us + 4 * SEEK_FOR_US)
         return machine.name
 
-    def _seek_snapshot(self, sought: tuple[SimProcess, int]) -> None:
-        process, end_us = sought
+    def _seek_snapshot(self, process: SimProcess, end_us: int) -> None:
         if not (self._active and process.alive):
             return
         now_us = self._scheduler.now_us
@@ -243,7 +221,7 @@ class SimFaults(DamageFaults, SlowFaults):
         if busy or (writer is not None and writer.unfinished):
             self._scheduler.at(now_us + self._rng.randrange(20_000), self._interrupt_snapshot, process)
         elif now_us < end_us:
-            self._scheduler.at(now_us + SEEK_US, self._seek_snapshot, sought)
+            self._scheduler.at(now_us + SEEK_US, self._seek_snapshot, process, end_us)
 
     def _interrupt_snapshot(self, process: SimProcess) -> None:
         if not (self._active and process.alive):
@@ -291,16 +269,6 @@ class SimFaults(DamageFaults, SlowFaults):
             actor += " and election_timer"
         return f"{actor} of {machine.name} for {pause_us} us"
 
-    def _pause_slot(self, machine: SimMachine, actor: str, pause_us: int) -> None:
-        assert machine.process is not None
-        self._availability.disturbed(machine.name)
-        slot = machine.process.slots[actor]
-        slot.paused_until_us = max(slot.paused_until_us, self._scheduler.now_us + pause_us)
-        self._scheduler.at(slot.paused_until_us, self._note_resumed, machine)
-
-    def _note_resumed(self, machine: SimMachine) -> None:
-        self._availability.disturbed(machine.name)
-
     def _clock_drift(self, machine: SimMachine) -> str:
         ppm = self._rng.randint(800_000, 1_250_000)
         machine.set_clock_speed(ppm)
@@ -328,7 +296,7 @@ class SimFaults(DamageFaults, SlowFaults):
         leader = self._leader()
         if leader is None:
             return ""
-        self._seek_new_leader((leader, self._scheduler.now_us + SEEK_FOR_US))
+        self._seek_new_leader(leader, self._scheduler.now_us + SEEK_FOR_US)
         return self._transfer(leader)
 
     # --- disks

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from random import Random
 
 from zraft.raft import RaftRole
-from zraft.sim.availability import Availability, raft_of
+from zraft.sim.availability import Availability, leader_of, raft_of
 from zraft.sim.clients import SimClient
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine
@@ -16,6 +15,7 @@ from zraft.sim.options import MAX_LAG_US
 from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
 
+DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 CUT_WITH_TAIL_US = 3_000_000
 SEEK_CONFLICT_US = 1_000
 
@@ -23,7 +23,7 @@ Pairs = list[tuple[str, str]]  # each is (sender, receiver)
 
 
 class LinkFaults:
-    """Injects network faults. The method of each fault returns a description, or "" if skipped."""
+    """Injects network faults, and is the base of all injectors. A fault returns a description, or "" if skipped."""
 
     def __init__(
         self,
@@ -41,11 +41,41 @@ class LinkFaults:
         self._operators = operators
         self._add_machine = add_machine
         self._scheduler = shared.scheduler
+        self._configurations = shared.invariants.configurations
         self._rng = Random(f"faults {shared.seed}")
         self._active = False
 
+    def _leader(self) -> SimMachine | None:
+        raft = leader_of(self._network.machines.values())
+        return None if raft is None else self._network.machines[raft.id]
+
+    def _later(self, action: Callable[[SimMachine], None], machine: SimMachine, min_us: int, max_us: int) -> int:
+        delay_us = self._rng.randint(min_us, max_us)
+        self._scheduler.at(self._scheduler.now_us + delay_us, action, machine)
+        return delay_us
+
+    def _start(self, machine: SimMachine) -> None:
+        if machine.process is None and not machine.given_up:
+            self._shared.trace.event(self._scheduler.now_us, f"{machine.name} starts")
+            self._availability.disturbed(machine.name)
+            machine.start()
+
+    def _crash(self, machine: SimMachine, power: bool) -> str:
+        if machine.process is None:
+            return ""
+        machine.crash(power)
+        down_us = self._later(self._start, machine, *DOWN_US)
+        return f"{machine.name} for {down_us} us"
+
     def _pause_slot(self, machine: SimMachine, actor: str, pause_us: int) -> None:
-        raise NotImplementedError
+        assert machine.process is not None
+        self._availability.disturbed(machine.name)
+        slot = machine.process.slots[actor]
+        slot.paused_until_us = max(slot.paused_until_us, self._scheduler.now_us + pause_us)
+        self._scheduler.at(slot.paused_until_us, self._note_resumed, machine)
+
+    def _note_resumed(self, machine: SimMachine) -> None:
+        self._availability.disturbed(machine.name)
 
     def _others(self, machine: SimMachine) -> list[str]:
         return [name for name in self._shared.names if name != machine.name]
@@ -114,11 +144,11 @@ class LinkFaults:
         pairs = both_ways(machine.name, [other])
         for number in range(self._rng.randint(3, 12)):
             at_us = start_us + number * 200_000
-            self._scheduler.at(at_us, partial(self._cut_pairs, pairs), None)
+            self._scheduler.at(at_us, self._cut_pairs, pairs)
             self._scheduler.at(at_us + self._rng.randint(20_000, 180_000), self._heal_pairs, pairs)
         return f"{machine.name} and {other}"
 
-    def _cut_pairs(self, pairs: Pairs, _argument: None) -> None:
+    def _cut_pairs(self, pairs: Pairs) -> None:
         if self._active:
             for sender, receiver in pairs:
                 self._network.cut_link(sender, receiver, hold=False)
@@ -154,11 +184,10 @@ class LinkFaults:
         self._pause_slot(leader, "election_timer", CUT_WITH_TAIL_US)
         pairs = both_ways(leader.name, self._others(leader))
         self._cut(pairs, False, CUT_WITH_TAIL_US)
-        self._seek_conflict((leader, pairs, self._scheduler.now_us + CUT_WITH_TAIL_US))
+        self._seek_conflict(leader, pairs, self._scheduler.now_us + CUT_WITH_TAIL_US)
         return leader.name
 
-    def _seek_conflict(self, sought: tuple[SimMachine, Pairs, int]) -> None:
-        machine, pairs, end_us = sought
+    def _seek_conflict(self, machine: SimMachine, pairs: Pairs, end_us: int) -> None:
         now_us, raft = self._scheduler.now_us, raft_of(machine)
         if not self._active or raft is None or now_us >= end_us:
             return
@@ -170,7 +199,7 @@ class LinkFaults:
                 self._shared.counts["cut-with-tail"] += 1
                 self._heal_pairs(pairs)
                 return
-        self._scheduler.at(now_us + SEEK_CONFLICT_US, self._seek_conflict, sought)
+        self._scheduler.at(now_us + SEEK_CONFLICT_US, self._seek_conflict, machine, pairs, end_us)
 
     def _loss_burst(self, machine: SimMachine) -> str:
         network, options = self._network, self._shared.options
@@ -178,12 +207,12 @@ class LinkFaults:
         network.long_delay = 0.1
         burst_us = self._rng.randint(100_000, 3_000_000)
 
-        def end(_argument: None) -> None:
+        def end() -> None:
             if self._active:
                 network.loss, network.duplication = options.loss, options.duplication
                 network.long_delay = options.long_delay
 
-        self._scheduler.at(self._scheduler.now_us + burst_us, end, None)
+        self._scheduler.at(self._scheduler.now_us + burst_us, end)
         return f"for {burst_us} us"
 
 

@@ -6,8 +6,6 @@ before it rejoins. When they do not, the change must be rejected or be harmless.
 
 from __future__ import annotations
 
-from typing import Any
-
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.sim.availability import leader_of, raft_of
@@ -27,16 +25,6 @@ FINALIZE_RETRY_US = 1_000_000
 
 class MemberFaults(LinkFaults):
     """Injects membership changes. As in LinkFaults, each fault's method returns a description of what it did."""
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._configurations = self._shared.invariants.configurations
-
-    def _start(self, machine: SimMachine) -> None:
-        raise NotImplementedError
-
-    def _crash(self, machine: SimMachine, power: bool) -> str:
-        raise NotImplementedError
 
     # --- the state of the members
 
@@ -164,18 +152,18 @@ class MemberFaults(LinkFaults):
 
     # --- kinds of faults
 
-    def _ask(self, change: MemberChange, node: str, operator: str = "") -> str:
-        name = operator or self._rng.choice(list(self._operators))
+    def _ask(self, change: MemberChange, node: str) -> str:
+        name = self._rng.choice(list(self._operators))
         self._availability.unsettle()
         self._operators[name].ask(change, node)
         return f"{name} asks {node} to {change.what}"
 
-    def _finalize_upgrade(self, _argument: None) -> None:
+    def _finalize_upgrade(self) -> None:
         """Request the highest feature level, and keep retrying, because it is rejected while a member is down."""
         if self._active and self._configurations.newest.level < HIGHEST_LEVEL:
             change = MemberChange(as_json(op="finalize-upgrade"), "finalize the upgrade")
             self._ask(change, self._rng.choice(self._shared.names))
-            self._scheduler.at(self._scheduler.now_us + FINALIZE_RETRY_US, self._finalize_upgrade, None)
+            self._scheduler.at(self._scheduler.now_us + FINALIZE_RETRY_US, self._finalize_upgrade)
 
     def _members(self, machine: SimMachine) -> str:
         change = self._draw_change()
@@ -189,11 +177,8 @@ class MemberFaults(LinkFaults):
         for number, change in enumerate(changes):
             node = machine.name if number == 0 else self._rng.choice(self._shared.names)
             at_us = self._scheduler.now_us + self._rng.randrange(SPREAD_US)
-            self._scheduler.at(at_us, self._ask_later, (change, node))
+            self._scheduler.at(at_us, self._ask, change, node)
         return "; ".join(change.what for change in changes)
-
-    def _ask_later(self, asked: tuple[MemberChange, str]) -> None:
-        self._ask(*asked)
 
     def _unfit_joiner(self, machine: SimMachine) -> str:
         """Try to add a node that is down, has the wrong identity, holds stale data, or uses a member's address."""
@@ -227,30 +212,28 @@ class MemberFaults(LinkFaults):
         if self._members_may_change() or self._is_last_known_member(name):
             return ""
         self._network.cut_link(name, leader.name, hold=True)
-        self._scheduler.at(self._scheduler.now_us + HELD_US, self._ask_later, (self._remove(name), leader.name))
-        self._seek_removal((machine, leader, self._scheduler.now_us + SEEK_FOR_US))
+        self._scheduler.at(self._scheduler.now_us + HELD_US, self._ask, self._remove(name), leader.name)
+        self._seek_removal(machine, leader, self._scheduler.now_us + SEEK_FOR_US)
         return name
 
-    def _seek_removal(self, sought: tuple[SimMachine, SimMachine, int]) -> None:
-        machine, leader, end_us = sought
+    def _seek_removal(self, machine: SimMachine, leader: SimMachine, end_us: int) -> None:
         now_us = self._scheduler.now_us
         if not self._active or now_us >= end_us:
             self._network.heal_link(machine.name, leader.name)
         elif machine.name in self._possible_members():
-            self._scheduler.at(now_us + SEEK_US, self._seek_removal, sought)
+            self._scheduler.at(now_us + SEEK_US, self._seek_removal, machine, leader, end_us)
         else:
             frames = self._network.take_held(machine.name, leader.name)
             self._wipe_to_join(machine)
             self._ask(self._add(machine.name, self._rng.random() < 0.3), leader.name)
-            self._seek_return((machine, leader, frames, now_us + SEEK_FOR_US))
+            self._seek_return(machine, leader, frames, now_us + SEEK_FOR_US)
 
-    def _seek_return(self, sought: tuple[SimMachine, SimMachine, list[bytes], int]) -> None:
-        machine, leader, frames, end_us = sought
+    def _seek_return(self, machine: SimMachine, leader: SimMachine, frames: list[bytes], end_us: int) -> None:
         now_us, raft = self._scheduler.now_us, raft_of(leader)
         if not self._active or now_us >= end_us:
             return
         if raft is None or machine.name not in raft.membership.members:
-            self._scheduler.at(now_us + SEEK_US, self._seek_return, sought)
+            self._scheduler.at(now_us + SEEK_US, self._seek_return, machine, leader, frames, end_us)
         else:
             self._shared.counts["rejoin"] += 1
             self._network.arrive_late(leader.name, frames)
@@ -277,29 +260,29 @@ class MemberFaults(LinkFaults):
         self._availability.unsettle()
         self._operators[OPERATORS[0]].ask(self._set([node, other], []), leader.name, at_once=True)
         self._cut([(leader.name, node)], False, self._rng.randint(*CUT_US))
-        self._seek_joint((leader, self._scheduler.now_us + UNHEARD_US))
+        self._seek_joint(leader, self._scheduler.now_us + UNHEARD_US)
         return f"{leader.name} is asked to set {node} {other} while cut off from {node}"
 
-    def _seek_joint(self, sought: tuple[SimMachine, int]) -> None:
-        leader, end_us = sought
+    def _seek_joint(self, leader: SimMachine, end_us: int) -> None:
         now_us, raft = self._scheduler.now_us, raft_of(leader)
         if not self._active or raft is None or now_us >= end_us:
             return
         if not raft.membership.outgoing:
-            self._scheduler.at(now_us + SEEK_US, self._seek_joint, sought)
+            self._scheduler.at(now_us + SEEK_US, self._seek_joint, leader, end_us)
             return
         self._shared.counts["crash-in-change"] += 1
         self._crash(leader, power=False)
 
     def _seek_change(self, end_us: int) -> None:
-        now_us, leader = self._scheduler.now_us, self._leader()
-        raft = None if leader is None else raft_of(leader)
+        now_us, raft = self._scheduler.now_us, leader_of(self._network.machines.values())
         if not self._active or now_us >= end_us:
             return
         if raft is None or raft.config_index <= max(raft.commit_index, 1):
             self._scheduler.at(now_us + SEEK_US, self._seek_change, end_us)
         else:
-            self._scheduler.at(now_us + self._rng.randrange(15_000), self._interrupt_change, leader)
+            self._scheduler.at(
+                now_us + self._rng.randrange(15_000), self._interrupt_change, self._network.machines[raft.id]
+            )
 
     def _interrupt_change(self, leader: SimMachine) -> None:
         raft = raft_of(leader)
@@ -321,26 +304,20 @@ class MemberFaults(LinkFaults):
         else:
             self._crash(victim, power=what == "power")
         if self._rng.random() < 0.5:
-            self._seek_new_leader((leader, self._scheduler.now_us + SEEK_FOR_US))
+            self._seek_new_leader(leader, self._scheduler.now_us + SEEK_FOR_US)
 
-    def _seek_new_leader(self, sought: tuple[SimMachine, int]) -> None:
+    def _seek_new_leader(self, former: SimMachine, end_us: int) -> None:
         """Ask the next leader for a change before it knows what is committed (own-commit-first)."""
-        former, end_us = sought
-        now_us, leader = self._scheduler.now_us, self._leader()
-        raft = None if leader is None else raft_of(leader)
+        now_us, raft = self._scheduler.now_us, leader_of(self._network.machines.values())
         if not self._active or now_us >= end_us:
             return
-        if leader is None or leader is former or raft is None or raft.leader is None or raft.leader.knows_commit_index:
-            self._scheduler.at(now_us + SEEK_US // 5, self._seek_new_leader, sought)
+        if raft is None or raft.id == former.name or raft.leader is None or raft.leader.knows_commit_index:
+            self._scheduler.at(now_us + SEEK_US // 5, self._seek_new_leader, former, end_us)
             return
         change = self._remove(self._rng.choice(list(raft.membership.members)))
         self._availability.unsettle()
-        self._operators[OPERATORS[0]].ask(change, leader.name, at_once=True)
-        self._shared.trace.event(now_us, f"fault: the newly elected {leader.name} is asked to {change.what}")
-
-    def _leader(self) -> SimMachine | None:
-        raft = leader_of(self._network.machines.values())
-        return None if raft is None else self._network.machines[raft.id]
+        self._operators[OPERATORS[0]].ask(change, raft.id, at_once=True)
+        self._shared.trace.event(now_us, f"fault: the newly elected {raft.id} is asked to {change.what}")
 
     # --- recovery phase
 

@@ -40,16 +40,16 @@ class NaiveCluster:
         """Run two writes with a partition between them, then crash the leader and read."""
         at = self._scheduler.at
         at(100_000, self._write, "a")
-        at(200_000, self._cut, None)
+        at(200_000, self._cut)
         at(300_000, self._write, "b")
-        at(500_000, self._crash_leader, None)
-        at(600_000, self._heal, None)
-        at(700_000, self._read, None)
+        at(500_000, self._crash_leader)
+        at(600_000, self._heal)
+        at(700_000, self._read)
         self._scheduler.run_until(SECOND_US)
 
-    def _later(self, action: Callable[[tuple[str, str]], None], node: str, value: str) -> None:
+    def _later(self, action: Callable[[str, str], None], node: str, value: str) -> None:
         delay_us = self._rng.randint(500, 5_000)
-        self._scheduler.at(self._scheduler.now_us + delay_us, action, (node, value))
+        self._scheduler.at(self._scheduler.now_us + delay_us, action, node, value)
 
     def _write(self, value: str) -> None:
         leader = self._leader
@@ -63,14 +63,12 @@ class NaiveCluster:
                 if node not in self._cut_off:
                     self._later(self._store, node, value)
 
-    def _store(self, delivery: tuple[str, str]) -> None:
-        node, value = delivery
+    def _store(self, node: str, value: str) -> None:
         self._values[node] = value
         self._log(f"{node} stores x = {value} and replies to {self._leader}")
         self._later(self._on_ack, node, value)
 
-    def _on_ack(self, ack: tuple[str, str]) -> None:
-        node, value = ack
+    def _on_ack(self, node: str, value: str) -> None:
         acks = self._acks[value]
         acks.add(node)
         if len(acks) == 1 + len(NAMES) // 2:
@@ -78,20 +76,20 @@ class NaiveCluster:
             self._log(f"{self._leader} -> client: x = {value} is ACKNOWLEDGED")
             self._record("set", (value,), None, self._called_us[value])
 
-    def _cut(self, _argument: None) -> None:
+    def _cut(self) -> None:
         others = [NAMES[1], self._rng.choice(NAMES[2:])]
         self._cut_off = set(others)
         self._log(f"fault: {' and '.join(sorted(others))} are cut off; a majority remains")
 
-    def _crash_leader(self, _argument: None) -> None:
+    def _crash_leader(self) -> None:
         self._log(f"fault: {self._leader} crashes")
         self._leader = NAMES[1]
 
-    def _heal(self, _argument: None) -> None:
+    def _heal(self) -> None:
         self._cut_off = set()
         self._log(f"the network heals; {self._leader} is next in the list and takes over without catching up")
 
-    def _read(self, _argument: None) -> None:
+    def _read(self) -> None:
         value = self._values[self._leader]
         called_us = self._scheduler.now_us
         self._log(f"client -> {self._leader}: get x")

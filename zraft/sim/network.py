@@ -69,7 +69,7 @@ class SimNetwork:
                 self._counts["held-frames"] += 1
                 arrival_us += self._draw_usual_us()
                 self._latest[pair] = max(arrival_us, self._latest.get(pair, 0))
-                self._scheduler.at(arrival_us, self._arrive_at_peer, (receiver, frame))
+                self._scheduler.at(arrival_us, self._arrive_at_peer, receiver, frame)
 
     def take_held(self, sender: str, receiver: str) -> list[bytes]:
         """Heal one direction of a link, and return the frames that were held back, for `arrive_late`."""
@@ -80,7 +80,7 @@ class SimNetwork:
         """Deliver the frames of a former connection."""
         for frame in frames:
             self._counts["held-frames"] += 1
-            self._scheduler.at(self._scheduler.now_us + self._draw_usual_us(), self._arrive_at_peer, (receiver, frame))
+            self._scheduler.at(self._scheduler.now_us + self._draw_usual_us(), self._arrive_at_peer, receiver, frame)
 
     def heal(self) -> None:
         self.lag_us.clear()
@@ -151,14 +151,13 @@ class SimNetwork:
         if bulky and self._bulk_bytes_per_second:
             scheduler.at(arrival_us, self._arrive_from_queue, self._queued[-1])
         else:
-            scheduler.at(arrival_us, self._arrive_at_peer, (pair[1], frame))
+            scheduler.at(arrival_us, self._arrive_at_peer, pair[1], frame)
 
     def _arrive_from_queue(self, queued: list[tuple[str, bytes]]) -> None:
         if queued:  # otherwise it arrived when the link was healed
-            self._arrive_at_peer(queued.pop())
+            self._arrive_at_peer(*queued.pop())
 
-    def _arrive_at_peer(self, arrival: tuple[str, bytes]) -> None:
-        receiver, frame = arrival
+    def _arrive_at_peer(self, receiver: str, frame: bytes) -> None:
         self.deliver(receiver, "transport", "peers", frame)
 
     def send_client(self, sender: str, receiver: str, frame: bytes, answer: bool) -> bool:
@@ -168,17 +167,15 @@ class SimNetwork:
             return False
         arrival_us = max(self._latest.get(pair, 0) + 1, self._scheduler.now_us + self._draw_delay_us())
         self._latest[pair] = arrival_us
-        self._scheduler.at(arrival_us, self._arrive_at_client if answer else self._arrive_from_client, (pair, frame))
+        self._scheduler.at(arrival_us, self._arrive_on_connection, sender, receiver, frame, answer)
         return True
 
-    def _arrive_at_client(self, arrival: tuple[tuple[str, str], bytes]) -> None:
-        (sender, receiver), frame = arrival
-        if (sender, receiver) not in self.cut:
+    def _arrive_on_connection(self, sender: str, receiver: str, frame: bytes, is_response: bool) -> None:
+        if (sender, receiver) in self.cut:
+            return
+        if is_response:
             self._deliver_response(receiver, sender, frame)
-
-    def _arrive_from_client(self, arrival: tuple[tuple[str, str], Any]) -> None:
-        (sender, receiver), frame = arrival
-        if (sender, receiver) not in self.cut:
+        else:
             self.deliver(receiver, "frontend", "clients", (sender.encode(), frame))
 
     def deliver(self, name: str, actor: str, port_name: str, frame: Any) -> None:

@@ -38,7 +38,7 @@ from zraft.sim.disk import SimDisk
 from zraft.sim.read_watch import ReadChecker
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
-from zraft.sim.slot import SimContext, SimPort, SimSlot
+from zraft.sim.slot import SimContext, SimSlot
 
 CONTROL_US = 30
 WATCHED = ("consensus", "applier")  # the invariants are checked after these have run
@@ -74,7 +74,6 @@ class SimProcess:
         self._shared = shared
         self._observer = observer
         self._reads = ReadChecker(machine.name)
-        self._trace = shared.trace
         self._rng = shared.actor_rng
         self._delay_us = shared.options.actor_delay_us
         self.slots: dict[str, SimSlot] = {}
@@ -82,11 +81,10 @@ class SimProcess:
             disk = machine.disk if spec.name in DISK_OWNERS else None
             self.slots[spec.name] = SimSlot(machine.name, spec, disk, self.deliver)
         host_of = {name: f"host of {name}" for name in self.slots}
-        self._hosts = {host: name for name, host in host_of.items()}
-        names = list(self.slots)
+        self._hosts = {host: self.slots[name] for name, host in host_of.items()}
 
         def make_supervisor(context: Context) -> Actor:
-            return Supervisor(context, names, host_of, self.start_thread)
+            return Supervisor(context, list(host_of), host_of, self.start_thread)
 
         self.slots["supervisor"] = SimSlot(machine.name, ActorSpec("supervisor", make_supervisor), None, self.deliver)
         self._start_actor(self.slots["supervisor"], StartActor("supervisor", 1, {}))
@@ -107,8 +105,8 @@ class SimProcess:
             for token, _ in message.reads:
                 if token in frontend.pending.by_token:
                     request = frontend.pending.by_token[token]
-                    client, wire_id = request.connection, request.id
-                    self._shared.answers.leave(client.decode(), split_request_id(wire_id)[0], message.read_index)
+                    number, _ = split_request_id(request.id)
+                    self._shared.conditional_reads.leave(request.connection.decode(), number, message.read_index)
 
     def deliver(self, to: str, envelope: Envelope) -> None:
         """Deliver a message to an actor, to a host, or to the main thread."""
@@ -120,10 +118,9 @@ class SimProcess:
         elif to == "main" and type(envelope.message) is Probe:
             self.deliver("supervisor", control_envelope("main", ProbeResponse({}, {})))
         elif to == "main":
-            self.scheduler.at(self.scheduler.now_us, self._on_ended, None)
+            self.scheduler.at(self.scheduler.now_us, self._on_ended)
         else:
-            control = (self.slots[self._hosts[to]], envelope.message)
-            self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, control)
+            self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, self._hosts[to], envelope.message)
 
     def _deliver_late(self, outbox: list[tuple[str, Envelope]]) -> None:
         if self.alive:
@@ -150,22 +147,21 @@ class SimProcess:
         if slot.next_run_us != now_us:
             return  # this wakeup has been superseded
         slot.next_run_us = NEVER_US
-        actor = slot.actor  # kept because the invariants are checked even if the actor dies in this batch
-        if not self.alive or actor is None:
+        actor, context = slot.actor, slot.context  # the invariants are checked even if the actor dies in this batch
+        if not self.alive or actor is None or context is None:
             return
         if slot.busy_until_us > now_us or slot.paused_until_us > now_us or self.paused_until_us > now_us:
             self._run_at(slot, max(slot.busy_until_us, slot.paused_until_us, self.paused_until_us))
             return
-        self._trace.step(now_us, slot.label, slot.waiting, slot.machine)
-        disk = slot.disk
-        if disk is not None:
-            self._begin_work(slot)
+        self._shared.trace.step(now_us, slot.label, slot.waiting, slot.machine)
+        self._begin_work(slot)
         try:
             if slot.waiting:
-                self._read_mailbox(slot, actor)
+                self._read_mailbox(slot, actor, context)
                 actor.end_batch()
             if slot.port is not None and slot.port.inbox:
-                self._read_port(slot, actor, slot.port)
+                context.kill_point()
+                actor.receive_frames(slot.port_name, slot.port.drain(MAX_BATCH))
                 actor.end_batch()
             if actor.wakeup_ms is not None:
                 now_ms = self.machine.now_ms()
@@ -175,22 +171,21 @@ class SimProcess:
                     actor.end_batch()
         except (Exception, ActorKilled) as error:  # as in bus.thread, only this actor crashes
             self._died(slot, error)
-        if disk is not None:
-            self._end_work(slot)
-        if slot.waiting or actor.wakeup_ms is not None or (slot.port is not None and slot.port.inbox):
-            self._reschedule(slot)
+        self._end_work(slot)
+        self._reschedule(slot)
         if slot.name in WATCHED:
             self._observer.after_run(self, actor)
 
     def _begin_work(self, slot: SimSlot) -> None:
-        assert slot.disk is not None
-        slot.disk.elapsed_us = 0
-        slot.began_us = self.scheduler.now_us
-        slot.outbox = []
+        if slot.disk is not None:
+            slot.disk.elapsed_us = 0
+            slot.began_us = self.scheduler.now_us
+            slot.outbox = []
 
     def _end_work(self, slot: SimSlot) -> None:
         """Schedule the actor's outgoing messages for delivery when its disk operations complete."""
-        assert slot.disk is not None
+        if slot.disk is None:
+            return
         outbox, slot.outbox = slot.outbox, None
         slot.busy_until_us = self.scheduler.now_us + slot.disk.elapsed_us
         if outbox:
@@ -205,9 +200,7 @@ class SimProcess:
         if actor.wakeup_ms is not None:
             self._run_at(slot, max(self.scheduler.now_us + 1, self.machine.time_of_us(actor.wakeup_ms)))
 
-    def _read_mailbox(self, slot: SimSlot, actor: Actor) -> None:
-        context = slot.context
-        assert context is not None
+    def _read_mailbox(self, slot: SimSlot, actor: Actor, context: SimContext) -> None:
         queues = [queue for queue in slot.mailbox.values() if queue]
         for _ in range(MAX_BATCH):
             if not queues:
@@ -219,25 +212,18 @@ class SimProcess:
             slot.waiting -= 1
             context.deliver(actor, envelope)
 
-    def _read_port(self, slot: SimSlot, actor: Actor, port: SimPort) -> None:
-        context = slot.context
-        assert context is not None
-        context.kill_point()
-        actor.receive_frames(slot.port_name, port.drain(MAX_BATCH))
-
     # --- actor lifecycle
 
-    def _on_control(self, control: tuple[SimSlot, BusMessage]) -> None:
-        slot, message = control
+    def _on_control(self, slot: SimSlot, message: BusMessage) -> None:
         if not self.alive:
             return
         resume_us = max(slot.busy_until_us, slot.paused_until_us, self.paused_until_us)
         if resume_us > self.scheduler.now_us:
-            self._deferred_control.append(control)
-            self.scheduler.at(resume_us, self._retry_control, None)
+            self._deferred_control.append((slot, message))
+            self.scheduler.at(resume_us, self._retry_control)
             return
         if slot.name in self.broken_hosts:
-            self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, control)
+            self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, slot, message)
             return
         if type(message) is StartActor:
             self._start_actor(slot, message)
@@ -251,10 +237,10 @@ class SimProcess:
             slot.actor = slot.context = None
             self.notify_supervisor(slot, HostStopped(f"host of {slot.name}"))
 
-    def _retry_control(self, _argument: None) -> None:
+    def _retry_control(self) -> None:
         deferred, self._deferred_control = self._deferred_control, []
-        for control in deferred:
-            self._on_control(control)
+        for slot, message in deferred:
+            self._on_control(slot, message)
 
     def _start_actor(self, slot: SimSlot, message: StartActor) -> None:
         now_ms = self.machine.now_ms if slot.disk is None else partial(self._time_of_disk_owner_ms, slot)
@@ -262,8 +248,7 @@ class SimProcess:
         kill_at = self.machine.kill_at_start.pop(slot.name, None)
         if kill_at is not None:
             slot.context.kill(kill_at)
-        if slot.disk is not None:
-            self._begin_work(slot)
+        self._begin_work(slot)
         try:
             slot.actor = slot.factory(slot.context)
             slot.actor.on_start()
@@ -271,8 +256,7 @@ class SimProcess:
             self._died(slot, error)
         else:
             self.notify_supervisor(slot, ActorStarted(slot.name, message.incarnation))
-        if slot.disk is not None:
-            self._end_work(slot)
+        self._end_work(slot)
         self._reschedule(slot)
 
     def _time_of_disk_owner_ms(self, slot: SimSlot) -> int:
@@ -307,7 +291,7 @@ class SimProcess:
 
     def start_thread(self, host: str) -> None:
         """Start a new thread for a host, and report the actor of the old thread as killed."""
-        slot = self.slots[self._hosts[host]]
+        slot = self._hosts[host]
         self.broken_hosts.discard(slot.name)
         slot.paused_until_us = 0
         if slot.actor is not None:
@@ -324,13 +308,13 @@ class SimProcess:
             if slot.name not in self.broken_hosts:
                 slot.paused_until_us = 0
             self.wake(slot)
-        self._retry_control(None)  # an outstanding probe would count as a stall
+        self._retry_control()  # an outstanding probe would count as a stall
 
     def stop(self, reason: str) -> None:
         """Ask for a clean stop, as a signal does."""
         self.deliver("supervisor", control_envelope("main", StopRequest(reason)))
 
-    def _on_ended(self, _argument: None) -> None:
+    def _on_ended(self) -> None:
         if self.alive:
             self.alive = False
             self.machine.process = None

@@ -7,6 +7,7 @@ up. Several operators may request different changes concurrently, on either side
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple
 
@@ -31,13 +32,11 @@ class MemberChange(NamedTuple):
     must_fail: bool = False
 
 
+@dataclass
 class PendingChange:
-    """A membership request in progress."""
-
-    def __init__(self, change: MemberChange, deadline_us: int) -> None:
-        self.change = change
-        self.deadline_us = deadline_us
-        self.attempts = 0
+    change: MemberChange
+    deadline_us: int
+    attempts: int = 0
 
 
 class SimOperator:
@@ -87,10 +86,7 @@ class SimOperator:
             node, wait_us = hinted, 0
         else:
             node, wait_us = self._rng.choice(self._shared.names), self._rng.randint(*RETRY_US)
-        self._scheduler.at(now_us + wait_us, self._retry, (pending, node))
-
-    def _retry(self, again: tuple[PendingChange, str]) -> None:
-        self._send(*again)
+        self._scheduler.at(now_us + wait_us, self._send, pending, node)
 
     def take(self, node: str, frame: bytes) -> None:
         for request, status, body in unpack_responses(frame).items:

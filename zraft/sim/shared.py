@@ -44,4 +44,4 @@ class Shared:
         )
         self.quota = Quota(options.quota_bytes)
         self.invariants = Invariants(self.initial_membership, self.counts)
-        self.answers = ConditionalReadChecker()
+        self.conditional_reads = ConditionalReadChecker()

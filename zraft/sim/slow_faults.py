@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from zraft.raft.slowness import WINDOW
 from zraft.sim.availability import leader_of
@@ -35,10 +34,8 @@ class Episode:
 class SlowFaults(LinkFaults):
     """Slows down disks and processes, one episode at a time."""
 
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._episode: Episode | None = None
-        self._has_been_slow = False
+    _episode: Episode | None = None
+    _has_been_slow = False
 
     def _slow_leader(self, machine: SimMachine) -> str:
         leader, is_first = self._leader_name(), not self._has_been_slow
