@@ -172,8 +172,8 @@ class StateMachine:
             self._advance(index, now_ms, command_bytes=len(data))
             return _SESSION_UNKNOWN
         if op == _CLOSE_SESSION and not arguments and number > session.acknowledged and number not in session.answers:
+            self._advance(index, now_ms)  # first, because it can fail
             self._sessions.close(session_id)
-            self._advance(index, now_ms)
             return _CLOSED
         writes = WriteSet(self._store, index, now_ms, permissions)
         new_results: Answers = {}
@@ -418,10 +418,8 @@ class StateMachine:
             return encode_result(ResultCode.BAD_COMMAND, str(error))
         except Rejected as rejection:
             return encode_result(rejection.code, rejection.value)
-        except RetryLater:
-            raise
-        except MemoryError:
-            raise  # local to this node, so it must not become a replicated result
+        except (RetryLater, MemoryError):
+            raise  # running out of memory is local to this node, so it must not become a replicated result
         except Exception as error:
             # Raising would crash every node, again after each restart, so the error becomes the command's result.
             return encode_result(ResultCode.BAD_COMMAND, str(failed_command(error)))

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from hashlib import blake2b
 
 import msgpack
@@ -271,3 +272,18 @@ def test_apply_and_query_never_raise_on_arbitrary_bytes(entries):
         assert code in set(ResultCode)
     assert driver.machine.last_applied == 1 + len(entries)
     assert driver.replayed().state_hash == driver.machine.state_hash
+
+
+@pytest.mark.parametrize("breaks", [break_decoding, break_planning])
+def test_state_and_index_move_together__failed_close_keeps_the_session(driver, breaks):
+    session = driver.open()
+    machine, data = driver.machine, encode_command(session, 1, 0, Op.CLOSE_SESSION)
+    before = machine.state_hash, machine.last_applied, machine.session_count
+    for call in range(1, 100):  # fail each call in turn, until the entry succeeds
+        with pytest.MonkeyPatch.context() as patch, suppress(MemoryError):
+            breaks(machine, patch, call)
+            machine.apply(machine.last_applied + 1, driver.time_ms, data)
+            break
+        assert (machine.state_hash, machine.last_applied, machine.session_count) == before
+    assert call > 1, "nothing was broken"
+    assert machine.session_count == 0
