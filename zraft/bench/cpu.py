@@ -17,7 +17,6 @@ Times = dict[str, float]
 
 
 def can_measure() -> bool:
-    """Return whether this system reports CPU times."""
     return (PROC / "self/task").is_dir()
 
 

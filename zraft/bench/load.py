@@ -86,7 +86,6 @@ class Outcome:
             _add_kinds(self.seconds.setdefault(second, _histograms()), kinds)
 
     def as_json(self) -> dict[str, Any]:
-        """Serialize the outcome for `from_json`."""
         seconds = {
             second: {kind: histogram.as_json() for kind, histogram in kinds.items()}
             for second, kinds in self.seconds.items()
@@ -95,7 +94,6 @@ class Outcome:
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> Outcome:
-        """Deserialize the result of `as_json`."""
         outcome = cls()
         vars(outcome).update(fields, errors=Counter(fields["errors"]))
         outcome.seconds = {

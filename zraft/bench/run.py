@@ -8,7 +8,6 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from types import TracebackType
 from typing import Any, NamedTuple
 
 from zraft.bench import cpu
@@ -115,7 +114,7 @@ class Clients:
     def __enter__(self) -> Clients:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._stop(immediately=kind is not None)
 
     def _stop(self, immediately: bool) -> None:

@@ -23,8 +23,6 @@ from zraft.errors import ZraftError
 
 
 class Worker:
-    """One client: its protocol core, its sockets, its load."""
-
     def __init__(self, plan: Plan) -> None:
         self.core = ClientCore(plan.endpoints, random.Random())
         self.polling = ExactPolling(self.core, security=find_credentials(None))

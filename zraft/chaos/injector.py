@@ -229,7 +229,7 @@ class Injector:
         for turn in turns:
             watch = self._watches[turn.whom]
             actor = choose_victim(str(turn.parameters["actor"]), self._killable, watch.deaths)
-            if watch.is_fresh and await watch.kill_actor(actor, int(turn.parameters["boundary"])):
+            if watch.fresh_report and await watch.kill_actor(actor, int(turn.parameters["boundary"])):
                 now_seconds = self._clock()
                 self.injected.append(Injected("actors", actor, (turn.whom,), now_seconds, now_seconds))
             elif len(self._deferred_kills) < MAX_DEFERRED_KILLS:

@@ -64,10 +64,6 @@ class Damager:
             repair = self.repairs[-1]
             watch, directory = self._watches[repair.node], self._target.directories[repair.node]
             # A response that arrives just after the damage may have been sent before it.
-            if (
-                watch.is_fresh
-                and watch.report is not None
-                and watch.responded_at_seconds > repair.start_s + POLL_SECONDS
-            ):
-                repair.remaining = await asyncio.to_thread(remaining_damage, watch.report, directory)
+            if (report := watch.fresh_report) and watch.responded_at_seconds > repair.start_s + POLL_SECONDS:
+                repair.remaining = await asyncio.to_thread(remaining_damage, report, directory)
                 repair.end_s = None if repair.remaining else self._clock()

@@ -20,8 +20,6 @@ FULL_SECONDS = 60.0
 
 @dataclass(frozen=True)
 class ChaosResult:
-    """The plan, observations and check results of a chaos run."""
-
     plan: ChaosPlan
     nodes: tuple[str, ...]
     seen: Observations

@@ -112,6 +112,7 @@ class ChaosRun:
         self._plan = plan
         self._target = target
         self._show = show
+        self._endpoints = list(target.endpoints.values())
         self._start_seconds = time.monotonic()
         self._recorder = Recorder(self._clock, history)
         self._keys = WorkloadKeys(plan.prefix, plan.keys, target.has_transactions)
@@ -119,15 +120,14 @@ class ChaosRun:
         self._watches = {name: NodeMonitor(name, at, self._clock) for name, at in target.endpoints.items()}
         self._injector = Injector(target, self._watches, schedule, self._clock)
         self._workers = self._make_workers()
-        self._changes = ChangeWatch(list(target.endpoints.values()), plan.prefix)
+        self._changes = ChangeWatch(self._endpoints, plan.prefix)
         self._phase = "faults"
 
     def _clock(self) -> float:
         return time.monotonic() - self._start_seconds
 
     def _make_workers(self) -> list[ChaosWorker]:
-        plan = self._plan
-        endpoints = list(self._target.endpoints.values())
+        plan, endpoints = self._plan, self._endpoints
         workers = [
             ChaosWorker(number, endpoints, self._keys, self._recorder, plan.seed)
             for number in range(1, plan.clients + 1)
@@ -189,7 +189,7 @@ class ChaosRun:
 
         A cluster's first transaction advances the revision, so a run that uses transactions begins with an empty one.
         """
-        async with AsyncClient(list(self._target.endpoints.values()), FINAL_READ_SECONDS) as client:
+        async with AsyncClient(self._endpoints, FINAL_READ_SECONDS) as client:
             while self._keys.accounts:
                 try:
                     return (await client.txn([])).revision
@@ -204,7 +204,7 @@ class ChaosRun:
     async def _until(
         self, condition: Callable[[], bool], limit_seconds: float, tasks: Iterable[asyncio.Task[None]]
     ) -> None:
-        """Wait up to `limit_seconds` seconds for the condition. Exceptions from `tasks` are propagated."""
+        """Wait up to `limit_seconds` for the condition. Exceptions from `tasks` are propagated."""
         deadline = time.monotonic() + limit_seconds
         while not condition() and time.monotonic() < deadline:
             for task in tasks:
@@ -241,8 +241,7 @@ class ChaosRun:
     async def _read_all(self, seen: Observations, first_revision: int) -> None:
         """Read every key once more, as part of the history, and get the versions of the keys that count writes."""
         tallies = [self._keys.tally(worker.number) for worker in self._workers if type(worker) is ChaosWorker]
-        endpoints = list(self._target.endpoints.values())
-        async with AsyncClient(endpoints, FINAL_READ_SECONDS) as client:
+        async with AsyncClient(self._endpoints, FINAL_READ_SECONDS) as client:
             for key in (*self._keys.shared, *self._keys.counters, *tallies):
                 await self._recorder.call("end", "get", key, (), client.get(key))
             if self._keys.accounts:
@@ -267,7 +266,7 @@ class ChaosRun:
             seen.revision = revision - first_revision
 
     async def _remove_keys(self) -> None:
-        async with AsyncClient(list(self._target.endpoints.values())) as client:
+        async with AsyncClient(self._endpoints) as client:
             with suppress(ZraftError):
                 for entry in await client.range(self._plan.prefix):
                     await client.delete(entry.key)

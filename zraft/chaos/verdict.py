@@ -10,6 +10,7 @@ from zraft.chaos.checker.accounts import balance_error
 from zraft.chaos.checker.history import RecordedOperation
 from zraft.chaos.checker.linearizability import Report, Verdict
 from zraft.chaos.schedule import MIN_KILLS
+from zraft.chaos.statistics import is_write
 
 if TYPE_CHECKING:
     from zraft.chaos.repairs import Repair
@@ -86,9 +87,7 @@ def exactly_once(
 def _changes(operations: Iterable[RecordedOperation]) -> tuple[int, int]:
     """Return how many changes were acknowledged, and how many more may have been made."""
     acknowledged = unknown = 0
-    for operation in operations:
-        if operation.op == "get":
-            continue
+    for operation in filter(is_write, operations):
         if operation.outcome == "unknown":
             unknown += 1
         elif operation.outcome == "ok" and operation.result is not False:

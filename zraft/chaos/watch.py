@@ -75,18 +75,15 @@ class NodeMonitor:
         await self._inject({"op": "heal"})
 
     @property
-    def is_fresh(self) -> bool:
-        """Whether the node is running and has reported its status recently."""
-        return (
-            self.report is not None
-            and not self.is_stopped
-            and self._clock() - self.responded_at_seconds < FRESH_SECONDS
-        )
+    def fresh_report(self) -> dict[str, Any] | None:
+        """The node's status if it is running and has reported it recently, otherwise None."""
+        is_fresh = not self.is_stopped and self._clock() - self.responded_at_seconds < FRESH_SECONDS
+        return self.report if is_fresh else None
 
     @property
     def has_desired_faults(self) -> bool:
         """Whether the node's active faults match the desired ones."""
-        return self.is_fresh and self.report is not None and self._active == self._wanted(self.report["pid"])
+        return (report := self.fresh_report) is not None and self._active == self._wanted(report["pid"])
 
     @property
     def deaths(self) -> dict[str, int]:
@@ -152,9 +149,9 @@ class NodeMonitor:
 
     def _note_role(self) -> None:
         role, term = "away", 0
-        if self.is_fresh and self.report is not None:
+        if report := self.fresh_report:
             # A consensus actor that has just started reports neither role nor term.
-            role, term = self.report.get("role") or "starting", self.report.get("term") or 0
+            role, term = report.get("role") or "starting", report.get("term") or 0
         if not self.samples or (self.samples[-1].role, self.samples[-1].term) != (role, term):
             self.samples.append(Sample(self._clock(), self.name, role, term))
 
@@ -162,8 +159,8 @@ class NodeMonitor:
 def leader_of(watches: dict[str, NodeMonitor]) -> Leadership | None:
     """Return the leader and its term, or None. If several nodes claim leadership, the highest term wins."""
     found = [
-        Leadership(int(watch.report["term"]), name)
+        Leadership(int(report["term"]), name)
         for name, watch in watches.items()
-        if watch.is_fresh and watch.report is not None and watch.report.get("role") == "leader"
+        if (report := watch.fresh_report) and report.get("role") == "leader"
     ]
     return max(found, default=None)

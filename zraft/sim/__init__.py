@@ -3,7 +3,7 @@
 Start with `cluster`, which assembles a run, and `runner`, which executes a seed and checks the result.
 
 - Setup: `options` are derived from the seed, and `shared` holds the state that all components use.
-- Workload: `clients` read and write, helped by `accounts`, `leases` and `watching`. `coordination` runs the lock and
+- Workload: `clients` read, write and watch, helped by `accounts` and `leases`. `coordination` runs the lock and
   queue recipes in `programs`, on a virtual-time `event_loop`. `replication` does so for a replicated `ledger`.
 - Fault injection: `faults`, `link_faults` and `member_faults`.
 - Checks: `invariants`, with `configurations`, `availability`, `durable` and `reference`.

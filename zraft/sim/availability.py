@@ -56,10 +56,7 @@ class Availability:
         self._cut_off_limit_us = 3 * timeout_ms * 1000 + 200_000 + in_flight_us
         self._stall_limit_us = 2 * shared.settings.disk_stall_ms * 1000 + 300_000
         self._removed_limit_us = 4 * timeout_ms * 1000 + 200_000
-        options = shared.options
-        self._is_network_healthy = (
-            options.delay_us[1] <= MAX_HEALTHY_DELAY_US and options.actor_delay_us <= MAX_HEALTHY_DELAY_US
-        )
+        self._longest_delay_us = max(shared.options.delay_us[1], shared.options.actor_delay_us)
         self._leader = ("", 0)  # a healthy leader with a healthy quorum, and its term
         self._healthy_since_us: dict[str, int] = {}  # when each node became healthy and connected to the leader
 
@@ -124,12 +121,10 @@ class Availability:
         calm = health.cut_off_us is None and health.stalled_us is None and not is_removed
         if calm and not (leader and raft.current_term > term):
             return
-        violation = self._check(machine, raft)
-        if violation is not None:
+        if self._check(machine, raft) is not None:
             self.poll()  # links, disks and processes may have changed since the last call
-            violation = self._check(machine, raft)
-        if violation is not None:
-            raise violation
+            if (violation := self._check(machine, raft)) is not None:
+                raise violation
 
     def _check(self, machine: SimMachine, raft: Raft) -> Violation | None:
         health = self._health[machine.name]
@@ -206,7 +201,7 @@ class Availability:
             return
         self._leader = ("", 0)
         network = self._network
-        if not self._is_network_healthy or network.loss or network.long_delay:
+        if self._longest_delay_us > MAX_HEALTHY_DELAY_US or network.loss or network.long_delay:
             return
         rafts = [raft for raft in map(raft_of, self._network.machines.values()) if raft is not None]
         best = max(rafts, key=lambda raft: (raft.current_term, raft.role is RaftRole.LEADER), default=None)
@@ -245,7 +240,7 @@ class Availability:
 
 def raft_of(machine: SimMachine) -> Raft | None:
     """Return the Raft core that runs on a machine, or None."""
-    consensus = None if machine.process is None else machine.process.actor("consensus")
+    consensus = machine.actor("consensus")
     return None if consensus is None else consensus.raft
 
 

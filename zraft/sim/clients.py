@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any, NamedTuple
 
@@ -14,17 +15,22 @@ from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
 from zraft.client.requests import Request
-from zraft.errors import OutcomeUnknown
+from zraft.client.watch import WatchPosition
+from zraft.errors import Compacted, OutcomeUnknown
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.query_schema import WatchDetails
 from zraft.sim import accounts
 from zraft.sim.accounts import ACCOUNTS
 from zraft.sim.leases import SimLease
 from zraft.sim.network import SimNetwork
+from zraft.sim.reference import KeyChange
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
-from zraft.sim.watching import SimWatch
+from zraft.sim.violation import Violation
 
 ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
+
+WATCH_INVARIANT = "a watch delivers every change once"
 
 
 class PendingOperation(NamedTuple):
@@ -36,6 +42,56 @@ class PendingOperation(NamedTuple):
     called_us: int
     committed: int
     calls: list[Call]
+
+
+class SimWatch:
+    """Watches all keys, and checks that each committed change arrives once and in order. `delivered` counts them."""
+
+    def __init__(self, shared: Shared, name: str, core: ClientCore) -> None:
+        self._shared = shared
+        self._name = name
+        self._core = core
+        self._details = Random(f"watch {shared.seed} {name}").choice(
+            (None, WatchDetails(), WatchDetails(previous=True))
+        )
+        self._begin()
+
+    def _begin(self) -> None:
+        self.delivered = 0
+        self._is_outdated = False
+        self._position = WatchPosition(b"", True, 0, self._details)
+        self._request_changes()
+
+    def move(self, shared: Shared) -> None:
+        """Switch to a new cluster. The old watch must fail with Compacted, after which a new one starts."""
+        self._shared = shared
+        self._is_outdated = True
+
+    def _request_changes(self) -> None:
+        self._core.submit(self._position.next_request(), inf, self._on_batch)
+
+    def _on_batch(self, batch: Any, error: Exception | None) -> None:
+        if self._is_outdated:
+            if not isinstance(error, Compacted):
+                raise Violation(
+                    WATCH_INVARIANT, f"{self._name} resumed in another cluster after {self.delivered} changes"
+                )
+            self._begin()
+            return
+        if error is not None:  # runs are too short to trigger history compaction
+            raise Violation(WATCH_INVARIANT, f"{self._name} after {self.delivered} changes: {error}")
+        self._position.take(batch)
+        changes = self._shared.invariants.reference.changes
+        while (change := self._position.next()) is not None:
+            wanted = changes[self.delivered] if self.delivered < len(changes) else KeyChange(0, b"", None, None)
+            before = wanted.previous if change.previous is None else change.previous.value  # it is optional
+            if KeyChange(change.revision, change.key, change.value, before) != wanted:
+                raise Violation(WATCH_INVARIANT, f"{self._name} received {change}; expected {wanted}")
+            self.delivered += 1
+        if self.delivered < len(changes) and changes[self.delivered].revision <= self._position.revision:
+            advanced = f"{self._name} advanced to revision {self._position.revision}"
+            raise Violation(WATCH_INVARIANT, f"{advanced} but missed {changes[self.delivered]}")
+        self._request_changes()
 
 
 class SimClient:
@@ -56,7 +112,6 @@ class SimClient:
         self._rng = Random(f"client {shared.seed} {name}")
         self._options = shared.options
         self._reads = self._rng.choice(shared.options.read_ratios)
-        self._node_at = shared.node_at
         endpoints = [shared.endpoint_of[name] for name in shared.names]
         self._rng.shuffle(endpoints)
         self._core = ClientCore(endpoints, self._rng)
@@ -81,7 +136,7 @@ class SimClient:
 
     def known_nodes(self) -> list[str]:
         """Return the nodes that the client was configured with or has discovered."""
-        return [self._node_at[endpoint] for endpoint in self._core.endpoints]
+        return [self._shared.node_at[endpoint] for endpoint in self._core.endpoints]
 
     def move(self, shared: Shared, network: SimNetwork) -> None:
         """Switch to a new cluster that was bootstrapped at the addresses of the previous one."""
@@ -125,7 +180,8 @@ class SimClient:
             self._lease.run(not self.running)
         core.tick(now)
         for outgoing in core.frames_to_send(now):
-            if not self._network.send_client(self.name, self._node_at[outgoing.endpoint], outgoing.frame, answer=False):
+            node = self._shared.node_at[outgoing.endpoint]
+            if not self._network.send_client(self.name, node, outgoing.frame, answer=False):
                 core.on_send_failed(outgoing, now)
         wakeup = core.next_wakeup(now)
         time_us = NEVER_US if wakeup is None else max(now_us + 1_000, int(wakeup * 1_000_000) + 1)

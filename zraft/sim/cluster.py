@@ -28,7 +28,6 @@ from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
-from zraft.sim.watching import SimWatch
 from zraft.storage.errors import CorruptLog
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.format import HardState
@@ -81,7 +80,7 @@ class CheckedStorageOpener:
         shared.invariants.on_store_opened(machine.name, log.store_id, log.marker is not None, now_us)
         disk_model = shared.invariants.disk_models[machine.name]
         shared.invariants.on_found(machine.name, terms_of(log, disk_model), hard_state, machine.disk.now_us, now_us)
-        log.watch(disk_model, machine.disk)
+        log.disk_model, log.sim_disk = disk_model, machine.disk
         self._log = log
         return log
 
@@ -93,8 +92,8 @@ class CheckedStorageOpener:
         assert isinstance(store, WatchedSnapshots)
         newest = 0 if store.newest is None else store.newest.header.index
         shared.invariants.on_snapshot_found(machine.name, newest, machine.disk.now_us, shared.scheduler.now_us)
-        on_saved = partial(shared.invariants.on_snapshot_saved, machine.name)
-        store.watch(shared.invariants.disk_models[machine.name], machine.disk, shared.counts, on_saved)
+        store.disk_model, store.sim_disk = shared.invariants.disk_models[machine.name], machine.disk
+        store.counts, store.on_saved = shared.counts, partial(shared.invariants.on_snapshot_saved, machine.name)
         self._snapshots = store
         return store
 
@@ -308,12 +307,10 @@ class SimCluster:
             deadline_us += SLICE_US
         while not self._is_converged():
             self._wait("all nodes converge", deadline_us)
-        while any(watch.delivered < len(self.invariants.reference.changes) for watch in self._watches()):
+        watches = [client.watch for client in self.clients.values() if client.watch is not None]
+        while any(watch.delivered < len(self.invariants.reference.changes) for watch in watches):
             self._wait("every watch catches up", deadline_us)
         self.trace.event(self.scheduler.now_us, f"converged at {len(self.invariants.committed)} entries")
-
-    def _watches(self) -> list[SimWatch]:
-        return [client.watch for client in self.clients.values() if client.watch is not None]
 
     def _wait(self, what: str, deadline_us: int) -> None:
         if self.scheduler.now_us >= deadline_us:
@@ -343,7 +340,7 @@ class SimCluster:
             machine = self.machines[name]
             if machine.given_up or members.stores[name] != self.invariants.disk_models[name].store_id:
                 continue
-            applier = None if machine.process is None else machine.process.actor("applier")
+            applier = machine.actor("applier")
             if applier is None:
                 return False
             states.add((applier.machine.last_applied, applier.machine.state_hash))
@@ -352,11 +349,10 @@ class SimCluster:
     def describe(self) -> str:
         texts = []
         for name, machine in self.machines.items():
-            process = machine.process
-            if process is None:
+            if machine.process is None:
                 texts.append(f"{name} is down {machine.given_up}")
                 continue
-            raft, applier = raft_of(machine), process.actor("applier")
+            raft, applier = raft_of(machine), machine.actor("applier")
             if raft is None:
                 texts.append(f"{name} is recovering")
                 continue

@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 import os
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 
 from zraft.sim.scheduler import NEVER_US, Scheduler
@@ -71,15 +71,13 @@ def put(target: bytearray, offset: int, data: bytes) -> None:
     target[offset : offset + len(data)] = data
 
 
-def sectors(offset: int, data: bytes) -> list[tuple[int, bytes]]:
+def sectors(offset: int, data: bytes) -> Iterator[tuple[int, bytes]]:
     """Split a write at sector boundaries."""
-    parts = []
     begin = 0
     while begin < len(data):
         end = begin + SECTOR_BYTES - (offset + begin) % SECTOR_BYTES
-        parts.append((offset + begin, data[begin:end]))
+        yield offset + begin, data[begin:end]
         begin = end
-    return parts
 
 
 class SimDisk:
@@ -106,7 +104,7 @@ class SimDisk:
         self._durable_names: dict[str, SimFile] = {}
         self._name_changes: list[tuple[int, int | None, str, str, SimFile | None]] = []
         self._handles: dict[int, SimFile] = {}
-        self._locked: dict[int, int] = {}  # id of a File -> handle
+        self._locked: dict[SimFile, int] = {}  # file -> the handle that holds its lock
 
     # --- time and faults
 
@@ -143,14 +141,11 @@ class SimDisk:
         self._fold_names()
 
     def lock(self, path: str) -> int:
-        file = self._names.get(path)
-        if file is None:
-            file = self._new(path)
-        if id(file) in self._locked:
+        file = self._names.get(path) or self._new(path)
+        if file in self._locked:
             raise BlockingIOError(errno.EWOULDBLOCK, "locked")
-        handle = self._open(file)
-        self._locked[id(file)] = handle
-        return handle
+        self._locked[file] = self._open(file)
+        return self._locked[file]
 
     def create(self, path: str) -> int:
         return self._open(self._new(path))
@@ -166,8 +161,8 @@ class SimDisk:
 
     def close(self, handle: int) -> None:
         file = self._handles.pop(handle)
-        if self._locked.get(id(file)) == handle:
-            del self._locked[id(file)]
+        if self._locked.get(file) == handle:
+            del self._locked[file]
 
     def size(self, handle: int) -> int:
         return len(self._handles[handle].view)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from zraft.messages import Entry, LogPosition
@@ -167,14 +168,10 @@ class DiskModel:
 
 
 class WatchedLog(WriteAheadLog):
-    """The production log, instrumented to record its appends in a `DiskModel`."""
+    """The production log, instrumented to record its appends in a `DiskModel`. Its opener sets the attributes."""
 
     disk_model: DiskModel
     sim_disk: SimDisk
-
-    def watch(self, disk_model: DiskModel, disk: SimDisk) -> None:
-        """Start recording appends in `disk_model`."""
-        self.disk_model, self.sim_disk = disk_model, disk
 
     def append(
         self,
@@ -197,13 +194,7 @@ class WatchedSnapshots(SnapshotStore):
     disk_model: DiskModel
     sim_disk: SimDisk
     counts: Counter[str]
-    on_saved: Callable[[int, bytes], None]
-
-    def watch(
-        self, disk_model: DiskModel, disk: SimDisk, counts: Counter[str], on_saved: Callable[[int, bytes], None]
-    ) -> None:
-        """Start recording snapshots. `on_saved` is called with the index and contents of each one."""
-        self.disk_model, self.sim_disk, self.counts, self.on_saved = disk_model, disk, counts, on_saved
+    on_saved: Callable[[int, bytes], None]  # called with the index and contents of each snapshot
 
     def finish(self, kind: Kind) -> SnapshotInfo:
         self.disk_model.begin_snapshot(self._unfinished[kind].index)
@@ -222,8 +213,6 @@ def terms_of(log: WriteAheadLog, disk_model: DiskModel) -> list[int]:
     terms = disk_model.prefix(base_index)
     if base_index and (len(terms) < base_index or terms[-1] != base_term):
         return []  # the log begins after an entry that was never committed
-    runs = log.term_runs()
-    for position, (first, term) in enumerate(runs):
-        end = runs[position + 1][0] if position + 1 < len(runs) else log.last_index + 1
+    for (first, term), (end, _) in pairwise([*log.term_runs(), (log.last_index + 1, 0)]):
         terms += [term] * (end - first)
     return terms

@@ -99,8 +99,7 @@ class SimLoop:
 
 
 def _loop() -> SimLoop:
-    loop: Any = asyncio.get_running_loop()
-    return cast(SimLoop, loop)
+    return cast(SimLoop, asyncio.get_running_loop())
 
 
 def recipes_in_virtual_time() -> AbstractContextManager[None]:

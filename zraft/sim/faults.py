@@ -14,7 +14,7 @@ from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import pack_requests
 from zraft.sim.damage_faults import DamageFaults
-from zraft.sim.link_faults import DOWN_US, both_ways
+from zraft.sim.link_faults import DOWN_US, SEEK_US, both_ways
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS
 from zraft.sim.slow_faults import SlowFaults
@@ -22,7 +22,6 @@ from zraft.sim.violation import Violation
 
 MAX_KILL_POINTS = 12
 MINORITY_US = 1_000_000
-SEEK_US = 1_000
 SEEK_FOR_US = 400_000
 COUNTED_LATER = (  # counted when they take effect, not when they are injected
     "stalled-disk", "slow-disk", "full-disk", "failing-sync", "kill-in-write", "crash-in-snapshot", "cut-with-tail",

@@ -259,9 +259,9 @@ class Invariants:
 
     def _leader_completeness(self, term: int, log: tuple[list[int], list[int], int], index: int) -> None:
         first, terms, last_index = log
-        run = bisect_right(first, max(index, first[0])) - 1  # entries before the log are committed, and in a snapshot
         if index < first[0]:
-            return
+            return  # entries before the log are committed, and in a snapshot
+        run = bisect_right(first, index) - 1
         if index > last_index or terms[run] != self.committed[index - 1].term:
             raise Violation("leader completeness", f"{self.leader_of[term]} leads term {term} without entry {index}")
 

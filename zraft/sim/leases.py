@@ -48,9 +48,7 @@ class SimLease:
         self.next_us = self._shared.scheduler.now_us + self._rng.randrange(PAUSE_US)
 
     def run(self, stopping: bool) -> None:
-        """Advance the workload before the core renews leases. With `stopping`, let the lease expire and take
-        no more.
-        """
+        """Advance the workload before the core renews leases. With `stopping`, let the last lease expire."""
         now_us = self._shared.scheduler.now_us
         kept = self._kept
         if kept is not None:
@@ -89,9 +87,7 @@ class SimLease:
         self._submit(request._replace(arguments=(0, ttl_ms, True)) if self._auto_revoke else request, on_done)
 
     def _key_of(self, lease: int) -> str:
-        """Give each `auto_revoke` lease its own key, or a delayed write could detach the key and so revoke
-        the lease.
-        """
+        """Give each `auto_revoke` lease its own key, or a delayed write could detach the key and so revoke it."""
         return f"l{self._name}-{lease}" if self._auto_revoke else f"l{self._name}"
 
     def _submit(

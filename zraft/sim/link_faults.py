@@ -17,7 +17,7 @@ from zraft.sim.shared import Shared
 
 DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 CUT_WITH_TAIL_US = 3_000_000
-SEEK_CONFLICT_US = 1_000
+SEEK_US = 1_000  # the interval at which a fault looks for the right moment
 
 Pairs = list[tuple[str, str]]  # each is (sender, receiver)
 
@@ -199,7 +199,7 @@ class LinkFaults:
                 self._shared.counts["cut-with-tail"] += 1
                 self._heal_pairs(pairs)
                 return
-        self._scheduler.at(now_us + SEEK_CONFLICT_US, self._seek_conflict, machine, pairs, end_us)
+        self._scheduler.at(now_us + SEEK_US, self._seek_conflict, machine, pairs, end_us)
 
     def _loss_burst(self, machine: SimMachine) -> str:
         network, options = self._network, self._shared.options

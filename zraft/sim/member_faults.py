@@ -9,12 +9,11 @@ from __future__ import annotations
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.sim.availability import leader_of, raft_of
-from zraft.sim.link_faults import LinkFaults, both_ways
+from zraft.sim.link_faults import SEEK_US, LinkFaults, both_ways
 from zraft.sim.node import SimMachine
 from zraft.sim.operators import OPERATORS, MemberChange, as_json
 
 MAX_VOTERS = 7
-SEEK_US = 1_000
 SEEK_FOR_US = 3_000_000
 HELD_US = 100_000
 UNHEARD_US = 300_000
@@ -280,9 +279,8 @@ class MemberFaults(LinkFaults):
         if raft is None or raft.config_index <= max(raft.commit_index, 1):
             self._scheduler.at(now_us + SEEK_US, self._seek_change, end_us)
         else:
-            self._scheduler.at(
-                now_us + self._rng.randrange(15_000), self._interrupt_change, self._network.machines[raft.id]
-            )
+            leader = self._network.machines[raft.id]
+            self._scheduler.at(now_us + self._rng.randrange(15_000), self._interrupt_change, leader)
 
     def _interrupt_change(self, leader: SimMachine) -> None:
         raft = raft_of(leader)

@@ -374,6 +374,10 @@ class SimMachine:
         self._clock_base = (now_us, own_us + (now_us - base_us) * self._clock_ppm // 1_000_000)
         self._clock_ppm = ppm
 
+    def actor(self, name: str) -> Any:
+        """Return the current incarnation of an actor, or None if it or the process is not running."""
+        return None if self.process is None else self.process.actor(name)
+
     def start(self) -> None:
         assert self.process is None
         self.processes += 1

@@ -6,7 +6,7 @@ supports only the transaction features that simulated clients use.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
@@ -17,10 +17,15 @@ from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MA
 from zraft.protocol.permissions import Permissions, split_header
 from zraft.protocol.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
 from zraft.raft.membership import epoch_of, level_of, quota_of
-from zraft.sim.quota_model import QuotaModel
+from zraft.statemachine import quota
+from zraft.statemachine.contents import LEASE_BYTES
+from zraft.statemachine.record import LEASED_FIELDS_BYTES
 
 Changed = dict[bytes, tuple[bytes, int] | None]
 """Maps each changed key to (new value, lease ID or 0), or to None if it is deleted."""
+
+Values = Mapping[bytes, tuple[bytes, int] | None]
+"""Maps keys to (value, lease ID or 0), or to None if they are absent."""
 
 
 class KeyState(NamedTuple):
@@ -57,6 +62,64 @@ _ATTRIBUTES: dict[int, str] = {
     Field.VERSION: "version",
     Field.LEASE: "lease",
 }
+
+
+def _usage(values: Values) -> int:
+    return sum(quota.KEY_BYTES + len(key) + len(value) + 8 * bool(lease) for key, (value, lease) in _present(values))
+
+
+def _present(values: Values) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
+    return ((key, state) for key, state in values.items() if state)
+
+
+class QuotaModel:
+    """The storage quota. It recounts the usage for every write, and omits the lease limit.
+
+    The leases that count against it are those at the start of the entry, and those granted since.
+    """
+
+    def __init__(self) -> None:
+        self.quota_bytes = 0
+        self._reserve_start = 0
+        self._lease_bytes = 0
+        self._leases_with_keys: set[int] = set()
+
+    def end_entry(self, values: Values, lease_count: int, quota_bytes: int) -> None:
+        self._lease_bytes = lease_count * LEASE_BYTES
+        self._leases_with_keys = {lease for _, (_, lease) in _present(values)}
+        used = _usage(values) + self._lease_bytes
+        inherited = min(used, self._reserve_start) if quota_bytes == self.quota_bytes else used
+        self.quota_bytes, self._reserve_start = quota_bytes, max(quota_bytes, inherited)
+
+    def grant(self, values: Values, auto_revoke: bool) -> bool:
+        """Count a new lease if it is admitted, and return whether it is."""
+        if self._share_of_reserve(_usage(values) + LEASE_BYTES) > (0.5 if auto_revoke else 1):
+            return False
+        self._lease_bytes += LEASE_BYTES
+        return True
+
+    def judge(self, values: Values, changed: Values, auto_revoked: Collection[int]) -> set[int] | None:
+        """Return None if a write is admitted, or else the leases that its rejection revokes if they are empty."""
+        after = _usage({**values, **changed})
+        if after + self._lease_bytes <= self.quota_bytes:
+            return None
+        leased = {key: (value, lease) for key, (value, lease) in _present(changed) if lease}
+        privileged = {key: state for key, state in leased.items() if _is_lock_or_claim(key, *state)}
+        empty = {lease for key, (_, lease) in leased.items() if key not in privileged} - self._leases_with_keys
+        share = self._share_of_reserve(after)
+        if share <= 0.25:
+            empty.intersection_update(auto_revoked)
+        after += LEASE_BYTES * len(empty.difference(auto_revoked))
+        is_admitted = after <= _usage(values) or (share <= 1 and after <= _usage({**values, **privileged}))
+        return None if is_admitted else empty
+
+    def _share_of_reserve(self, key_bytes: int) -> float:
+        return (key_bytes + self._lease_bytes - self._reserve_start) / quota.reserve_bytes(self.quota_bytes)
+
+
+def _is_lock_or_claim(key: bytes, value: bytes, lease: int) -> bool:
+    is_small = LEASED_FIELDS_BYTES + len(value) <= quota.MAX_COORDINATION_BYTES
+    return is_small and (b"/claims/" in key or key.endswith(b"/%x" % lease))
 
 
 class Reference:
@@ -187,11 +250,11 @@ class Reference:
             ):
                 return
             lease = wanted or self._next_id() or self._index * MAX_BATCH_COMMANDS
-            while not wanted and lease in self.leases:
+            while lease in self.leases:
                 lease += 1
-            if options == [True] and lease not in self.leases:
+            if options == [True]:
                 self._auto_revoked.add(lease)
-            self.leases.setdefault(lease, (ttl_ms, self._now_ms + ttl_ms))
+            self.leases[lease] = ttl_ms, self._now_ms + ttl_ms
         elif op == Op.RENEW:
             for lease in arguments[0]:
                 if self._is_live(lease):

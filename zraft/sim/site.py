@@ -71,8 +71,7 @@ class Site:
 
     def actor(self, name: str, actor: str) -> Any:
         """Return a node's actor, or None if the node or the actor is down."""
-        process = self.machines[name].process
-        return None if process is None else process.actor(actor)
+        return self.machines[name].actor(actor)
 
     def cluster_id(self, name: str) -> int:
         """Return the cluster ID that a node reports to clients, or 0 if it is not serving."""

@@ -30,8 +30,7 @@ class Trace:
     def step(self, now_us: int, label: str, waiting: int, machine: str) -> None:
         """Record that the actor `label` runs with `waiting` messages in its mailbox."""
         self._hash.update(f"{now_us}{label}{waiting}\n".encode())
-        if self.recording:
-            self.where = machine
+        self.where = machine
 
     def frame(self, now_us: int, sender: str, receiver: str, fate: str, frame: bytes) -> None:
         self._hash.update(f"{now_us} {sender}>{receiver} {fate} ".encode() + frame + b"\n")
@@ -43,16 +42,15 @@ class Trace:
     def event(self, now_us: int, text: str) -> None:
         """Record a general event, such as a fault, a completed operation or a node exit."""
         self._hash.update(f"{now_us} {text}\n".encode())
-        if self.recording:
-            self._add(now_us, text)
+        self._add(now_us, text)
 
     def note(self, now_us: int, text: str) -> None:
         """Add a line to the text, but not to the hash."""
-        if self.recording:
-            self._add(now_us, f"{self.where}: {text}")
+        self._add(now_us, f"{self.where}: {text}")
 
     def _add(self, now_us: int, text: str) -> None:
-        self.lines.append(f"{now_us / 1_000_000:10.6f}  {text}")
+        if self.recording:
+            self.lines.append(f"{now_us / 1_000_000:10.6f}  {text}")
 
 
 def describe_frame(frame: bytes) -> list[str]:

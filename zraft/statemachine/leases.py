@@ -8,15 +8,17 @@ Each key's record stores its lease id. The key sets and the lock index in this m
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from heapq import heapify, heappop, heappush, heapreplace, merge
 from struct import Struct
 from typing import NamedTuple, TypeVar
 
-from zraft.protocol.limits import MAX_EXPIRED_BY_NO_OP, LimitExceeded
-from zraft.statemachine.contenders import Contenders
-from zraft.statemachine.record import lease_of
+from zraft.protocol.key_layout import name_of
+from zraft.protocol.limits import MAX_EXPIRED_BY_NO_OP, MAX_RESPONSE_BYTES, LimitExceeded
+from zraft.protocol.txn_schema import Field
+from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
 
 _SUM_MASK = (1 << 64) - 1
 _FIELDS = Struct("<qQQ").pack
@@ -27,6 +29,11 @@ MAX_LISTED_BYTES = 7 * 1024 * 1024
 """The keys of a lease are listed in one response, which must fit into a frame."""
 
 T = TypeVar("T", bytes, int)
+
+MAX_CONTENDERS = 4096
+
+Contender = tuple[int, bytes]
+"""A lock holder or waiter: (create revision, key)."""
 
 
 class Lease(NamedTuple):
@@ -63,6 +70,64 @@ class LeasedKeys:
         if key is None:
             self.within = prefixes
         return key
+
+
+class Position(NamedTuple):
+    """The number of contenders ahead of a key and behind it, and the nearest one ahead that is not skipped."""
+
+    ahead: int
+    behind: int
+    predecessor: FullEntry | None
+
+
+class Contenders:
+    """The holders and waiters of every lock, oldest first, so that lock operations need not scan a key range.
+
+    A contender for `NAME` is a key `NAME/LEASE` that is attached to that lease (see `zraft.recipes.acquisition`). The
+    index is not stored in snapshots, and no log entry depends on it.
+    """
+
+    def __init__(self) -> None:
+        self.by_name: dict[bytes, list[Contender]] = {}
+
+    def add(self, key: bytes, record: bytes) -> None:
+        name = name_of(key, lease_of(record))
+        if name is not None:
+            insort(self.by_name.setdefault(name, []), _contender(key, record))
+
+    def remove(self, key: bytes, record: bytes) -> None:
+        name = name_of(key, lease_of(record))
+        if name is not None:
+            queue = self.by_name[name]
+            del queue[bisect_left(queue, _contender(key, record))]
+            if not queue:
+                del self.by_name[name]
+
+    def oldest(self, records: Mapping[bytes, bytes], name: bytes, limit: int) -> tuple[list[FullEntry], int]:
+        """Execute a CONTENDERS query: return the oldest entries that fit into a response, and the total count."""
+        queue: Sequence[Contender] = self.by_name.get(name, ())
+        entries, size_bytes = [], 0
+        for _, key in queue[: min(limit, MAX_CONTENDERS)]:
+            size_bytes += len(key) + len(records[key])
+            if size_bytes > MAX_RESPONSE_BYTES:
+                break
+            entries.append(full_entry_of(key, records[key]))
+        return entries, len(queue)
+
+    def position(self, records: Mapping[bytes, bytes], key: bytes, skip: bytes | None) -> Position | None:
+        """Execute a POSITION query, skipping contenders whose value is `skip`. Returns None if `key` is not one."""
+        record = records.get(key)
+        if record is None or (name := name_of(key, lease_of(record))) is None:
+            return None
+        queue = self.by_name[name]
+        ahead = bisect_left(queue, _contender(key, record))
+        earlier = (queue[index][1] for index in reversed(range(ahead)))
+        entries = (full_entry_of(other, records[other]) for other in earlier if value_of(records[other]) != skip)
+        return Position(ahead, len(queue) - ahead - 1, next(entries, None))
+
+
+def _contender(key: bytes, record: bytes) -> Contender:
+    return fields_of(record)[Field.CREATE_REVISION], key
 
 
 class Leases:
