@@ -19,7 +19,6 @@ from zraft.messages import ActorDied, ActorRestarted, BusMessage
 MAX_BATCH = 256
 """The maximum number of messages or frames that an actor handles before sending its output."""
 
-
 FATAL_ERRORS: tuple[type[Exception], ...] = (NodeMustStop, StorageError, OSError)
 """Errors that stop the node, because restarting the actor would not fix them."""
 
@@ -62,13 +61,15 @@ class Incarnation:
 
     def send(self, to: str, message: BusMessage) -> None:
         """Queue a message for the incarnation of `to` that this actor knows. This is a kill point."""
-        self.kill_point()
+        if self.kill_points_left is not None:  # saves a call for every message
+            self.kill_point()
         self.push(to, Envelope(self.name, self.incarnation, self.neighbours.get(to, 0), message))
 
     def deliver(self, actor: Actor, envelope: Envelope) -> None:
         """Give a message to `actor`, unless it is from, or to, an older incarnation."""
         sender, incarnation, to_incarnation, message = envelope
-        self.kill_point()
+        if self.kill_points_left is not None:
+            self.kill_point()
         known = self.neighbours.get(sender, 0)
         if to_incarnation != self.incarnation or incarnation < known:
             return

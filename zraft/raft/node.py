@@ -80,9 +80,7 @@ class RaftState:
         self.oldest_write_ms: int | None = None  # When the disk last made progress, or None if it is idle.
         self.disk_full = False
         self.log_writer_known = True  # False while the log writer restarts; writes are held back until then.
-        self._responses: list[
-            tuple[str, PeerMessage]
-        ] = []  # (peer, message) to send once all pending changes are durable.
+        self._responses: list[tuple[str, PeerMessage]] = []  # Sent once all pending changes are durable.
 
         self.check_snapshot()
         if self.snapshot.index:

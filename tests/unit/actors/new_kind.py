@@ -7,7 +7,7 @@ from pathlib import Path
 
 ROW = """    RESIGN = 99, Role.ADMIN, Effect.ADMIN, LimitClass.CONTROL, ("consensus",), "a resignation"\n"""
 HANDLER = """
-@_handles(RequestKind.RESIGN, HANDLERS)
+@_handles(RequestKind.RESIGN)
 def _resign(node, request):
     return TransferLeadership(request.token, "")
 """

@@ -298,6 +298,7 @@ def test_faults_are_rejected_and_logged_unless_chaos_is_enabled(fault, caplog):
     [(_, status, text)] = scene.answers()
     assert status == REFUSED and b"chaos: true" in text
     assert f"chaos refused: {fault!r}" in caplog.text
+    assert {record.name for record in caplog.records} == {"zraft.actors.frontend.actor"}
 
 
 def test_faults_of_links_and_disk_go_to_the_supervisor(scene):
@@ -439,3 +440,13 @@ def test_rejections_by_any_actor_are_counted_by_reason():
     scene.say("consensus", Responses(tuple(zip(tokens_of(message), (NOT_LEADER, BUSY, OK), [b""] * 3, strict=True))))
     counts = {"surplus_connection": 1, "no_key": 9, "not_leader": 2, "other_cluster": 2, "refused": 1, "invalid": 1}
     assert scene.actor.status()["refusals"] == dict.fromkeys(REASONS, 0) | {**counts, "busy": 1}
+
+
+def test_a_forwarded_command_is_counted_but_not_kept():
+    scene = Scene()
+    scene.ask((1, WRITE, bytes(1000)))
+    (request,) = scene.actor.pending.by_token.values()
+    limit = scene.actor.pending.limits[WRITE.limit]
+    assert (request.body, limit.size_bytes) == (b"", 1000)
+    scene.restarted("consensus")
+    assert limit.size_bytes == 0

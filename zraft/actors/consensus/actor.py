@@ -285,7 +285,8 @@ class Consensus(Actor):
             if self.repair is not None:
                 self.repair.on_inbound(message)
             return
-        self.raft.on_levels(message.levels)
+        if message.levels:
+            self.raft.on_levels(message.levels)
         if self.raft.leader is None and not self.context.has_credit("log_writer"):
             return  # treated as packet loss, because any message could cause another log write
         if self.raft.leader_id is None:
@@ -293,7 +294,8 @@ class Consensus(Actor):
         if self.round_trips.waiting:
             self.round_trips.on_inbound(message)
         for peer, store_id, meant_for, bodies in message.frames:
-            self.quotas.announce(self.raft, peer)
+            if self.raft.membership is not self.quotas.recorded_in:
+                self.quotas.announce(self.raft, peer)
             for body in bodies:
                 try:
                     decoded = unpack_peer(body)
@@ -445,7 +447,8 @@ class Consensus(Actor):
                     part.advance(raft)
             if raft.configs[-1] is not self.announcer.settled_config:
                 self.announcer.announce(raft)
-        self.responder.send()
+        if self.responder.rows:
+            self.responder.send()
 
     def send_output(self, output: Output) -> None:
         """Dispatch the Raft core's output. The log write goes first so that it overlaps with replication."""
@@ -460,9 +463,8 @@ class Consensus(Actor):
             self.context.send("log_writer", wanted)
         for leader, chunk in output.snapshot_chunks:
             index, term = chunk.last_included_index, chunk.last_included_term
-            write = WriteSnapshot(
-                leader, index, term, chunk.offset, chunk.data, chunk.offset + len(chunk.data) >= chunk.size
-            )
+            is_last = chunk.offset + len(chunk.data) >= chunk.size
+            write = WriteSnapshot(leader, index, term, chunk.offset, chunk.data, is_last)
             if self.context.has_credit("snapshot_writer"):
                 self.context.send("snapshot_writer", write)
         for chunk_read in output.snapshot_reads:
@@ -507,13 +509,5 @@ class Consensus(Actor):
             "round_trips": self.round_trips.report(),
         }
         own |= self.catch_up.report(self.raft) | self.restore_guard.report(self.raft)
-        return (
-            report_of(
-                self.raft,
-                self.announcer.cluster_id,
-                self.announcer.store_id,
-                self.addresses.of,
-                self.quotas.volume_bytes,
-            )
-            | own
-        )
+        cluster_id, store_id = self.announcer.cluster_id, self.announcer.store_id
+        return report_of(self.raft, cluster_id, store_id, self.addresses.of, self.quotas.volume_bytes) | own

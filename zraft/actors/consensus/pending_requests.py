@@ -22,11 +22,11 @@ class Responder:
     def __init__(self, context: Context, addresses: AddressBook) -> None:
         self.context = context
         self.addresses = addresses
-        self._rows: list[ResponseRow] = []
+        self.rows: list[ResponseRow] = []
 
     def add(self, status: ResponseStatus, tokens: Iterable[int], body: bytes = b"") -> None:
         """Queue the same response for each of these requests."""
-        self._rows += [(token, status, body) for token in tokens]
+        self.rows += [(token, status, body) for token in tokens]
 
     def reject(self, raft: Raft | None, tokens: Iterable[int]) -> None:
         """Reject requests with BUSY if this node is the leader, otherwise with a redirect to the leader."""
@@ -36,10 +36,8 @@ class Responder:
             self.add(ResponseStatus.NOT_LEADER, tokens, self.addresses.of_leader(raft).encode())
 
     def send(self) -> None:
-        if self._rows:
-            responses = tuple(self._rows)
-            self._rows.clear()
-            self.context.send("frontend", Responses(responses))
+        rows, self.rows = self.rows, []
+        self.context.send("frontend", Responses(tuple(rows)))
 
 
 class Proposals:

@@ -25,12 +25,13 @@ class Quotas(Annotator):
         self.own = own
         self.volume = Volume()
         self.volume_bytes = 0  # a lower default quota that the size of the volume calls for, or 0
+        self.recorded_in: Membership | None = None  # a configuration that is known to have this node's quota
         self._announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
         self._next_notice_ms: dict[str, int] = {}
 
     def configure(self, own: Quota, volume: Volume) -> None:
         """Adopt a new quota or volume. A change reaches the configuration in the same way as after a restart."""
-        self.own, self.volume = own, volume
+        self.own, self.volume, self.recorded_in = own, volume, None
         self.volume_bytes = volume.quota_bytes if own.is_default and volume.quota_bytes < own.size_bytes else 0
 
     def own_in(self, membership: Membership) -> int:
@@ -45,8 +46,9 @@ class Quotas(Annotator):
     def announce(self, raft: Raft, peer: str) -> None:
         """Tell a peer this node's quota, unless the configuration has it."""
         quota_bytes = self.own_in(raft.membership)
-        is_missing = raft.membership.quotas.get(self._node, 0) != quota_bytes
-        if is_missing and raft.level_of(peer) >= LEVEL_3 and self.is_notice_due(peer, raft.now_ms):
+        if raft.membership.quotas.get(self._node, 0) == quota_bytes:
+            self.recorded_in = raft.membership
+        elif raft.level_of(peer) >= LEVEL_3 and self.is_notice_due(peer, raft.now_ms):
             raft.notify(peer, QuotaNotice(quota_bytes))
 
     def is_notice_due(self, peer: str, now_ms: int) -> bool:

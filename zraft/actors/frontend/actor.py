@@ -141,7 +141,9 @@ class Frontend(Actor):
                 if kind is None or kind is RequestKind.CLUSTER:  # clients detect older nodes by this text
                     self.reject_invalid(connection, request_id, f"no request of kind {number} in this version")
                 else:
-                    self.admit(Request(connection, request_id, kind, body, now_ms))
+                    # A backup counts its response, so that a client cannot queue up many large ones.
+                    size_bytes = limits.BACKUP_CHUNK_BYTES if kind is RequestKind.SNAPSHOT else len(body)
+                    self.admit(Request(connection, request_id, kind, body, size_bytes, now_ms))
 
     def for_this_cluster(self, connection: bytes, requests: Sequence[WireRequest]) -> Sequence[WireRequest]:
         """Check the cluster ID that may start a frame. Return the other requests, or reject them on a mismatch.
@@ -191,7 +193,7 @@ class Frontend(Actor):
         if request.kind not in GROUP_HANDLERS:
             self.call_handler(request)
         elif request.kind.effect is not Effect.WRITE or self.schedule(request):
-            self.gathered[request.kind].append((request.token, request.body))
+            self.gather(request.token)
 
     def schedule(self, request: Request) -> bool:
         """Return whether a command may be forwarded now. Otherwise `end_batch` gathers it when it is due."""
@@ -201,9 +203,11 @@ class Frontend(Actor):
         return self.writes.add(request.connection, request.token, command, request.arrived_ms)
 
     def gather(self, token: int) -> None:
-        """Add a request that has been waiting to the next group."""
+        """Add a request to the next group."""
         request = self.pending.by_token[token]
         self.gathered[request.kind].append((token, request.body))
+        if request.kind.effect is Effect.WRITE:
+            request.body = b""  # it never runs again, and the log holds a copy
 
     def call_handler(self, request: Request) -> None:
         try:

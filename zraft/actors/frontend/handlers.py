@@ -10,7 +10,7 @@ import json
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
+from functools import partial
 
 from zraft.actors.frontend.pending import Request
 from zraft.errors import InvalidRequest
@@ -35,7 +35,7 @@ from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.protocol.limits import MAX_SIGNED
 from zraft.protocol.wire.clients import Response, ResponseStatus
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.actors.frontend.actor")  # the source that released versions log
 
 
 @dataclass(slots=True)
@@ -56,74 +56,46 @@ class NodeInfo:
     backup_ms: int | None = None
 
 
-Group = tuple[RequestRow, ...]
-Handler = TypeVar("Handler")
+GROUP_HANDLERS: dict[RequestKind, Callable[[tuple[RequestRow, ...]], BusMessage]] = {
+    RequestKind.WRITE: partial(Propose, level=LEVEL_1),
+    RequestKind.COMMAND: partial(Propose, level=LEVEL_2),
+    RequestKind.READ: Read,
+    RequestKind.READ_IN_TERM: ReadInTerm,
+    RequestKind.READ_HERE: partial(ReadAt, 0),
+    RequestKind.TERM: lambda group: TermRequest(tuple(token for token, _ in group)),
+    RequestKind.WATCH: Watch,
+}
 
-HANDLERS: dict[RequestKind, Callable[[NodeInfo, Request], Response | BusMessage | None]] = {}
-"""These handlers may also raise InvalidRequest."""
-GROUP_HANDLERS: dict[RequestKind, Callable[[Group], BusMessage]] = {}
-
-
-def _handles(kind: RequestKind, table: dict[RequestKind, Handler]) -> Callable[[Handler], Handler]:
-    return lambda handler: table.setdefault(kind, handler)
-
-
-@_handles(RequestKind.WRITE, GROUP_HANDLERS)
-def _write(group: Group) -> Propose:
-    return Propose(group, LEVEL_1)
+Handler = Callable[[NodeInfo, Request], Response | BusMessage | None]
+"""It may also raise InvalidRequest."""
+HANDLERS: dict[RequestKind, Handler] = {}
 
 
-@_handles(RequestKind.COMMAND, GROUP_HANDLERS)
-def _command(group: Group) -> Propose:
-    return Propose(group, LEVEL_2)
+def _handles(kind: RequestKind) -> Callable[[Handler], Handler]:
+    return partial(HANDLERS.setdefault, kind)
 
 
-@_handles(RequestKind.READ, GROUP_HANDLERS)
-def _read(group: Group) -> Read:
-    return Read(group)
-
-
-@_handles(RequestKind.READ_IN_TERM, GROUP_HANDLERS)
-def _read_in_term(group: Group) -> ReadInTerm:
-    return ReadInTerm(group)
-
-
-@_handles(RequestKind.READ_HERE, GROUP_HANDLERS)
-def _read_here(group: Group) -> ReadAt:
-    return ReadAt(0, group)
-
-
-@_handles(RequestKind.TERM, GROUP_HANDLERS)
-def _term(group: Group) -> TermRequest:
-    return TermRequest(tuple(token for token, _ in group))
-
-
-@_handles(RequestKind.WATCH, GROUP_HANDLERS)
-def _watch(group: Group) -> Watch:
-    return Watch(group)
-
-
-@_handles(RequestKind.PING, HANDLERS)
+@_handles(RequestKind.PING)
 def _ping(node: NodeInfo, request: Request) -> Response:
     return Response(ResponseStatus.OK)
 
 
-@_handles(RequestKind.ENDPOINTS, HANDLERS)
+@_handles(RequestKind.ENDPOINTS)
 def _endpoints(node: NodeInfo, request: Request) -> Response:
     return Response(ResponseStatus.OK, node.endpoints)
 
 
-@_handles(RequestKind.STATUS, HANDLERS)
+@_handles(RequestKind.STATUS)
 def _status(node: NodeInfo, request: Request) -> None:
     node.gather_status(request)
 
 
-@_handles(RequestKind.MEMBERS, HANDLERS)
+@_handles(RequestKind.MEMBERS)
 def _members(node: NodeInfo, request: Request) -> ChangeMembers:
     return ChangeMembers(request.token, request.body)
 
 
-@_handles(RequestKind.TRANSFER, HANDLERS)
+@_handles(RequestKind.TRANSFER)
 def _transfer(node: NodeInfo, request: Request) -> TransferLeadership:
     try:
         return TransferLeadership(request.token, request.body.decode())
@@ -131,7 +103,7 @@ def _transfer(node: NodeInfo, request: Request) -> TransferLeadership:
         raise InvalidRequest("the node ID must be valid UTF-8") from None
 
 
-@_handles(RequestKind.CHAOS, HANDLERS)
+@_handles(RequestKind.CHAOS)
 def _chaos(node: NodeInfo, request: Request) -> Response | FaultRequest:
     if node.parse_fault is not None:
         return node.parse_fault(request.body)._replace(token=request.token)
@@ -140,19 +112,19 @@ def _chaos(node: NodeInfo, request: Request) -> Response | FaultRequest:
     return Response(ResponseStatus.REFUSED, text.encode())
 
 
-@_handles(RequestKind.COMPACT, HANDLERS)
+@_handles(RequestKind.COMPACT)
 def _compact(node: NodeInfo, request: Request) -> TakeSnapshot:
     (revision,) = _integers(request.body, "revision")
     return TakeSnapshot(request.token, revision)
 
 
-@_handles(RequestKind.SNAPSHOT, HANDLERS)
+@_handles(RequestKind.SNAPSHOT)
 def _snapshot(node: NodeInfo, request: Request) -> ReadSnapshot:
     index, offset = _integers(request.body, "index", "offset")
     return ReadSnapshot(str(request.token), index, offset, BACKUP_CHUNK_BYTES)
 
 
-@_handles(RequestKind.BACKUP_SAVED, HANDLERS)
+@_handles(RequestKind.BACKUP_SAVED)
 def _backup_saved(node: NodeInfo, request: Request) -> Response:
     node.backup_ms = request.arrived_ms  # need not be durable, because the alert uses the metric's history
     return Response(ResponseStatus.OK)

@@ -25,13 +25,9 @@ class Request:
     id: int
     kind: RequestKind
     body: bytes
+    size_bytes: int  # what it counts for
     arrived_ms: int
     token: int = 0
-
-    @property
-    def size_bytes(self) -> int:
-        """What it counts for. A backup counts its response, so that a client cannot queue up many large ones."""
-        return limits.BACKUP_CHUNK_BYTES if self.kind is RequestKind.SNAPSHOT else len(self.body)
 
 
 class PendingRequests:

@@ -45,7 +45,7 @@ class ProfiledFrontend(_Profiled, Frontend):
         super().__init__(*arguments)
         self.stages = histograms
         self._responded: list[int] = []
-        self.handlers[Timestamps] = lambda _, message: self.stages.add(message)
+        self.handle(Timestamps, lambda _, message: self.stages.add(message))
 
     def receive_frames(self, port: str, frames: list[tuple[bytes, bytes]]) -> None:
         began_us = self.stopwatch.now_us()
