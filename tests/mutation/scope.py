@@ -23,7 +23,7 @@ SCOPE = {
     # watchdog
     "bus/watchdog.py bus/supervisor.py": "bus/test_watchdog.py bus/test_supervisor.py",
     # storage recovery
-    "storage/log/recovery.py storage/log/opening.py": """
+    "storage/log/opening.py": """
         storage/test_wal_recovery.py storage/test_wal.py storage/test_wal_corruption.py storage/test_wal_compaction.py
         storage/test_wal_faults.py""",
     "storage/snapshots/store.py": "storage/test_snapshot_store.py storage/test_snapshot_crash.py",

@@ -48,12 +48,10 @@ class Authenticator(Actor):
         self.wakeup_ms = self.context.now_ms() + RELOAD_INTERVAL_MS
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Resend the access list to a restarted frontend."""
         if name == "frontend":
             self.send_access_list()
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Reload the access list if its file has changed."""
         self.wakeup_ms = now_ms + RELOAD_INTERVAL_MS
         if self.auth.refresh():
             self.send_access_list()

@@ -5,20 +5,15 @@ from __future__ import annotations
 HUBS = frozenset(("supervisor", "frontend", "monitor"))
 """These are linked with every actor, for restarts and status requests."""
 
-LINKS = frozenset(
-    map(
-        frozenset,
-        (
-            ("consensus", "applier"),
-            ("consensus", "election_timer"),
-            ("consensus", "log_writer"),
-            ("consensus", "snapshot_writer"),
-            ("consensus", "transport"),
-            ("applier", "snapshot_writer"),
-            ("log_writer", "transport"),
-        ),
-    )
-)
+LINKS = {
+    frozenset(("consensus", "applier")),
+    frozenset(("consensus", "election_timer")),
+    frozenset(("consensus", "log_writer")),
+    frozenset(("consensus", "snapshot_writer")),
+    frozenset(("consensus", "transport")),
+    frozenset(("applier", "snapshot_writer")),
+    frozenset(("log_writer", "transport")),
+}
 """Every link goes both ways, because the receiver returns credit."""
 
 

@@ -109,7 +109,6 @@ class Transport(Actor):
         self.connect()
 
     def on_outbound(self, sender: str, message: Outbound) -> None:
-        """Group messages by peer for `end_batch` to send."""
         for peer, store_id, body in message.messages:
             self.outbound.setdefault((peer, store_id, is_bulky(body)), []).append(body)
 
@@ -241,20 +240,18 @@ class Transport(Actor):
             inbound, self.inbound = tuple(self.inbound), []
             levels, self.new_levels = tuple(self.new_levels), []
             self.context.send("consensus", Inbound(inbound, levels))
-        if self.outbound:
-            outbound, self.outbound = self.outbound, {}
-            for (peer, store_id, bulky), bodies in outbound.items():
-                if bulky and self.queue_multipart(peer, bodies):
-                    continue
-                self.context.kill_point()
-                is_one_frame = len(bodies) == 1 or sum(map(len, bodies)) <= MAX_BODIES_BYTES
-                for group in [bodies] if is_one_frame else zip(bodies):
-                    self.send_frame(peer, store_id, bulky, tuple(group))
-        if self.pending_acks:
-            pending_acks, self.pending_acks = self.pending_acks, {}
-            for (peer, store_id), number in pending_acks.items():
-                self.context.kill_point()
-                self.send_frame(peer, store_id, False, (), (number,))
+        for (peer, store_id, bulky), bodies in self.outbound.items():
+            if bulky and self.queue_multipart(peer, bodies):
+                continue
+            self.context.kill_point()
+            is_one_frame = len(bodies) == 1 or sum(map(len, bodies)) <= MAX_BODIES_BYTES
+            for group in [bodies] if is_one_frame else zip(bodies):
+                self.send_frame(peer, store_id, bulky, tuple(group))
+        self.outbound.clear()
+        for (peer, store_id), number in self.pending_acks.items():
+            self.context.kill_point()
+            self.send_frame(peer, store_id, False, (), (number,))
+        self.pending_acks.clear()
         for peer, sender in self.part_senders.items():
             if sender.is_done:
                 continue

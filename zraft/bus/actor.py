@@ -66,7 +66,6 @@ class Actor:
         self.handlers: dict[type, Callable[[str, Any], None]] = {StatusRequest: self._on_status_request}
 
     def handle(self, kind: type[M], handler: Callable[[str, M], None]) -> None:
-        """Call `handler` with the sender and each message of this type."""
         self.handlers[kind] = handler
 
     def on_start(self) -> None:

@@ -108,7 +108,6 @@ class Mailbox:
         return None
 
     def wait(self, seconds: float) -> None:
-        """Block until a message arrives or the time is up."""
         self.socket.poll(max(1, round(seconds * 1000)))
 
     def close(self) -> None:

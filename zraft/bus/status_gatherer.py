@@ -86,7 +86,6 @@ class StatusGatherer:
         return min((query.due_ms(self.stalled) for query in self.queries.values()), default=None)
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Finish the queries that have timed out."""
         for token in [token for token, query in self.queries.items() if query.due_ms(self.stalled) <= now_ms]:
             self._finish(token)
 

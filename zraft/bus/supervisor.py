@@ -337,7 +337,6 @@ class Supervisor(Actor):
         self.tell("consensus", HandOver())
 
     def on_handed_over(self, sender: str, message: HandedOver) -> None:
-        """Stop the hosts now that this node is no longer the leader."""
         if self._stopping == "hand over":
             self.stop_hosts()
 

@@ -57,7 +57,6 @@ def new_pair() -> KeyPair:
 
 
 def pair_of(secret: str) -> KeyPair:
-    """Derive the key pair from a secret key."""
     return KeyPair(zmq.curve_public(secret.encode()).decode(), secret)
 
 

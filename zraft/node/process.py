@@ -222,7 +222,6 @@ class NodeRuntime:
         self._signal_outbox.connect("supervisor")
 
     def _specs(self, auth: NodeAuth | None) -> dict[str, ActorSpec]:
-        """Return the spec of each actor."""
         config, ports = self.config, self._ports
         members = {node: Address(at.client, at.peer) for node, at in config.cluster.items()}
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
@@ -246,6 +245,7 @@ class NodeRuntime:
             clients=ports.clients,
             unix_us=lambda: time.time_ns() // 1000,
             cpu_ms=lambda: time.process_time_ns() // 1_000_000,
+            http=None if ports.http is None else {"http": ports.http},
             notify=self._notify or find_notifier(),
             auth=auth,
             zap=ports.zap,
@@ -266,8 +266,6 @@ class NodeRuntime:
                 json_endpoints=[endpoint for endpoint in (own.client, *others) if endpoint],
                 json_may_write=config.json_may_write,
             )
-        if ports.http is not None:
-            parts = parts._replace(http={"http": ports.http})
         return {spec.name: spec for spec in actor_specs(parts)}
 
     def _make_supervisor(self, context: Context) -> Supervisor:

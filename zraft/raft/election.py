@@ -22,7 +22,6 @@ class Election:
         self._node = node
 
     def request_votes(self) -> None:
-        """Send RequestVote to all other voters."""
         node, log = self._node, self._node.log
         message = RequestVote(self.term, log.last_index, log.last_term, self.is_pre_vote, self.is_transfer)
         for peer in node.peers:

@@ -124,7 +124,6 @@ class Output:
     notes: list[str] = field(default_factory=list)  # lines for the log file
 
     def is_empty(self) -> bool:
-        """Whether there is nothing to do."""
         return not (
             self.messages or self.apply or self.write or self.reads_ready or self.notes or self.reads_rejected
             or self.log_reads or self.snapshot_reads or self.snapshot_chunks or self.restore or self.compact

@@ -121,7 +121,6 @@ class Leader:
             node.commit_index = index
 
     def on_response(self, peer: str, response: AppendResponse | HeartbeatResponse | InstallSnapshotResponse) -> None:
-        """Handle a member's response in the current term."""
         node, progress = self.node, self.progress[peer]
         progress.last_contact_ms = node.now_ms
         if isinstance(response, AppendResponse):

@@ -85,7 +85,6 @@ class Membership(NamedTuple):
 
     @property
     def is_changing(self) -> bool:
-        """Whether a membership change is in progress."""
         return bool(self.outgoing or self.target)
 
     def is_quorum(self, agreeing: Collection[str]) -> bool:

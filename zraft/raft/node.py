@@ -142,7 +142,6 @@ class RaftState:
         return min(map(self.level_of, (self.id, *self.membership.members)))
 
     def on_levels(self, levels: Iterable[tuple[str, int]]) -> None:
-        """Record the feature levels that peers have announced."""
         self.levels.update(levels)
 
     def on_speed_notice(self, peer: str, notice: SpeedNotice, store_id: int) -> None:
@@ -192,7 +191,6 @@ class RaftState:
     # --- term, vote and time
 
     def set_hard_state(self, term: int, voted_for: str | None) -> None:
-        """Change the term and the vote."""
         self.current_term, self.voted_for = term, voted_for
         self.hard_state_changed = True
         self.fresh = False
@@ -223,7 +221,6 @@ class RaftState:
 
     @property
     def hard_state_durable(self) -> bool:
-        """Whether the current term and vote are on this node's disk."""
         return not self.hard_state_changed and self.hard_state_sequence <= self.durable_sequence
 
     def send(self, peer: str, message: PeerMessage) -> None:
@@ -242,7 +239,6 @@ class RaftState:
         self._responses.append((peer, message))
 
     def drop_responses_to(self, peer: str) -> None:
-        """Discard unsent responses to a peer."""
         for messages in (self.output.messages, self._responses):
             messages[:] = [
                 (to, each) for to, each in messages if to != peer or type(each) not in ADDRESSED_TO_REQUESTER

@@ -295,7 +295,6 @@ class Raft(RaftState):
             self.step_current_term(sender, message, store_id)
 
     def step_current_term(self, sender: str, message: Any, store_id: int) -> None:
-        """Dispatch a message of the current term to its handler."""
         kind = type(message)
         if kind in FROM_LEADERS:
             self.follow(sender)

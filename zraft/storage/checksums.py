@@ -23,7 +23,6 @@ class BlockChecksums:
         self._last = 0  # of the incomplete block at the end
 
     def add(self, data: bytes) -> None:
-        """Record that `data` was appended."""
         position, room = 0, BLOCK_BYTES - (self.end - self.start) % BLOCK_BYTES
         while len(data) - position >= room:
             self._checksums.append(crc32(data[position : position + room], self._last))

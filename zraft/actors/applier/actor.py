@@ -185,7 +185,6 @@ class Applier(Actor):
     # --- entries, reads, watches
 
     def on_apply(self, sender: str, message: Apply) -> None:
-        """Apply the next committed entries."""
         machine = self.machine
         index = message.first_index
         if index != machine.last_applied + 1:
@@ -235,7 +234,6 @@ class Applier(Actor):
             self.responses += self.watches.dismiss(message.leader)
 
     def on_cancel_reads(self, sender: str, message: CancelReads) -> None:
-        """Drop reads and watches that no client waits for."""
         self.reads.cancel(message.tokens)
         self.responses += self.watches.cancel(message.tokens)
 
@@ -269,7 +267,6 @@ class Applier(Actor):
             self.responses += self.watches.dismiss("")
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Continue deferred work."""
         self.reads.attempt_due(self.machine)
         self.reads.run_slice(self.machine, now_ms)
         self.taker.on_wakeup(now_ms)

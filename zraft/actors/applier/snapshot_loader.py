@@ -39,11 +39,10 @@ class SnapshotLoader:
         """Start loading the newest snapshot, aborting any load in progress."""
         if self.loading is not None:
             self.discarded.append(self.loading.restoring)
-        self.loading = SnapshotLoadJob(0, self.context.now_ms(), self.history_bytes)
+        self.loading = SnapshotLoadJob(self.context.now_ms(), self.history_bytes)
         self.read_more()
 
     def read_more(self) -> None:
-        """Request the next chunk if a load is in progress."""
         if self.loading is not None:
             self.context.send("snapshot_writer", self.loading.next_read())
 
@@ -79,6 +78,5 @@ class SnapshotLoader:
         return LoadedSnapshot(machine, header, size, loading.began_ms, message.free_bytes)
 
     def discard_slice(self) -> None:
-        """Free the next slice of the replaced states, if there are any."""
         if self.discarded and not self.discarded[-1].discard_slice(DISCARD_KEYS):
             self.discarded.pop()

@@ -95,7 +95,6 @@ class SnapshotTaker:
     # --- scheduling
 
     def on_applied(self, machine: StateMachine, log_bytes: int) -> None:
-        """Account for newly applied entries."""
         self.log_bytes += log_bytes
         counts = self.applied_counts
         if not counts or machine.commands - counts[-1][1] > self.policy.keep // (APPLIED_COUNTS // 2):

@@ -67,15 +67,14 @@ class SnapshotWriteJob:
 class SnapshotLoadJob:
     """A snapshot that is being read. `index` is 0 until the first chunk identifies the newest snapshot."""
 
-    def __init__(self, index: int, began_ms: int, history_bytes: int | None) -> None:
-        self.index = index
+    def __init__(self, began_ms: int, history_bytes: int | None) -> None:
+        self.index = 0
         self.began_ms = began_ms
         self.offset = 0
         self.parser = SnapshotParser()
         self.restoring = StateDecoder(history_bytes)
 
     def next_read(self) -> ReadSnapshot:
-        """Return the request for the next chunk."""
         return ReadSnapshot("", self.index, self.offset, PIECE_BYTES)
 
     def feed(self, data: bytes) -> None:

@@ -481,7 +481,6 @@ class Consensus(Actor):
             self.responder.reject(self.raft, [token for token, _ in output.reads_rejected])
 
     def packed(self, messages: Iterable[tuple[str, PeerMessage]]) -> tuple[OutboundBody, ...]:
-        """Encode messages to peers, as in `messages.Outbound`."""
         return self.cache.pack_outbound(messages, {} if self.raft is None else self.raft.unknown_stores)
 
     def send_write(self, write: Write) -> None:

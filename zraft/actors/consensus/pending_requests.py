@@ -25,7 +25,6 @@ class Responder:
         self.rows: list[ResponseRow] = []
 
     def add(self, status: ResponseStatus, tokens: Iterable[int], body: bytes = b"") -> None:
-        """Queue the same response for each of these requests."""
         self.rows += [(token, status, body) for token in tokens]
 
     def reject(self, raft: Raft | None, tokens: Iterable[int]) -> None:

@@ -39,7 +39,6 @@ class Reachability:
             self.heard_ms[peer] = raft.now_ms
 
     def check(self, raft: Raft) -> None:
-        """Check the members, if `CHECK_INTERVAL_MS` have passed."""
         missed_ms = raft.now_ms - self.checked_ms - CHECK_INTERVAL_MS
         if missed_ms < 0:
             return

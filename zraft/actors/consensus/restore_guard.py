@@ -43,7 +43,6 @@ class RestoreGuard:
         return _is_waiting(raft) and bool(self.blockers)
 
     def on_tick(self, raft: Raft) -> None:
-        """Probe the peers if that is due."""
         if not _is_waiting(raft) or raft.now_ms - self.probed_ms < _interval_ms(raft):
             return
         self.probed_ms = raft.now_ms

@@ -9,8 +9,6 @@ from zraft.protocol.levels import LEVEL_3
 from zraft.raft import Raft
 
 NEEDED_TO_LEAD = ("frontend", "transport", "log_writer", "applier", "election_timer", "authenticator")
-NOTICE_LEVEL = LEVEL_3
-"""The minimum feature level for receiving a StallNotice. Older nodes would log it as malformed."""
 NOTICE_EXPIRY_MS = 4 * PROBE_INTERVAL_MS
 
 
@@ -26,7 +24,7 @@ class Stalls:
             return
         raft.on_stalled([name for name in message.actors if name in NEEDED_TO_LEAD])
         for peer in raft.peers:
-            if raft.level_of(peer) >= NOTICE_LEVEL:
+            if raft.level_of(peer) >= LEVEL_3:  # older nodes would log it as malformed
                 raft.notify(peer, StallNotice(" ".join(message.actors)))
 
     def on_notice(self, raft: Raft, peer: str, notice: StallNotice) -> None:
@@ -36,6 +34,5 @@ class Stalls:
             self._notices[peer] = (actors, self._context.now_ms() + NOTICE_EXPIRY_MS)
 
     def report(self) -> dict[str, list[str]]:
-        """Return the stalled actors of each peer that has any."""
         now_ms = self._context.now_ms()
         return {peer: actors for peer, (actors, expiry_ms) in self._notices.items() if actors and now_ms < expiry_ms}

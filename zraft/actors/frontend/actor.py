@@ -176,7 +176,7 @@ class Frontend(Actor):
             self.reject(connection, request_id, ResponseStatus.BUSY, f"its {kind.receivers[0]} is stalled".encode())
         elif self.access is None and body.startswith(MARKER):  # otherwise `access` has checked it
             self.reject_invalid(connection, request_id, FORGED_HEADER)
-        elif self.pending.has_room(request) or self.is_light_renewal(request):
+        elif self.pending.limits[kind.limit].has_room(connection, request.size_bytes) or self.is_light_renewal(request):
             self.pending.add(request)
             self.dispatch(request)
         else:
@@ -203,7 +203,6 @@ class Frontend(Actor):
         return self.writes.add(request.connection, request.token, command, request.arrived_ms)
 
     def gather(self, token: int) -> None:
-        """Add a request to the next group."""
         request = self.pending.by_token[token]
         self.gathered[request.kind].append((token, request.body))
         if request.kind.effect is Effect.WRITE:
@@ -284,7 +283,6 @@ class Frontend(Actor):
             self.respond(int(message.reader), ResponseStatus.REFUSED, text.encode())
 
     def on_responses(self, sender: str, message: Responses) -> None:
-        """Forward responses to clients and record their latencies."""
         now_ms = self.context.now_ms()
         for token, status, body in message.responses:
             request = self.pending.by_token.get(token)

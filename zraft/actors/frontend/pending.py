@@ -46,11 +46,7 @@ class PendingRequests:
         self.times: defaultdict[tuple[RequestKind, int], Latencies] = defaultdict(Latencies)  # by kind and status
         self.rejected: Counter[str] = Counter()  # on arrival, by reason
 
-    def has_room(self, request: Request) -> bool:
-        return self.limits[request.kind.limit].has_room(request.connection, request.size_bytes)
-
     def add(self, request: Request) -> None:
-        """Add a request, and give it a token."""
         request.token = self.last_token = next_token(self.last_token, request.connection)
         self.by_token[request.token] = request
         self.limits[request.kind.limit].change(request.connection, 1, request.size_bytes)

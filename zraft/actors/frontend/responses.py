@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -21,18 +22,14 @@ class ResponseBuffer:
     def __init__(self, port: RouterPort, frontend_id: int, kill_point: Callable[[], None], buffer_bytes: int) -> None:
         self.limit = UnsentLimit(min(max(limits.MIN_UNSENT_BYTES, buffer_bytes), limits.MAX_UNSENT_BYTES))
         self._port, self._frontend_id, self._kill_point = port, frontend_id, kill_point
-        self.queued: dict[bytes, list[WireResponse]] = {}
+        self.queued: defaultdict[bytes, list[WireResponse]] = defaultdict(list)
 
     def add(self, connection: bytes, request_id: int, status: int, body: bytes) -> None:
-        responses = self.queued.get(connection)
-        if responses is None:
-            self.queued[connection] = [(request_id, status, body)]
-        else:
-            responses.append((request_id, status, body))
+        self.queued[connection].append((request_id, status, body))
 
     def flush(self) -> None:
         """Send frames of about RESPONSE_FRAME_BYTES, each with at most MAX_REQUESTS_PER_FRAME responses."""
-        queued, self.queued = self.queued, {}
+        queued, self.queued = self.queued, defaultdict(list)
         for connection, responses in queued.items():
             self._kill_point()
             size, start = 0, 0

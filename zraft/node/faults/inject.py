@@ -105,7 +105,6 @@ def _combine_rules(old: Rule, new: Rule) -> dict[str, Any]:
 
 
 def is_cut(rule: Rule) -> bool:
-    """Return whether `rule` drops every frame."""
     return bool(rule.get("drop", 0) >= 1)
 
 

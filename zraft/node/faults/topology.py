@@ -27,12 +27,10 @@ def partition(*groups: Iterable[str]) -> Edges:
 
 
 def one_way(sender: str, receiver: str) -> Edges:
-    """Drop all frames from `sender` to `receiver`."""
     return {(sender, receiver): CUT}
 
 
 def delay(nodes: Iterable[str], min_ms: int, max_ms: int) -> Edges:
-    """Delay all frames between these nodes."""
     return dict.fromkeys(permutations(nodes, 2), {"delay_ms": [min_ms, max_ms]})
 
 

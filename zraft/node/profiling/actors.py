@@ -64,7 +64,6 @@ class ProfiledFrontend(_Profiled, Frontend):
         self.stages.add(self.stopwatch.take())
 
     def write_tokens(self) -> list[int]:
-        """Return the tokens of the writes in this batch."""
         return [token for kind, group in self.gathered.items() if kind.effect is Effect.WRITE for token, _ in group]
 
     def status(self) -> FrontendStatus:

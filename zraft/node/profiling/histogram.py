@@ -10,7 +10,6 @@ QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p99.9": 0.999}
 
 
 def middle_us(bucket: int) -> int:
-    """Return the duration in the middle of a bucket."""
     if bucket < _EXACT:
         return bucket
     shift = bucket // 64 - 1
@@ -66,7 +65,6 @@ class Histogram:
         return self.max_us
 
     def mean_us(self) -> float:
-        """Return the mean duration, or 0 if the histogram is empty."""
         return self.total_us / self.count if self.count else 0.0
 
     def figures(self) -> dict[str, float]:
@@ -75,13 +73,11 @@ class Histogram:
         return {**quantiles, "max": self.max_us, "mean": self.mean_us(), "count": self.count}
 
     def as_json(self) -> dict[str, object]:
-        """Return the histogram as JSON data, for `from_json`."""
         counts = sorted(self.counts.copy().items())  # copied first, because another thread may be counting
         return {"counts": counts, "total_us": self.total_us, "max_us": self.max_us}
 
     @classmethod
     def from_json(cls, fields: Mapping[str, object]) -> Histogram:
-        """Make a histogram from what `as_json` returned."""
         histogram = cls()
         counts, total_us, max_us = (fields[name] for name in ("counts", "total_us", "max_us"))
         assert isinstance(counts, Iterable) and isinstance(total_us, int) and isinstance(max_us, int)

@@ -63,7 +63,6 @@ class Chunk(NamedTuple):
 
 
 def pack_chunk(index: int, offset: int, size: int, data: bytes) -> bytes:
-    """Encode the fields of a `Chunk`."""
     return pack_value((index, offset, size, data))
 
 

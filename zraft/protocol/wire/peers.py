@@ -65,22 +65,12 @@ def _check_entries(entries: Iterable[Entry]) -> None:
 
 
 _PEER_TAGS = {cls: tag for tag, cls in enumerate(PEER_MESSAGES)}
-
-
-def _peer_field_types() -> list[tuple[type, ...]]:
-    types = []
-    for cls in PEER_MESSAGES:
-        hints = get_type_hints(cls)
-        types.append(tuple(bytes if name == "entries" else hints[name] for name in cls._fields))
-    return types
-
-
-_PEER_TYPES = _peer_field_types()
+_PEER_TYPES = [
+    tuple(bytes if name == "entries" else kind for name, kind in get_type_hints(cls).items()) for cls in PEER_MESSAGES
+]
 _PEER_NUMBERS = [tuple(position for position, kind in enumerate(types) if kind is int) for types in _PEER_TYPES]
 _APPEND_ENTRIES = _PEER_TAGS[AppendEntries]
 _BULKY = (bytes([_APPEND_ENTRIES]), bytes([_PEER_TAGS[InstallSnapshot]]))
-
-
 _NO_ENTRIES = pack_entries(())
 
 

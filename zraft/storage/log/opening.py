@@ -1,4 +1,7 @@
-"""Prepares a data directory for recovery: locks it, checks which node owns it, and initializes it if new."""
+"""Opens a data directory: locks it, checks which node owns it, initializes it if new, and truncates a torn tail.
+
+See the safety rules failed-sync-stops-the-node and cut-only-torn-tails.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,8 @@ from zraft.storage.log import meta as meta_file
 from zraft.storage.log import spare as spare_file
 from zraft.storage.log.format import DATA_START, Checkpoint, SegmentHeader
 from zraft.storage.log.meta import Meta
-from zraft.storage.log.scan import read_header
-from zraft.storage.log.segment import segment_numbers, segment_path
+from zraft.storage.log.scan import Scan, read_header
+from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
 from zraft.storage.marker import Marker, Stage, load_marker, save_marker, set_aside
 
@@ -123,3 +126,26 @@ def _create_store(disk: Disk, directory: str, meta: Meta, segment_bytes: int) ->
         spare.close()
     disk.sync_directory(directory)
     meta_file.save_meta(disk, directory, meta)
+
+
+def recover_tail(disk: Disk, directory: str, store_id: int, scan: Scan) -> Tail:
+    """Open the last segment of a scanned log for appending. Raises `CorruptLog` or `OSError`.
+
+    Bytes that nothing declares durable are rewritten before the sync. They may exist only in the page cache, and after
+    a failed fsync in an earlier process the kernel may consider them clean and skip them.
+    """
+    if scan.loss is not None:
+        raise scan.loss
+    data = scan.tail.data
+    tail = Tail(directory, store_id, scan.tail.number, disk.open(scan.tail.path), len(data), scan.crc)
+    tail.end = scan.end
+    try:
+        unsynced = data[scan.durable : tail.end] + bytes(layout.content_end(data, tail.end) - tail.end)
+        if unsynced:
+            disk.write(tail.handle, scan.durable, [unsynced])
+        disk.sync(tail.handle)
+        disk.sync_directory(directory)
+    except BaseException:
+        disk.close(tail.handle)
+        raise
+    return tail

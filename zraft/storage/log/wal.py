@@ -28,9 +28,8 @@ from zraft.storage.log.format import (
     encode_checkpoint,
 )
 from zraft.storage.log.index import BatchLocation
-from zraft.storage.log.opening import LOCK_NAME, Opened, intact_meta, load_or_create, take_lock
+from zraft.storage.log.opening import LOCK_NAME, Opened, intact_meta, load_or_create, recover_tail, take_lock
 from zraft.storage.log.reader import Reader, verify_slice
-from zraft.storage.log.recovery import recover_tail
 from zraft.storage.log.scan import Progress, Scan
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
