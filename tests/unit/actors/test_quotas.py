@@ -1,5 +1,7 @@
 """How the quotas that members announce get into the configuration."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from zraft.actors.consensus.quotas import EXPIRY_MS, REPEAT_MS, Quotas
@@ -47,3 +49,11 @@ def test_notices_are_rate_limited_for_each_peer(quotas):
     for peer in ("n2", "n3"):
         due_ms = [now_ms for now_ms in range(3 * REPEAT_MS) if quotas.is_notice_due(peer, now_ms)]
         assert due_ms == [0, REPEAT_MS, 2 * REPEAT_MS]
+
+
+def test_a_changed_quota_is_announced_although_the_configuration_had_the_old_one(quotas):
+    raft = SimpleNamespace(membership=Membership(1, {}, quotas={"n1": 100}))
+    quotas.announce(raft, "n2")
+    assert quotas.recorded_in is raft.membership
+    quotas.configure(Quota(50), quotas.volume)
+    assert quotas.recorded_in is None
