@@ -17,12 +17,14 @@ ACTORS = "log_writer|snapshot_writer|applier|election_timer|transport|consensus|
 ACTORS += "|authenticator"
 NODES = "Candidate|Voter|Leader|Follower"
 PROGRAM = "the program"
+PARTS = "Entry LogPosition TermAndVote EncodedRun OutboundBody InboundFrame Peer Quota ClientRights Timestamp"
+"""The records that travel only inside messages."""
 
 
 def test_every_message_is_listed_once():
     listed = [*PEER_MESSAGES, *BUS_MESSAGES]
     assert len(set(listed)) == len(listed)
-    assert set(listed) == set(CLASSES) - {messages.Entry}
+    assert set(listed) == set(CLASSES) - {getattr(messages, name) for name in PARTS.split()}
 
 
 @pytest.mark.parametrize("cls", [*PEER_MESSAGES, *BUS_MESSAGES], ids=lambda cls: cls.__name__)
