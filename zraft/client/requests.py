@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -177,22 +178,25 @@ def query(name: str, convert: Callable[[tuple[Any, ...]], Any], kind: Query, *ar
 OPEN_SESSION = Request("open session", RequestKind.WRITE, _first, encode_command(0, 0, 0, Op.OPEN_SESSION))
 CLOSE_SESSION = Request("close session", RequestKind.WRITE, _nothing, op=Op.CLOSE_SESSION)
 
+# These lack only their `arguments`. Looking up the enum members for each request would take a third longer.
+_set = partial(Request, "set", RequestKind.WRITE, _first, b"", Op.SET)
+_delete = partial(Request, "delete", RequestKind.WRITE, _first, b"", Op.DELETE)
+_cas = partial(Request, "cas", RequestKind.WRITE, _first, b"", Op.CAS)
+
 
 def set_key(key: Data, value: Data) -> Request:
     """Set `key`; the response is the new revision. Raises `InvalidRequest` if the key or value is too large."""
-    return Request("set", RequestKind.WRITE, _first, b"", Op.SET, (checked_key(key), checked_value(value)))
+    return _set((checked_key(key), checked_value(value)))
 
 
 def delete_key(key: Data) -> Request:
-    return Request("delete", RequestKind.WRITE, _first, op=Op.DELETE, arguments=(checked_key(key),))
+    return _delete((checked_key(key),))
 
 
 def compare_and_set(key: Data, expected: Data | None, new: Data) -> Request:
     """Set `key` to `new` if its value is `expected` (None for a missing key); the response is whether it was set."""
     compared = None if expected is None else checked_value(expected)
-    return Request(
-        "cas", RequestKind.WRITE, _first, op=Op.CAS, arguments=(checked_key(key), compared, checked_value(new))
-    )
+    return _cas((checked_key(key), compared, checked_value(new)))
 
 
 def compact_history(revision: int) -> Request:
