@@ -10,12 +10,12 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from zraft.client.aio import AsyncClient, AsyncWatch
+from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
 from zraft.client.contention import Turns
-from zraft.client.leases import GuardedKey, HeldLease
+from zraft.client.leases import GuardedKey
 from zraft.client.operations import Step, Steps
 from zraft.client.requests import Data, Request
-from zraft.client.sync import Client, Watch
+from zraft.client.sync import Client, Lease, Watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.waiting import TASKS, THREADS
@@ -25,6 +25,7 @@ from zraft.errors import ZraftError
 P = ParamSpec("P")
 T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
+AnyLease = Lease | AsyncLease
 
 
 class _Adapter(Generic[ClientT]):
@@ -88,9 +89,6 @@ class AsyncAdapter(_Adapter[AsyncClient]):
     async def send(self, step: Step, timeout: float | None = None) -> Any:
         return await self.run(_single(step), timeout)
 
-    async def revoke(self, lease: HeldLease, timeout: float | None) -> None:
-        await self._client.revoke_lease(lease._give_up(), timeout=timeout)
-
     def watch_from(self, position: WatchPosition) -> AsyncWatch:
         return AsyncWatch(position, self._client._running)
 
@@ -117,9 +115,6 @@ class BlockingAdapter(_Adapter[Client]):
     async def send(self, step: Step, timeout: float | None = None) -> Any:
         return self._client._run(_single(step), timeout)
 
-    async def revoke(self, lease: HeldLease, timeout: float | None) -> None:
-        self._client.revoke_lease(lease._give_up(), timeout=timeout)
-
 
 class BlockingWatch:
     """A `Watch` with the methods of an `AsyncWatch`."""
@@ -144,7 +139,15 @@ class BlockingWatch:
         self._watch.close()
 
 
-def guard(lease: HeldLease, key: bytes, create_revision: int) -> None:
+async def revoke(lease: AnyLease, timeout: float | None) -> None:
+    """Revoke `lease` through the client that granted it. A proxy may stand for another client by now."""
+    if isinstance(lease, AsyncLease):
+        await lease.revoke(timeout=timeout)
+    else:
+        lease.revoke(timeout=timeout)
+
+
+def guard(lease: AnyLease, key: bytes, create_revision: int) -> None:
     """Treat `lease` as lost as soon as its `key` is deleted. The client watches the key in the background.
 
     A lease guards one key at a time. To delete that key and keep the lease, first set `lease.kept.guard = None`."""
@@ -152,7 +155,7 @@ def guard(lease: HeldLease, key: bytes, create_revision: int) -> None:
     lease._keep()
 
 
-def clean_up(lease: HeldLease, request: Request) -> None:
+def clean_up(lease: AnyLease, request: Request) -> None:
     """Retry `request` in the background until the abandoned `lease` expires or the client is closed."""
     lease.kept.cleanup = request
     with suppress(ZraftError, RuntimeError):  # the client or its event loop is closed

@@ -224,10 +224,6 @@ class HeldLease:
         loss = self.kept.loss or (Loss.RELEASED if self.kept.unwanted else Loss.TIMED_OUT)
         return f"{loss.value} ({self.kept.denial})" if loss is Loss.TIMED_OUT and self.kept.denial else loss.value
 
-    def _keep(self) -> None:
-        """Hand the lease to its client's `KeptLeases`."""
-        raise NotImplementedError
-
     def _give_up(self) -> int:
         """Stop the renewals before a revocation, and return the id."""
         if self._pid != os.getpid():

@@ -16,9 +16,9 @@ from functools import partial
 from math import inf
 from typing import NamedTuple, cast
 
-from zraft.client import txn
-from zraft.client.adapters import clean_up, guard
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, Loss, revoke
+from zraft.client import leases, txn
+from zraft.client.adapters import AnyLease, clean_up, guard, revoke
+from zraft.client.leases import REVOKE_SECONDS, Loss
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import Request
 from zraft.errors import Compacted, LeaseNotFound, ZraftError
@@ -50,7 +50,7 @@ class Terms(NamedTuple):
 class _Place:
     """A contender's lease and key. `created` is the key's create revision, or 0 while that is unknown."""
 
-    def __init__(self, name: bytes, lease: HeldLease) -> None:
+    def __init__(self, name: bytes, lease: AnyLease) -> None:
         self.lease = lease
         self.key = b"%s/%x" % (name, lease.id)
         self.created = 0
@@ -62,7 +62,7 @@ class _Place:
     def removal(self) -> Request:
         """A request that deletes the key and, if possible, is fenced in case it reaches a restored cluster."""
         if not self.created:
-            return revoke(self.lease.id)
+            return leases.revoke(self.lease.id)
         return cast(Request, next(OPERATIONS.txn([self.exists], [txn.delete(self.key)])))
 
 
@@ -83,7 +83,7 @@ class Acquisition:
         self._terms = terms
         self._value = value
         self._place: _Place | None = None
-        self._lease: HeldLease | None = None  # set once the turn is acquired
+        self._lease: AnyLease | None = None  # set once the turn is acquired
         self._is_released = False
 
     @property
@@ -210,7 +210,7 @@ class Acquisition:
         loss = place.lease.kept.loss
         if loss is None or not place.created:
             with suppress(LeaseNotFound):
-                await self._client.revoke(place.lease, timeout)
+                await revoke(place.lease, timeout)
         elif loss is Loss.TIMED_OUT:
             # The cluster may have been restored during the outage, and given this lease id to another client.
             await self._client.txn([place.exists], [txn.delete(place.key)], timeout=timeout)

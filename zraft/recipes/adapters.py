@@ -13,32 +13,21 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
-from zraft.client.adapters import AsyncAdapter, BlockingAdapter
-from zraft.client.aio import AsyncClient
+from zraft.client.adapters import AnyLease, AsyncAdapter, BlockingAdapter, BlockingWatch
+from zraft.client.aio import AsyncClient, AsyncWatch
 from zraft.client.contention import Turns
-from zraft.client.leases import HeldLease
 from zraft.client.operations import Step
 from zraft.client.requests import Data
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison, Keys, Operation, TxnResult
-from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
+from zraft.client.values import Entries, KeyValue
 from zraft.client.waiting import Waiting, finish
 from zraft.client.writes import Fence
 
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
-
-
-class RecipeWatch(Protocol):
-    """What recipes need of a watch. See `AsyncWatch`."""
-
-    @property
-    def revision(self) -> int: ...
-    async def next(self, timeout: float) -> Change | None: ...
-    async def next_batch(self, timeout: float) -> ChangeBatch | None: ...
-    def request_progress(self) -> None: ...
-    async def close(self) -> None: ...
+RecipeWatch = AsyncWatch | BlockingWatch
 
 
 class RecipeClient(Protocol):
@@ -56,9 +45,6 @@ class RecipeClient(Protocol):
 
     async def send(self, step: Step, timeout: float | None = None) -> Any:
         """Send a request for which the client has no method, and return the response."""
-
-    async def revoke(self, lease: HeldLease, timeout: float | None) -> None:
-        """Stop renewing a lease, and revoke it."""
 
     async def get(self, key: Data) -> bytes | None: ...
     async def get_entry(self, key: Data) -> KeyValue | None: ...
@@ -85,7 +71,7 @@ class RecipeClient(Protocol):
     ) -> TxnResult: ...
     async def lease(
         self, ttl: float, *, on_lost: Callable[[], object] | None = None, timeout: float | None = None
-    ) -> HeldLease: ...
+    ) -> AnyLease: ...
     async def watch(
         self, key: Data | Keys, *, since: int, prefix: bool = False, keys_only: bool = False, puts: bool = True
     ) -> RecipeWatch: ...

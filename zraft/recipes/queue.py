@@ -21,10 +21,10 @@ from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet, finalize
 
-from zraft.client.adapters import guard
+from zraft.client.adapters import AnyLease, guard, revoke
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds, to_seconds
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, checked_ttl
+from zraft.client.leases import REVOKE_SECONDS, checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
@@ -55,9 +55,9 @@ def exponential_backoff(attempts: int) -> float:
 
 
 class _Item:
-    def __init__(self, queue: _Queue[Any, Any], lease: HeldLease, claim: bytes, token: int, entry: KeyValue) -> None:
+    def __init__(self, queue: _Queue[Any, Any], lease: AnyLease, claim: bytes, token: int, entry: KeyValue) -> None:
         self._queue = queue
-        self._lease: HeldLease | None = lease
+        self._lease: AnyLease | None = lease
         self._claim = claim
         self._entry = entry
         self._pid = os.getpid()
@@ -213,8 +213,8 @@ class _Queue(Generic[ClientT, ItemT]):
         self._given_client = client
         self._client = awaited(client)
         self._search = Search.of(client, self._name)
-        self._leases: WeakSet[HeldLease] = WeakSet()
-        self._idle_leases: list[HeldLease] = []
+        self._leases: WeakSet[AnyLease] = WeakSet()
+        self._idle_leases: list[AnyLease] = []
         self._last_ns = 0
 
     async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> None:
@@ -313,7 +313,7 @@ class _Queue(Generic[ClientT, ItemT]):
             guard(lease, claim_key, result.revision)
             return self._item_type(self, lease, claim_key, result.revision, result.results[1])
 
-    async def _idle_lease(self) -> HeldLease:
+    async def _idle_lease(self) -> AnyLease:
         with suppress(IndexError):
             while True:
                 lease = self._idle_leases.pop()
@@ -324,11 +324,11 @@ class _Queue(Generic[ClientT, ItemT]):
         self._leases.add(lease)
         return lease
 
-    async def _revoke(self, leases: Iterable[HeldLease]) -> None:
+    async def _revoke(self, leases: Iterable[AnyLease]) -> None:
         deadline = Deadline(REVOKE_SECONDS)
         for lease in leases:
             with suppress(ZraftError):  # it is no longer renewed, so it will expire
-                await self._client.revoke(lease, deadline.remaining)
+                await revoke(lease, deadline.remaining)
 
 
 def _count_delivery(item_key: bytes) -> Operation:
