@@ -31,10 +31,8 @@ class CredentialsFile:
     """
 
     def __init__(self, path: str) -> None:
-        from zraft.auth.files import (
-            read_credentials,
-            warn_if_world_readable,
-        )  # lazy, as most programs use no authentication
+        # Lazy, as most programs use no authentication.
+        from zraft.auth.files import read_credentials, warn_if_world_readable
 
         self.path = os.path.abspath(os.path.expanduser(path))
         self._read = partial(read_credentials, Path(self.path))

@@ -11,16 +11,13 @@ from typing import Any
 
 import zmq
 
-from zraft.client.core.core import ClientCore
+from zraft.client.core.core import CLOSE_SECONDS, ClientCore
 from zraft.client.core.link import Call
 from zraft.client.leases import KeptLease
 from zraft.client.requests import Request
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.survey import StatusSurvey
 from zraft.errors import ZraftError
-
-# The timeout for closing the session, the same as in the blocking client.
-CLOSE_SECONDS = 0.2
 
 Response = tuple[Any, ZraftError | None]
 """The (value, error) pair with which the core completes a call."""

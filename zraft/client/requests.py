@@ -47,8 +47,6 @@ class Origin:
     that last returned a revision to the caller.
     """
 
-    __slots__ = ("cluster_id",)
-
     def __init__(self, cluster_id: int | None = 0) -> None:
         self.cluster_id = cluster_id
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from zraft.client import requests
@@ -60,22 +61,19 @@ class StatusSurvey:
             self._ask(endpoint)
 
     def _ask(self, endpoint: str) -> None:
-        self._core.submit(requests.status(), self._deadline, self._callback(endpoint), endpoint)
+        self._core.submit(requests.status(), self._deadline, partial(self._on_response, endpoint), endpoint)
 
-    def _callback(self, endpoint: str) -> Callable[[Any, ZraftError | None], None]:
-        def on_response(report: Any, error: ZraftError | None) -> None:
-            if error is None:
-                self._reports[endpoint] = {**report, "endpoint": endpoint}
-                if self._all_members:
-                    self._ask_members(report)
-            else:
-                nothing = dict.fromkeys(STATUS_FIELDS)
-                self._reports[endpoint] = {**nothing, "endpoint": endpoint, "error": str(error)}
-            self._missing -= 1
-            if not self._missing:
-                self._on_done(self._deduplicated())
-
-        return on_response
+    def _on_response(self, endpoint: str, report: Any, error: ZraftError | None) -> None:
+        if error is None:
+            self._reports[endpoint] = {**report, "endpoint": endpoint}
+            if self._all_members:
+                self._ask_members(report)
+        else:
+            nothing = dict.fromkeys(STATUS_FIELDS)
+            self._reports[endpoint] = {**nothing, "endpoint": endpoint, "error": str(error)}
+        self._missing -= 1
+        if not self._missing:
+            self._on_done(self._deduplicated())
 
     def _ask_members(self, report: Mapping[str, Any]) -> None:
         for member in report.get("members") or ():

@@ -201,7 +201,7 @@ class Client:
         """
         sent_at = time.monotonic() + slept()
         granted = self.grant_lease(ttl, timeout=timeout)
-        lost = _nothing if on_lost is None else partial(run_in_thread, on_lost)
+        lost = (lambda: None) if on_lost is None else partial(run_in_thread, on_lost)
         kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - slept(), lost, slept)
         self._serving().act(lambda core: core.leases.add(kept))
         return Lease(kept, self)
@@ -474,7 +474,3 @@ class Watch:
             response = PendingResponse()
             response(None, error)
             return response
-
-
-def _nothing() -> None:
-    pass

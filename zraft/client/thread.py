@@ -27,7 +27,7 @@ from math import inf
 from typing import Any
 
 from zraft.client import requests
-from zraft.client.core.core import ClientCore
+from zraft.client.core.core import CLOSE_SECONDS, ClientCore
 from zraft.client.core.link import Call
 from zraft.client.polling import Polling
 from zraft.client.requests import Request, failure
@@ -36,9 +36,6 @@ from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.net.descriptors import shortage_behind
 from zraft.net.native_threads import native
 from zraft.net.options import Security
-
-# The timeout for closing the session. It is short because an unclosed session expires anyway.
-CLOSE_SECONDS = 0.2
 
 # The core completes every call by its deadline. If a response is this much later, the thread is considered stuck.
 GRACE_SECONDS = 1.0

@@ -49,7 +49,7 @@ class Calls:
         if call.link is not None or call.earlier:
             call.withdraw()
 
-    def reject(self, call: Call, text: str, endpoint: str = "", status: int = ResponseStatus.INVALID) -> None:
+    def reject(self, call: Call, text: str, endpoint: str, status: int = ResponseStatus.INVALID) -> None:
         """Fail a call that was rejected permanently as invalid, unauthorized or unsupported."""
         reason = classify(text)
         if status == ResponseStatus.FORBIDDEN:

@@ -47,6 +47,7 @@ from zraft.protocol.wire.clients import ResponseStatus, unpack_responses
 from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
+CLOSE_SECONDS = 0.2  # the timeout for closing it, which is short because an unclosed session expires anyway
 
 
 class ClientCore:

@@ -118,30 +118,6 @@ class Call:
 class Link:
     """The state of the connection to one endpoint. Times are in monotonic seconds."""
 
-    __slots__ = (
-        "advanced_at",
-        "congested_until",
-        "connected",
-        "dead_until",
-        "endpoint",
-        "heard_at",
-        "is_silent",
-        "frontend_id",
-        "lost",
-        "pending",
-        "ping_due",
-        "ping_sent_at",
-        "pinned",
-        "pinned_hold_until",
-        "quiet_since",
-        "reached_id",
-        "send_failed_at",
-        "scan_at",
-        "last_error",
-        "watches",
-        "window",
-    )
-
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self.pending: dict[int, Call] = {}
@@ -224,11 +200,9 @@ class Link:
         return self.send_failed_at is None or now >= self.may_send_at()
 
     def may_send_at(self) -> float:
-        """Return the time at which `may_send` becomes true."""
         return 0.0 if self.send_failed_at is None else self.send_failed_at + SEND_RETRY_SECONDS
 
     def may_send_pinned_at(self) -> float:
-        """Return the earliest time at which a pinned call may be sent."""
         return max(self.may_send_at(), self.pinned_hold_until)
 
     def has_calls(self) -> bool:

@@ -154,7 +154,6 @@ class RequestOutbox:
         return _pack_bare(endpoint, self.new_request_id(), RequestKind.PING)
 
     def ask_term(self, check: TermCheck) -> Outgoing:
-        """Build the term request for the partner of `check`."""
         return _pack_bare(check.partner.endpoint, check.request_id, RequestKind.TERM)
 
     def ready_calls(self) -> list[Call]:
@@ -188,7 +187,7 @@ class RequestOutbox:
         calls = self._send(link, numbered, min(room, self.session.room(RENEWAL_RESERVE)), link.pending, now)
         return _frame(link, [self._heading], calls) if calls else None
 
-    def pack(self, link: Link, room: int, now: float, check: TermCheck | None = None) -> Outgoing | None:
+    def pack(self, link: Link, room: int, now: float, check: TermCheck | None) -> Outgoing | None:
         """Pack up to `room` calls for the leader and mark them as sent to `link`. Return None if none can be sent.
 
         If `check` is given, the calls must all be reads, and they join that term check.

@@ -14,8 +14,6 @@ class ClientSession:
             up to this mark, so any number that may still be sent must be above it.
     """
 
-    __slots__ = ("_last", "_settled", "id", "low_water")
-
     def __init__(self, session_id: int) -> None:
         self.id = session_id
         self.low_water = 0

@@ -51,8 +51,6 @@ class TermCheck:
     The reads in this check have the request ids that follow `request_id`.
     """
 
-    __slots__ = ("has_responded", "held", "partner", "request_id", "term_report")
-
     def __init__(self, partner: Link, request_id: int) -> None:
         self.partner = partner
         self.request_id = request_id

@@ -222,8 +222,9 @@ class Replicated(_Replicated[T]):
 
     def _query(self, name: str, /, *args: object, **kwargs: object) -> Any:
         engine = self._running()
-        if not engine.follower.is_valid and not engine.is_interrupted():
-            finish(engine.wait_until_readable(engine.follower.waiting.now() + RELOAD_SECONDS))
+        follower = engine.follower
+        if not follower.is_valid and not engine.is_interrupted():
+            finish(follower.wait(lambda: follower.is_valid, follower.waiting.now() + RELOAD_SECONDS))
         return engine.query(name, args, kwargs).unwrap()
 
     def changes(self) -> Iterator[int]:

@@ -125,9 +125,6 @@ class Engine:
                 if follower.waiting.now() >= deadline:
                     raise Unavailable(f"{self._title} is reloading: retry later")
 
-    async def wait_until_readable(self, deadline: float) -> None:
-        await self.follower.wait(lambda: self.follower.is_valid, deadline)
-
     def query(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
         with self.follower.lock:
             replica = self._readable()

@@ -15,8 +15,8 @@ from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient, RecipeWatch
 from zraft.recipes.replicated import loading
+from zraft.recipes.replicated.code import is_comparable
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.evidence import Evidence
 from zraft.recipes.replicated.layout import LOADING, YES, Checksum, CommandEntry, Layout, Manifest, Schema, code_of
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.outcome import Outcome, detached
@@ -40,6 +40,56 @@ def skips_in(entries: Sequence[KeyValue], position: int) -> set[Place]:
     """Return the calls that are skipped according to these entries, which follow `position`."""
     numbered = enumerate(entries, position + 1)
     return {place for number, entry in numbered for place in skipped_by(CommandEntry.decode(entry.value), number)}
+
+
+class Evidence:
+    """How far the state is known to be the one that callers were told about, as positions in the log.
+
+    Attributes:
+        applied: The highest that has been applied here, also by a replica that was discarded since.
+        acknowledged: The last entry whose outcomes went to callers in this process.
+        verified: Up to here the state is confirmed by a checkpoint or a checksum.
+        foreign: The last entry whose caller ran other code, or another version of Python.
+        edited: The last entry whose caller is known to have run other code.
+    """
+
+    def __init__(self) -> None:
+        self.applied = self.acknowledged = 0
+        self.verified = self.foreign = self.edited = 0
+
+    def restart(self, position: int) -> None:
+        """Start from the checkpoint at this position."""
+        self.verified, self.foreign, self.edited = position, 0, 0
+
+    def record(self, position: int, code: bytes, own_code: bytes) -> None:
+        self.applied = max(self.applied, position)
+        if code and code != own_code:
+            self.foreign = position
+            if is_comparable(code):
+                self.edited = position
+
+    def verify(self, position: int) -> None:
+        self.verified = max(self.verified, position)
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether all entries since the last verification came from the same code."""
+        return self.foreign <= self.verified
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether a checksum or checkpoint covers all that was acknowledged here."""
+        return self.acknowledged <= self.verified
+
+    @property
+    def is_bystander(self) -> bool:
+        """Whether a disagreement can only concern the commands of other processes."""
+        return not self.acknowledged or (self.is_recorded and not self.is_confirmed)
+
+    @property
+    def may_publish(self) -> bool:
+        """A process that has only watched other code must not make its own state the official one."""
+        return self.is_confirmed or not self.is_recorded
 
 
 class Follower:

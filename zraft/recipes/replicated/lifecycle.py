@@ -11,9 +11,8 @@ from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Un
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.errors import ReplicaFailed, VersionMismatch
-from zraft.recipes.replicated.evidence import Evidence
 from zraft.recipes.replicated.failures import Resolution
-from zraft.recipes.replicated.follower import Follower, Overruled, Restored
+from zraft.recipes.replicated.follower import Evidence, Follower, Overruled, Restored
 from zraft.recipes.replicated.layout import NO, YES, Manifest, digest
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.replica import CallFailure, LocalFailure, Place

@@ -139,7 +139,6 @@ class Model:
     # ---- calls ---------------------------------------------------------------------------------------------------
 
     def encode_call(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
-        """Validate and encode a call."""
         if name not in self._signatures:
             raise AttributeError(f"{self.name} (version {self.version}) has no @command or @query named {name!r}")
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from contextlib import suppress
 from enum import Enum
+from inspect import ismemberdescriptor
 from typing import Any
 
 from zraft.recipes.replicated.basic_values import pack, unpack
@@ -20,13 +21,9 @@ def attributes(state: object) -> dict[str, Any]:
     if dataclasses.is_dataclass(cls):
         names = field_names(cls)
     else:
-        slots = [name for base in cls.__mro__ for name, each in vars(base).items() if _is_slot(each)]
+        slots = [name for base in cls.__mro__ for name, each in vars(base).items() if ismemberdescriptor(each)]
         names = [name for name in [*slots, *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
     return {name: getattr(state, name) for name in names if hasattr(state, name)}
-
-
-def _is_slot(member: object) -> bool:
-    return type(member).__name__ == "member_descriptor"
 
 
 def defining_class(cls: type, name: str) -> type | None:
