@@ -46,9 +46,10 @@ OVERDUE_MS = 5_000  # by now a client has resent its request or timed out
 LIGHT_COST, LIGHT_RENEWAL_COST = 1_800, 20_000  # a lane with no more outstanding bypasses the window
 MIN_WRITE_WINDOW, MAX_WRITE_WINDOW = 20_000, 2_500_000  # about 0.25 and 32 MiB
 MAX_WRITE_QUEUING_MS = 15
-WRITE_QUANTUM = 10_000
-"""A lane's share of each round of the queue. Its first command goes in the next round whatever it costs, because many
-ranges are small: one scan must not wait until every other connection has had the share of a large one."""
+WRITE_QUANTUM = 1_000  # a lane's share of each round of the queue
+MAX_FIRST_COST = 10_000
+"""The most that an idle lane pays before its first command goes. Many ranges are small, so one scan must not wait until
+every other connection has had the share of a large one."""
 MIN_IN_PROGRESS, FULL_GROUP, MAX_GROUP_DELAY_MS = 4, 128, 2  # see `GroupCommit`
 
 # ---- the bus and the log: a leader responds BUSY, and a follower discards what it receives -----------------------
@@ -85,6 +86,8 @@ assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_PENDING_PER_CONNECTION < MAX_PENDI
 assert min(MAX_PENDING_BYTES, MAX_UNREAD_BYTES) > MAX_IN_FLIGHT_BYTES + MAX_REQUEST_BYTES + MAX_IN_FLIGHT * SMALL_BYTES
 # The largest compare-and-set fits in a request, and a request in a frame and in every budget that it passes.
 assert MAX_KEY_BYTES + 2 * MAX_LARGE_VALUE_BYTES < MAX_REQUEST_BYTES < MAX_FRAME_BYTES <= MAX_CONTROL_BYTES
+# A round is short, so a cheap command overtakes expensive ones.
+assert WRITE_QUANTUM <= LIGHT_COST < MAX_FIRST_COST < SCAN_UNITS
 # A light client may have ten small writes outstanding, but never a scan.
 assert 10 * (ENTRY_UNITS + COMMAND_UNITS) <= LIGHT_COST < LIGHT_RENEWAL_COST <= MIN_WRITE_WINDOW < SCAN_UNITS
 # The write window acts first, so the bus and the log reject commands only if an actor is stuck.

@@ -63,9 +63,7 @@ class WriteScheduler:
         elif not self.queued and self._in_flight < self.window.size:
             self._send(token, command, command.cost, now_ms)
         else:
-            lane.queued += 1
-            self.queued[token] = command
-            self._turns.add(token)
+            self._enqueue(token, command)
         return token in self._sent
 
     def is_light_renewal(self, connection: bytes, estimate: Estimate) -> bool:
@@ -102,6 +100,14 @@ class WriteScheduler:
         """Free the window of overdue commands, so that a lost response cannot block the queue forever."""
         for token in [token for token, command in self._sent.items() if command.sent_ms < time_ms]:
             self.remove(token)
+
+    def _enqueue(self, token: int, command: _Command) -> None:
+        lane, cost = command.lane, command.cost
+        lane.queued += 1
+        self.queued[token] = command
+        self._turns.add(token)
+        if lane.queued == 1:  # in advance, because the queue forgets what a lane owes once it is empty
+            self._turns.charge(token, cost if lane.cost > cost else min(cost, limits.MAX_FIRST_COST))
 
     def _unqueue(self, token: int) -> _Command:
         self._turns.discard(token)

@@ -20,6 +20,7 @@ from zraft.flow.costs import (
 from zraft.flow.limits import (
     LIGHT_COST,
     LIGHT_RENEWAL_COST,
+    MAX_FIRST_COST,
     MAX_WRITE_QUEUING_MS,
     MAX_WRITE_WINDOW,
     MIN_WRITE_WINDOW,
@@ -108,7 +109,8 @@ class FairQueue:
             self.send(command, cost, now_ms)
         else:
             self.turns = [turn for turn in self.turns if any(each.lane == turn[0] for each in queued)]
-            self.turns += [[lane, 0]] * all(each != lane for each, _ in self.turns)
+            if all(each != lane for each, _ in self.turns):
+                self.turns.append([lane, cost if before else min(cost, MAX_FIRST_COST)])
         return command.sent_ms is not None
 
     def take_due(self, now_ms):
@@ -129,7 +131,7 @@ def test_the_scheduler_agrees_with_a_reference_model(seed):
     rng, writes, model, samples, expected = Random(seed), WriteScheduler(), FairQueue(10_000), [], []
     writes.window = SimpleNamespace(size=model.size, on_applied=lambda *sample: samples.append(sample))
     costs = [1, 1, LIGHT_COST // 2, LIGHT_COST - 1, LIGHT_COST, LIGHT_RENEWAL_COST]
-    costs += [WRITE_QUANTUM // 2, WRITE_QUANTUM // 2, WRITE_QUANTUM - 1, WRITE_QUANTUM, 3 * WRITE_QUANTUM]
+    costs += [WRITE_QUANTUM, 5_000, 5_000, MAX_FIRST_COST - 1, MAX_FIRST_COST, 3 * MAX_FIRST_COST]
     for token in range(600):
         now_ms, action = token // 8, rng.random()
         if action < (0.55 if token % 100 < 50 else 0.15):
@@ -157,14 +159,23 @@ def test_the_scheduler_agrees_with_a_reference_model(seed):
     assert samples == expected
 
 
-def test_the_first_scan_of_a_connection_goes_in_the_next_round():
-    writes, large = WriteScheduler(), Estimate(2 * WRITE_QUANTUM)
+def order_after_bulk(cost):
+    """Return the tokens in log order. Four lanes have a backlog of large commands, and 100 is a newcomer's."""
+    writes, large = WriteScheduler(), Estimate(2 * MAX_FIRST_COST)
     sent = [token for token in range(100) if writes.add(bytes([token % 4]), token, large, 0)]
-    assert not writes.add(b"scanner", 100, Estimate(SCAN_UNITS), 0)
+    assert not writes.add(b"newcomer", 100, Estimate(cost), 0)
     for token in sent:
         writes.remove(token)
         sent.extend(writes.take_due(0))
-    assert sent.index(100) == 1 + 4
+    return sent
+
+
+def test_a_cheap_command_overtakes_expensive_ones():
+    assert order_after_bulk(LIGHT_COST + 1).index(100) == 1
+
+
+def test_the_first_scan_of_a_connection_waits_for_one_round_at_most():
+    assert 1 < order_after_bulk(SCAN_UNITS).index(100) <= 1 + 4
 
 
 # ---- the window ----------------------------------------------------------------------------------------------------
