@@ -181,7 +181,7 @@ class SimClient:
         core.tick(now)
         for outgoing in core.frames_to_send(now):
             node = self._shared.node_at[outgoing.endpoint]
-            if not self._network.send_client(self.name, node, outgoing.frame, answer=False):
+            if not self._network.send_client(self.name, node, outgoing.frame, is_response=False):
                 core.on_send_failed(outgoing, now)
         wakeup = core.next_wakeup(now)
         time_us = NEVER_US if wakeup is None else max(now_us + 1_000, int(wakeup * 1_000_000) + 1)

@@ -197,7 +197,7 @@ class SimCluster:
         return self.network.send_peer(sender, receiver, frame, bulky)
 
     def _from_frontend(self, sender: str, connection: bytes, frame: bytes) -> bool:
-        return self.network.send_client(sender, connection.decode(), frame, answer=True)
+        return self.network.send_client(sender, connection.decode(), frame, is_response=True)
 
     # --- called by processes
 

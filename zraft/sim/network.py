@@ -160,14 +160,14 @@ class SimNetwork:
     def _arrive_at_peer(self, receiver: str, frame: bytes) -> None:
         self.deliver(receiver, "transport", "peers", frame)
 
-    def send_client(self, sender: str, receiver: str, frame: bytes, answer: bool) -> bool:
-        """Send a frame from a client to a node, or back (`answer`). Return False if there is no connection."""
+    def send_client(self, sender: str, receiver: str, frame: bytes, is_response: bool) -> bool:
+        """Send a frame from a client to a node, or back (`is_response`). Return False if there is no connection."""
         pair = (sender, receiver)
         if pair in self.cut:
             return False
         arrival_us = max(self._latest.get(pair, 0) + 1, self._scheduler.now_us + self._draw_delay_us())
         self._latest[pair] = arrival_us
-        self._scheduler.at(arrival_us, self._arrive_on_connection, sender, receiver, frame, answer)
+        self._scheduler.at(arrival_us, self._arrive_on_connection, sender, receiver, frame, is_response)
         return True
 
     def _arrive_on_connection(self, sender: str, receiver: str, frame: bytes, is_response: bool) -> None:

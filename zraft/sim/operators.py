@@ -69,7 +69,7 @@ class SimOperator:
         frame = pack_requests([(self._requests, RequestKind.MEMBERS, pending.change.body)])
         if at_once:
             self._network.deliver(node, "frontend", "clients", (self.name.encode(), frame))
-        elif not self._network.send_client(self.name, node, frame, answer=False):
+        elif not self._network.send_client(self.name, node, frame, is_response=False):
             del self._pending[self._requests]
             self._try_elsewhere(pending, "")
             return

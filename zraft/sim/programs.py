@@ -88,7 +88,9 @@ class SimSockets:
 
     def send(self, core: ClientCore, outgoing: Outgoing, now: float) -> None:
         """Send a frame, or tell the core that there is no connection."""
-        if not self._network.send_client(self._name, self._node_at[outgoing.endpoint], outgoing.frame, answer=False):
+        if not self._network.send_client(
+            self._name, self._node_at[outgoing.endpoint], outgoing.frame, is_response=False
+        ):
             core.on_send_failed(outgoing, now)
 
     def close(self) -> None:

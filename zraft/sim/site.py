@@ -158,7 +158,7 @@ class Site:
             return receiver is not None and self.network.send_peer(name, receiver, frame, bulky)
 
         def to_client(connection: bytes, frame: bytes) -> bool:
-            return self.network.send_client(name, connection.decode(), frame, answer=True)
+            return self.network.send_client(name, connection.decode(), frame, is_response=True)
 
         peers = SimPort(to_peer, PEER_INBOX)
         parts = NodeParts(

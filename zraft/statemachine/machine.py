@@ -37,7 +37,7 @@ from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.statemachine.history import History, WatchResult
 from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
-from zraft.statemachine.sessions import Answers, Session, Sessions
+from zraft.statemachine.sessions import Results, Session, Sessions
 from zraft.statemachine.set_groups import take_sets
 from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
@@ -171,12 +171,12 @@ class StateMachine:
         if session is None or (permissions is not None and session.owner != permissions.name):
             self._advance(index, now_ms, command_bytes=len(data))
             return _SESSION_UNKNOWN
-        if op == _CLOSE_SESSION and not arguments and number > session.acknowledged and number not in session.answers:
+        if op == _CLOSE_SESSION and not arguments and number > session.acknowledged and number not in session.results:
             self._advance(index, now_ms)  # first, because it can fail
             self._sessions.close(session_id)
             return _CLOSED
         writes = WriteSet(self._store, index, now_ms, permissions)
-        new_results: Answers = {}
+        new_results: Results = {}
         if op == _BATCH:
             (commands,) = arguments
             count = len(commands)
@@ -355,7 +355,7 @@ class StateMachine:
         acknowledged: int,
         commands: Sequence[Command],
         writes: WriteSet,
-        new_results: Answers,
+        new_results: Results,
     ) -> tuple[WriteSet, bytes]:
         """Execute a batch and return its write set and encoded result. `writes` must not contain any commands yet."""
         results = _execute_sets(session, first, commands, writes, new_results)
@@ -379,13 +379,13 @@ class StateMachine:
         op: int,
         arguments: Arguments,
         writes: WriteSet,
-        new_results: Answers,
+        new_results: Results,
     ) -> bytes:
         """Return the cached result of a command, or execute it if it is new.
 
         Execution only stages changes in `writes` and adds the result to `new_results`, which may hold up to `max_new`.
         """
-        result = session.answers.get(number)
+        result = session.results.get(number)
         if result is not None:
             return result
         if number <= session.acknowledged:
@@ -426,7 +426,7 @@ class StateMachine:
 
 
 def _execute_sets(
-    session: Session, first: int, commands: Sequence[Command], writes: WriteSet, new_results: Answers
+    session: Session, first: int, commands: Sequence[Command], writes: WriteSet, new_results: Results
 ) -> Sequence[bytes] | None:
     """Execute the common kind of batch, new and valid SETs only, in one pass. Returns None for any other batch.
 

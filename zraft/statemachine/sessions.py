@@ -25,7 +25,7 @@ _ROW_OVERHEAD_BYTES = 40
 _RESULT_OVERHEAD_BYTES = 100
 _MAX_SET_RESULT_BYTES = 11
 
-Answers = dict[int, bytes]
+Results = dict[int, bytes]
 """Encoded command results by sequence number."""
 
 _SUM_MASK = (1 << 64) - 1
@@ -39,7 +39,7 @@ class Session:
     - `session_id`: see `Contents.last_id`;
     - `owner`: the name of the restricted client that opened it, or "";
     - `acknowledged`: the client has received all results up to this sequence number;
-    - `answers`: the cached results above `acknowledged`;
+    - `results`: the cached results above `acknowledged`;
     - `size_bytes`: the memory of those results;
     - `last_used_index`, `last_used_ms`: the index and log time of the last entry that used the session.
     """
@@ -47,7 +47,7 @@ class Session:
     __slots__ = (
         "_digest",
         "acknowledged",
-        "answers",
+        "results",
         "last_used_index",
         "last_used_ms",
         "owner",
@@ -59,7 +59,7 @@ class Session:
         self.session_id = session_id
         self.owner = owner
         self.acknowledged = 0
-        self.answers: Answers = {}
+        self.results: Results = {}
         self.size_bytes = 0
         self.last_used_index = index
         self.last_used_ms = now_ms
@@ -67,17 +67,17 @@ class Session:
 
     def free_result_slots(self, acknowledged: int, wanted: int) -> int:
         """Return the room for `wanted` new results in the cache, after dropping those up to `acknowledged`."""
-        if len(self.answers) + wanted <= MAX_CACHED_RESULTS:
+        if len(self.results) + wanted <= MAX_CACHED_RESULTS:
             return wanted
-        return MAX_CACHED_RESULTS - sum(number > acknowledged for number in self.answers)
+        return MAX_CACHED_RESULTS - sum(number > acknowledged for number in self.results)
 
     def cached_bytes(self, acknowledged: int) -> int:
         """Return the total size of the cached results above `acknowledged`."""
-        return sum([len(result) for number, result in self.answers.items() if number > acknowledged])
+        return sum([len(result) for number, result in self.results.items() if number > acknowledged])
 
     def expects(self, first: int, count: int) -> bool:
         """Whether the `count` commands numbered from `first` are all new and the cache has room for their results."""
-        results = self.answers
+        results = self.results
         return (
             first > self.acknowledged
             and len(results) + count <= MAX_CACHED_RESULTS
@@ -86,7 +86,7 @@ class Session:
 
     def copy(self) -> Session:
         session = copy(self)
-        session.answers = dict(self.answers)
+        session.results = dict(self.results)
         return session
 
     def digest(self) -> int:
@@ -95,8 +95,8 @@ class Session:
             hasher = blake2b(
                 _DIGEST_HEAD(self.session_id, self.acknowledged, self.last_used_index, self.last_used_ms), digest_size=8
             )
-            for number in sorted(self.answers):
-                result = self.answers[number]
+            for number in sorted(self.results):
+                result = self.results[number]
                 hasher.update(_DIGEST_RESULT(number, len(result)) + result)
             if self.owner:
                 hasher.update(self.owner.encode())
@@ -151,7 +151,7 @@ class Sessions:
         if self._frozen is not None:
             self._frozen.keep(session)
 
-    def use(self, session: Session, index: int, now_ms: int, acknowledged: int, new_results: Answers) -> None:
+    def use(self, session: Session, index: int, now_ms: int, acknowledged: int, new_results: Results) -> None:
         """Mark the session as used by entry `index`, drop its acknowledged results, and cache `new_results`.
 
         A delayed retry may carry an outdated `acknowledged`, so the session's own value never decreases.
@@ -160,7 +160,7 @@ class Sessions:
         session.last_used_index = index
         session.last_used_ms = now_ms
         session._digest = None
-        results, before, size_bytes = session.answers, session.acknowledged, session.size_bytes
+        results, before, size_bytes = session.results, session.acknowledged, session.size_bytes
         if acknowledged > before:
             session.acknowledged = acknowledged
             if acknowledged - before < len(results):
@@ -233,7 +233,7 @@ class Sessions:
         """Add a session. Those of a snapshot must be loaded least recently used first."""
         self._by_use[session.session_id] = session
         self._count_by_owner[session.owner] += 1
-        session.size_bytes = sum(map(len, session.answers.values())) + _RESULT_OVERHEAD_BYTES * len(session.answers)
+        session.size_bytes = sum(map(len, session.results.values())) + _RESULT_OVERHEAD_BYTES * len(session.results)
         self.cached_bytes += session.size_bytes
 
     def discard(self, count: int) -> int:
@@ -241,7 +241,7 @@ class Sessions:
         freed = 0
         while self._by_use and freed < count:
             _, session = self._by_use.popitem()
-            freed += 1 + len(session.answers)
+            freed += 1 + len(session.results)
         return freed
 
 
@@ -301,7 +301,7 @@ class FrozenSessions:
     def _all_rows(self) -> Generator[SessionRow | ResultRow, None, None]:
         for session_id in self._ids:
             session = self._kept.pop(session_id, None) or self._by_use[session_id]
-            results = sorted(session.answers.items())
+            results = sorted(session.results.items())
             self._bound = session_id + 1
             self.digest_sum = (self.digest_sum + session.digest()) & _SUM_MASK
             row = session_id, session.acknowledged, session.last_used_index, session.last_used_ms

@@ -41,7 +41,7 @@ def take_sets(store: Store, sessions: Sessions, now_ms: int, commands: Sequence[
         session = sessions.find(session_id, now_ms)
         if op != _SET or session is None or session_id in group:
             break
-        if number <= session.acknowledged or number in session.answers or len(session.answers) >= MAX_CACHED_RESULTS:
+        if number <= session.acknowledged or number in session.results or len(session.results) >= MAX_CACHED_RESULTS:
             break
         key, value = arguments
         used_bytes += KEY_BYTES + len(data)

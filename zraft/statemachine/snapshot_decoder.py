@@ -48,11 +48,8 @@ from zraft.statemachine.snapshot_encoder import (
     LEVEL_2_FORMAT,
     SESSIONS,
     STATE_FORMAT,
-    StateEncoder,
 )
 from zraft.statemachine.store import Store
-
-__all__ = ["StateEncoder", "StateDecoder", "SnapshotError"]
 
 _ORDER = (HEAD, KEYS, SESSIONS, LEASES, HISTORY, END)
 _HEAD_NUMBERS = ("last_applied", "log_time_ms", "revision", "key count", "session count", "history start")
@@ -291,13 +288,13 @@ class StateDecoder:
         if not self._sessions:
             raise SnapshotError("a cached result has no session")
         session = self._sessions[-1]
-        after = next(reversed(session.answers)) if session.answers else session.acknowledged
+        after = next(reversed(session.results)) if session.results else session.acknowledged
         _check_integer("sequence number", number, after + 1, MAX_INTEGER)
         if type(result) is not bytes:
             raise SnapshotError("a cached result must be bytes")
-        if len(session.answers) == MAX_CACHED_RESULTS:
+        if len(session.results) == MAX_CACHED_RESULTS:
             raise SnapshotError(f"session {session.session_id} has more than {MAX_CACHED_RESULTS} cached results")
-        session.answers[number] = result
+        session.results[number] = result
 
     def _load_history(self, values: list[Any]) -> None:
         for row in _rows_of(values, "changes"):

@@ -57,7 +57,7 @@ class ScriptedClient:
         now, node_at = self._now(), self._cluster.shared.node_at
         self._core.tick(now)
         for outgoing in self._core.frames_to_send(now):
-            self._cluster.network.send_client("asker", node_at[outgoing.endpoint], outgoing.frame, answer=False)
+            self._cluster.network.send_client("asker", node_at[outgoing.endpoint], outgoing.frame, is_response=False)
         wakeup = self._core.next_wakeup(now)
         if wakeup is not None:
             self._cluster.scheduler.at(int(max(wakeup, now + 0.001) * 1_000_000) + 1, self._run, None)

@@ -62,9 +62,9 @@ class Costs:
                     self.counts["heartbeats for reads"] += 1
             return send_peer(network, sender, receiver, frame, bulky)
 
-        def count_client(network: SimNetwork, sender: str, receiver: str, frame: bytes, answer: bool) -> bool:
-            self.counts["frames to clients" if answer else "frames from clients"] += 1
-            return send_client(network, sender, receiver, frame, answer)
+        def count_client(network: SimNetwork, sender: str, receiver: str, frame: bytes, is_response: bool) -> bool:
+            self.counts["frames to clients" if is_response else "frames from clients"] += 1
+            return send_client(network, sender, receiver, frame, is_response)
 
         def count_sync(disk: SimDisk, handle: int) -> None:
             self.counts["syncs"] += 1

@@ -77,7 +77,7 @@ class VirtualNode:
         if error := program.task.result():
             raise error
 
-    def send_client(self, name, node, frame, answer):
+    def send_client(self, name, node, frame, is_response):
         if not self.is_down:
             self._scheduler.at(self._scheduler.now_us + LATENCY_US, self._serve, frame)
         return True

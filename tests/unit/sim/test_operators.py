@@ -34,9 +34,9 @@ class World:
         network = SimpleNamespace(machines=dict.fromkeys(names), send_client=self.send_client)
         self.operator = SimOperator(self.shared, network, "a1")
 
-    def send_client(self, sender, receiver, frame, answer):
+    def send_client(self, sender, receiver, frame, is_response):
         [(request, kind, body)] = unpack_requests(frame)
-        assert (sender, kind, body, answer) == ("a1", RequestKind.MEMBERS, BODY, False)
+        assert (sender, kind, body, is_response) == ("a1", RequestKind.MEMBERS, BODY, False)
         if self.reachable:
             self.attempts.append((receiver, request))
         return self.reachable

@@ -91,7 +91,7 @@ def test_batch_executes_only_the_commands_that_fit_the_result_cache(room, last, 
         pair.send(session, number, 0, [(Op.DELETE, b"absent")] * min(64, first - number))
     commands = [*((Op.SET, b"k %d" % at, b"v") for at in range(3)), last]
     pair.send(session, first, 0, commands)
-    assert len(pair.batched.machine._sessions.find(session, 0).answers) == min(limit, first + 3)
+    assert len(pair.batched.machine._sessions.find(session, 0).results) == min(limit, first + 3)
     assert (ResultCode.TOO_MANY_UNANSWERED in pair.codes) == (room < 4)
     # The remaining commands execute once the client has acknowledged enough results.
     pair.send(session, first, 4 - room, commands)

@@ -22,21 +22,21 @@ class Expected:
     index: int
     used_ms: int
     acknowledged: int = 0
-    answers: dict = field(default_factory=dict)
+    results: dict = field(default_factory=dict)
 
     @property
     def size(self):
-        return sum(100 + len(answer) for answer in self.answers.values())
+        return sum(100 + len(answer) for answer in self.results.values())
 
     @property
     def digest(self):
-        answers = b"".join(pack("<QI", number, len(each)) + each for number, each in sorted(self.answers.items()))
-        data = pack("<4Q", self.id, self.acknowledged, self.index, self.used_ms) + answers + self.owner.encode()
+        results = b"".join(pack("<QI", number, len(each)) + each for number, each in sorted(self.results.items()))
+        data = pack("<4Q", self.id, self.acknowledged, self.index, self.used_ms) + results + self.owner.encode()
         return int.from_bytes(blake2b(data, digest_size=8).digest(), "little")
 
     def rows(self):
         head = (self.id, self.acknowledged, self.index, self.used_ms, *[self.owner] * bool(self.owner))
-        return [head, *sorted(self.answers.items())]
+        return [head, *sorted(self.results.items())]
 
     def is_expired(self, now_ms):
         return now_ms - self.used_ms >= SESSION_TIMEOUT_MS
@@ -57,11 +57,11 @@ class Model:
             del self.all[owners.index(max(sorted(owners, reverse=True), key=owners.count))]
         self.all.append(session)
 
-    def use(self, session, index, now_ms, acknowledged, answers):
+    def use(self, session, index, now_ms, acknowledged, results):
         self.all.remove(session)
         self.all.append(session)
         session.index, session.used_ms, session.acknowledged = index, now_ms, max(acknowledged, session.acknowledged)
-        session.answers = {n: each for n, each in session.answers.items() if n > session.acknowledged} | answers
+        session.results = {n: each for n, each in session.results.items() if n > session.acknowledged} | results
         if self.max_bytes and self.size() > self.max_bytes:
             target = 3 * self.max_bytes // 4
             large = [each for each in self.all[:-1] if each.size * len(self.all) > target]
@@ -99,16 +99,16 @@ def test_the_table_and_its_snapshots_agree_with_a_reference_model(monkeypatch, l
         else:
             acknowledged = max(0, expected.acknowledged + rng.choice([-1, 0, 0, 0, 0, 1, 1, 2, 4]))
             first, count = expected.acknowledged + rng.randrange(7), rng.randint(1, 3)
-            kept = [answer for number, answer in expected.answers.items() if number > acknowledged]
+            kept = [answer for number, answer in expected.results.items() if number > acknowledged]
             assert session.cached_bytes(acknowledged) == sum(map(len, kept))
             assert min(count, session.free_result_slots(acknowledged, count)) == min(count, MAX_RESULTS - len(kept))
-            new = [n for n in range(first, first + count) if n > expected.acknowledged and n not in expected.answers]
-            assert session.expects(first, count) == (len(new) == count <= MAX_RESULTS - len(expected.answers))
+            new = [n for n in range(first, first + count) if n > expected.acknowledged and n not in expected.results]
+            assert session.expects(first, count) == (len(new) == count <= MAX_RESULTS - len(expected.results))
             new = [number for number in new if number > acknowledged][: MAX_RESULTS - len(kept)]
-            answers = {number: bytes(rng.choice([0, 0, 0, 1, 100])) for number in new}
+            results = {number: bytes(rng.choice([0, 0, 0, 1, 100])) for number in new}
             table.keep(session)
-            table.use(session, index, now_ms, acknowledged, answers)
-            model.use(expected, index, now_ms, acknowledged, answers)
+            table.use(session, index, now_ms, acknowledged, results)
+            model.use(expected, index, now_ms, acknowledged, results)
         table.expire(now_ms, level)
         model.expire(now_ms, level)
         assert (len(table), table.cached_bytes) == (len(model.all), model.size())
@@ -151,7 +151,7 @@ def test_eviction_frees_a_quarter_of_the_cache_and_spares_small_sessions(sizes, 
 
 def test_a_loaded_session_uses_as_much_memory_as_before():
     session, loaded = sessions.Session(1, 1, 5), Sessions()
-    session.answers = {1: bytes(33), 2: bytes(7), 3: b""}
+    session.results = {1: bytes(33), 2: bytes(7), 3: b""}
     loaded.load(session)
     assert (session.size_bytes, loaded.cached_bytes) == (340, 340)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from zraft.messages import ReadSnapshot, WriteSnapshot
-from zraft.statemachine.snapshot_decoder import StateDecoder, StateEncoder
+from zraft.statemachine.snapshot_decoder import StateDecoder
+from zraft.statemachine.snapshot_encoder import StateEncoder
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 PIECE_BYTES = 128 * 1024

@@ -12,7 +12,7 @@ import yaml
 from zraft.auth.redaction import redact
 
 MAX_VALUES = 10_000
-MAX_DIGITS = 100  # Python refuses to parse or print integers with thousands of digits
+MAX_DIGITS = 100  # Python does not parse or print integers with thousands of digits
 
 _ENCODINGS = (
     (codecs.BOM_UTF8, "utf-8-sig"),

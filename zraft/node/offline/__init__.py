@@ -1,7 +1,7 @@
 """Offline disaster recovery: creates a new cluster from a backup or from one surviving node.
 
 Both procedures write a snapshot that lists the new members, and an empty log. Existing data is kept. An incomplete
-restore leaves the marker file `restore.unfinished`, and a node refuses to start on it. An incomplete recovery is
+restore leaves the marker file `restore.unfinished`, and a node does not start on it. An incomplete recovery is
 completed or undone by `settle`.
 """
 

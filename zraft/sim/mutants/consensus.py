@@ -25,7 +25,7 @@ from zraft.raft.raft import Raft
 from zraft.raft.read_index import ReadIndex
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.sessions import Answers, Session, Sessions
+from zraft.statemachine.sessions import Results, Session, Sessions
 from zraft.storage.kill_points import KillPointDisk
 
 # --- committing and reading
@@ -252,7 +252,7 @@ def _no_pre_vote(original: Any, self: Raft) -> None:
 @mutant("answers-forgotten", "exactly-once")
 @instead_of(Sessions, "use")
 def _answers_forgotten(
-    original: Any, self: Sessions, session: Session, index: int, now_ms: int, acknowledged: int, new_answers: Answers
+    original: Any, self: Sessions, session: Session, index: int, now_ms: int, acknowledged: int, new_results: Results
 ) -> None:
     """Caches no responses, so a retried request is executed again."""
     original(self, session, index, now_ms, acknowledged, {})
@@ -261,11 +261,11 @@ def _answers_forgotten(
 @mutant("last-answer-only", "exactly-once")
 @instead_of(Sessions, "use")
 def _last_answer_only(
-    original: Any, self: Sessions, session: Session, index: int, now_ms: int, acknowledged: int, new_answers: Answers
+    original: Any, self: Sessions, session: Session, index: int, now_ms: int, acknowledged: int, new_results: Results
 ) -> None:
     """Caches only the last response of each session."""
-    session.answers.clear()
-    original(self, session, index, now_ms, acknowledged, dict([max(new_answers.items())]) if new_answers else {})
+    session.results.clear()
+    original(self, session, index, now_ms, acknowledged, dict([max(new_results.items())]) if new_results else {})
 
 
 @mutant("expiry-by-use", "expiry-follows-the-log")
