@@ -20,15 +20,14 @@ _NO_SHARE = _Share()
 class PendingLimit:
     """The number and size of pending requests, in total and by connection."""
 
-    def __init__(self, max_count: int, max_bytes: int, max_per_connection: int | None = None) -> None:
+    def __init__(self, max_count: int, max_bytes: int) -> None:
         self._max_count, self._max_bytes = max_count, max_bytes
-        self._max_per_connection = max_per_connection or max_count
         self.count = self.size_bytes = 0
         self.by_connection: dict[bytes, _Share] = {}
 
     def has_room(self, connection: bytes, size: int) -> bool:
         share = self.by_connection.get(connection, _NO_SHARE)
-        if share.count >= min(self._max_per_connection, limits.SHARE_OF_FREE * (self._max_count - self.count)):
+        if share.count >= limits.SHARE_OF_FREE * (self._max_count - self.count):
             return False
         free_bytes = self._max_bytes - self.size_bytes
         return size <= limits.SMALL_BYTES or share.size_bytes < limits.SHARE_OF_FREE * free_bytes

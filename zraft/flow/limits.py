@@ -34,7 +34,6 @@ MAX_REQUEST_BYTES = 3_200_000  # a larger one is INVALID
 MAX_PENDING, MAX_PENDING_BYTES = 100_000, 64 * MIB
 MAX_WATCHES, MAX_WATCHES_BYTES = 62_500, 64 * MIB
 MAX_CONTROL, MAX_CONTROL_BYTES = 10_000, 8 * MIB
-MAX_PENDING_PER_CONNECTION = 2 * MAX_IN_FLIGHT  # allows for retries; it does not apply to watches and control requests
 SHARE_OF_FREE = 4
 """A connection may hold this many times what is still free. One connection can thus use 80% of a limit, several
 converge on equal shares, and some room remains for a newcomer."""
@@ -82,7 +81,7 @@ MAX_UNSENT_PER_CONNECTION = 32 * MIB
 # Each command is within its window of the acknowledgment that it carries, so no reordering overflows the node's cache.
 assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_CACHED_RESULTS
 # One well-behaved client is neither rejected nor disconnected.
-assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_PENDING_PER_CONNECTION < MAX_PENDING
+assert 2 * (MAX_IN_FLIGHT + RENEWAL_RESERVE) < MAX_PENDING * SHARE_OF_FREE // (SHARE_OF_FREE + 1)  # with its retries
 assert min(MAX_PENDING_BYTES, MAX_UNREAD_BYTES) > MAX_IN_FLIGHT_BYTES + MAX_REQUEST_BYTES + MAX_IN_FLIGHT * SMALL_BYTES
 # The largest compare-and-set fits in a request, and a request in a frame and in every budget that it passes.
 assert MAX_KEY_BYTES + 2 * MAX_LARGE_VALUE_BYTES < MAX_REQUEST_BYTES < MAX_FRAME_BYTES <= MAX_CONTROL_BYTES

@@ -132,11 +132,10 @@ def test_a_restart_empties_the_window_and_the_queue(scene, actor):
     ("limit", "value", "kind", "body"),
     [
         ("MAX_PENDING", 10, READ, b""),
-        ("MAX_PENDING_PER_CONNECTION", 8, READ, b""),
         ("MAX_PENDING_BYTES", 20_000, WRITE, bytes(2000)),
         ("MAX_WATCHES", 10, WATCH, b""),
     ],
-    ids=["requests", "per connection", "bytes", "watches"],
+    ids=["requests", "bytes", "watches"],
 )
 def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, body):
     monkeypatch.setattr(limits, limit, value)
@@ -146,6 +145,15 @@ def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, 
     assert scene.answers() == [(8, BUSY, OVERLOADED), (9, BUSY, OVERLOADED)]
     assert scene.actor.status()["refusals"]["overload"] == 2
     assert scene.ask((1, kind, body), client=B)
+
+
+def test_large_requests_of_many_connections_do_not_lock_out_small_ones(monkeypatch):
+    monkeypatch.setattr(limits, "MAX_PENDING_BYTES", 10 * len(LARGE))
+    scene = Scene()
+    for number in range(10):
+        flood(scene, [LARGE], client=bytes([number]))
+    scene.ask((1, WRITE, write(limits.SMALL_BYTES)), (2, WRITE, SMALL))
+    assert scene.answers() == [(1, BUSY, OVERLOADED)]
 
 
 def test_a_full_node_admits_watches_administration_and_a_bounded_number_of_renewals(monkeypatch):

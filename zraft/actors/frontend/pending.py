@@ -37,9 +37,7 @@ class PendingRequests:
         self.last_token = incarnation << 40
         self.by_token: dict[int, Request] = {}
         self.limits = {
-            LimitClass.DATA: PendingLimit(
-                limits.MAX_PENDING, limits.MAX_PENDING_BYTES, limits.MAX_PENDING_PER_CONNECTION
-            ),
+            LimitClass.DATA: PendingLimit(limits.MAX_PENDING, limits.MAX_PENDING_BYTES),
             LimitClass.WATCH: PendingLimit(limits.MAX_WATCHES, limits.MAX_WATCHES_BYTES),
             LimitClass.CONTROL: PendingLimit(limits.MAX_CONTROL, limits.MAX_CONTROL_BYTES),
         }
