@@ -61,21 +61,14 @@ class EncodedRun(NamedTuple):
     has_config: bool
 
 
-class OutboundBody(NamedTuple):
-    """An encoded message for a peer."""
+OutboundBody = tuple[str, int, bytes]
+"""(peer, store id, encoded message). Store id 0 addresses the peer's data directory in the active configuration.
 
-    peer: str
-    store_id: int  # 0 addresses the peer's data directory in the active configuration
-    body: bytes
+Like InboundFrame, it is a plain tuple because every write needs several, which as records measurably slowed it down.
+"""
 
-
-class InboundFrame(NamedTuple):
-    """The encoded messages of one frame from a peer."""
-
-    peer: str
-    store_id: int
-    meant_for: int  # the store id that the peer expects of this node, or 0
-    bodies: tuple[bytes, ...]
+InboundFrame = tuple[str, int, int, tuple[bytes, ...]]
+"""(peer, its store id, the store id that it expects of this node or 0, encoded messages) of one frame."""
 
 
 class Peer(NamedTuple):

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from zraft.actors.frontend import deferred
+from zraft.actors.frontend import actor, deferred
 from zraft.actors.frontend.actor import Frontend
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
@@ -18,14 +18,15 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.thorough)])
 def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
-    rng, kinds, gather = Random(1), set(), Frontend.gather
+    rng, kinds, resume = Random(1), set(), Frontend.resume
 
     def record(frontend, token):
         kinds.add(frontend.pending.by_token[token].kind)
-        gather(frontend, token)
+        resume(frontend, token)
 
-    monkeypatch.setattr(Frontend, "gather", record)
-    monkeypatch.setattr(deferred, "limits", SimpleNamespace(**vars(limits) | {"SMALL_BYTES": 0}))
+    monkeypatch.setattr(Frontend, "resume", record)
+    for module in (actor, deferred):
+        monkeypatch.setattr(module, "limits", SimpleNamespace(**vars(limits) | {"SMALL_BYTES": 0}))
     monkeypatch.setattr(UnsentLimit, "has_room", lambda *_: rng.random() < 0.3)
     for seed in seeds:
         result = run(SimPlan(seed, faults_ms=5_000), time.monotonic)

@@ -17,7 +17,7 @@ ACTORS = "log_writer|snapshot_writer|applier|election_timer|transport|consensus|
 ACTORS += "|authenticator"
 NODES = "Candidate|Voter|Leader|Follower"
 PROGRAM = "the program"
-PARTS = "Entry LogPosition TermAndVote EncodedRun OutboundBody InboundFrame Peer Quota ClientRights Timestamp"
+PARTS = "Entry LogPosition TermAndVote EncodedRun Peer Quota ClientRights Timestamp"
 """The records that travel only inside messages."""
 
 

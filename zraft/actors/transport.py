@@ -150,7 +150,7 @@ class Transport(Actor):
                 self.frames_from[frame.sender] += 1
             bodies = self.receive_part(frame) if frame.part else frame.bodies
             if bodies:
-                self.inbound.append(InboundFrame(frame.sender, frame.store_id, frame.receiver_store_id, bodies))
+                self.inbound.append((frame.sender, frame.store_id, frame.receiver_store_id, bodies))
 
     def receive_part(self, frame: PeerFrame) -> tuple[bytes, ...]:
         """Handle a part of a large message, or its acknowledgment. Return the message once it is complete."""

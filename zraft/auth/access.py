@@ -89,7 +89,7 @@ class Access:
             if client.role < required:
                 if kind is not RequestKind.CLUSTER:
                     denials.append((request_id, ResponseStatus.FORBIDDEN, _denial(client, required)))
-            elif body.startswith(MARKER) and kind is not RequestKind.CLUSTER:
+            elif body[:2] == MARKER and kind is not RequestKind.CLUSTER:
                 denials.append((request_id, ResponseStatus.INVALID, FORGED_HEADER.encode()))
             elif permissions is None:
                 allowed.append((request_id, number, body))
@@ -124,7 +124,7 @@ class Access:
         permissions = self.restricted.get(key_of(connection))
         if permissions is None or kind.effect not in _WITH_HEADER or not may_contain_denial(body):
             return status, body
-        denials, is_whole = denials_in(status, body, kind.effect is Effect.WRITE)
+        denials, is_whole = denials_in(status, body, kind.is_write)
         for denial in denials:
             self._logs[permissions.name].add(now_ms, address_of(connection), permissions.name, denial)
         return (ResponseStatus.FORBIDDEN, denials[0].encode()) if is_whole else (status, body)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from zraft.bus.actor import Actor, ActorKilled
 from zraft.errors import DataDamaged, DataLost, NodeMustStop, StorageError
 from zraft.messages import ActorDied, ActorRestarted, BusMessage
+from zraft.protocol.wire.values import new_tuple
 
 MAX_BATCH = 256
 """The maximum number of messages or frames that an actor handles before sending its output."""
@@ -63,7 +64,7 @@ class Incarnation:
         """Queue a message for the incarnation of `to` that this actor knows. This is a kill point."""
         if self.kill_points_left is not None:  # saves a call for every message
             self.kill_point()
-        self.push(to, Envelope(self.name, self.incarnation, self.neighbours.get(to, 0), message))
+        self.push(to, new_tuple(Envelope, (self.name, self.incarnation, self.neighbours.get(to, 0), message)))
 
     def deliver(self, actor: Actor, envelope: Envelope) -> None:
         """Give a message to `actor`, unless it is from, or to, an older incarnation."""

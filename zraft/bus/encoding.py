@@ -11,7 +11,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 from zraft.bus.delivery import Envelope
 from zraft.messages import BUS_MESSAGES, BusMessage
-from zraft.protocol.wire.values import new_tuple, pack_value, unpackb
+from zraft.protocol.wire.values import Packer, new_tuple, unpackb
 
 Rebuild = Callable[[Any], Any]
 
@@ -49,7 +49,7 @@ _REBUILDERS = [_record_rebuilder(cls) for cls in BUS_MESSAGES]
 
 
 def pack_bus(sender: str, incarnation: int, to_incarnation: int, message: BusMessage) -> bytes:
-    return pack_value((sender, incarnation, to_incarnation, _TAGS[type(message)], message))
+    return Packer().pack((sender, incarnation, to_incarnation, _TAGS[type(message)], message))
 
 
 def unpack_bus(frame: bytes) -> Envelope:

@@ -2,19 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from zraft.flow import limits
-
-
-@dataclass(slots=True)
-class _Share:
-    count: int = 0
-    size_bytes: int = 0
-
-
-_NO_SHARE = _Share()
 
 
 class PendingLimit:
@@ -23,23 +13,23 @@ class PendingLimit:
     def __init__(self, max_count: int, max_bytes: int) -> None:
         self._max_count, self._max_bytes = max_count, max_bytes
         self.count = self.size_bytes = 0
-        self.by_connection: dict[bytes, _Share] = {}
+        self.by_connection: dict[bytes, tuple[int, int]] = {}  # (count, bytes)
 
     def has_room(self, connection: bytes, size: int) -> bool:
-        share = self.by_connection.get(connection, _NO_SHARE)
-        if share.count >= limits.SHARE_OF_FREE * (self._max_count - self.count):
+        held, held_bytes = self.by_connection.get(connection, (0, 0))
+        if held >= limits.SHARE_OF_FREE * (self._max_count - self.count):
             return False
         free_bytes = self._max_bytes - self.size_bytes
-        return size <= limits.SMALL_BYTES or share.size_bytes < limits.SHARE_OF_FREE * free_bytes
+        return size <= limits.SMALL_BYTES or held_bytes < limits.SHARE_OF_FREE * free_bytes
 
     def change(self, connection: bytes, count: int, size: int) -> None:
         """Add requests, or remove them if `count` and `size` are negative."""
         self.count += count
         self.size_bytes += size
-        share = self.by_connection.get(connection) or self.by_connection.setdefault(connection, _Share())
-        share.count += count
-        share.size_bytes += size
-        if not share.count:
+        held, held_bytes = self.by_connection.get(connection, (0, 0))
+        if held + count:
+            self.by_connection[connection] = held + count, held_bytes + size
+        else:
             del self.by_connection[connection]
 
 

@@ -7,9 +7,10 @@ scale from measured latencies.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from itertools import starmap
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 from zraft.protocol.codec import SET_START, Op, unpack_fields
 from zraft.protocol.permissions import split_header
@@ -32,7 +33,8 @@ SCAN_UNITS = 100_000
 _op = itemgetter(0)
 
 
-class Estimate(NamedTuple):
+@dataclass(slots=True)
+class Estimate:
     """What the frontend needs to know about a command or batch, from decoding it once."""
 
     cost: int

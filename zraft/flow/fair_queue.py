@@ -11,12 +11,13 @@ from collections.abc import Callable, Hashable
 from zlib import crc32
 
 _SERIAL_BITS = 50
+_SERIAL_MASK = (1 << _SERIAL_BITS) - 1
 _LANES = 1 << 64 - _SERIAL_BITS
 
 
 def next_token(previous: int, connection: bytes) -> int:
     """Return the token that identifies a connection's request between the actors of a node."""
-    return crc32(connection) % _LANES << _SERIAL_BITS | (previous + 1) & (1 << _SERIAL_BITS) - 1
+    return crc32(connection) % _LANES << _SERIAL_BITS | (previous + 1) & _SERIAL_MASK
 
 
 def lane_of(token: int) -> int:

@@ -45,6 +45,7 @@ class WriteScheduler:
         self._turns = FairQueue(limits.WRITE_QUANTUM, lambda token: queued[token].lane)
         self._sent: dict[int, _Command] = {}
         self._in_flight = 0
+        self._last_sample: tuple[int, ...] = ()
         self._lanes: dict[tuple[bytes, bool], _Lane] = {}
 
     @property
@@ -55,7 +56,7 @@ class WriteScheduler:
     def add(self, connection: bytes, token: int, estimate: Estimate, now_ms: int) -> bool:
         """Return True if a command may be sent now. Otherwise queue it for `take_due`."""
         key = connection, estimate.is_renewal
-        lane = self._lanes.get(key) or self._lanes.setdefault(key, _Lane(*key))
+        lane = self._lanes.get(key) or self._lanes.setdefault(key, _Lane(connection, estimate.is_renewal))
         lane.cost += estimate.cost
         command = _Command(lane, estimate.cost)
         if not lane.queued and lane.cost <= (limits.LIGHT_RENEWAL_COST if lane.is_renewal else limits.LIGHT_COST):
@@ -86,7 +87,10 @@ class WriteScheduler:
             command = self._sent.pop(token)
             self._in_flight -= command.occupied
             if applied_ms is not None:
-                self.window.on_applied(command.occupied, command.in_flight, command.sent_ms, applied_ms)
+                sample = command.occupied, command.in_flight, command.sent_ms, applied_ms
+                if sample != self._last_sample:  # the light commands of one group all give the same sample
+                    self._last_sample = sample
+                    self.window.on_applied(*sample)
         elif token in self.queued:
             command = self._unqueue(token)
         else:

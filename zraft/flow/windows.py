@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container
-from typing import NamedTuple
 
 from zraft.flow import limits
 from zraft.flow.costs import SCAN_UNITS
@@ -105,12 +104,6 @@ class WriteWindow:
             self.size = max(self.size, sustainable, minimum)
 
 
-class _Message(NamedTuple):
-    end: int
-    size_bytes: int
-    sent_ms: int
-
-
 class PeerWindow:
     """The unacknowledged messages to one follower, limited to about what its link carries without queuing.
 
@@ -125,7 +118,7 @@ class PeerWindow:
 
     def __init__(self) -> None:
         self.size_bytes = limits.INITIAL_PEER_WINDOW
-        self._messages: deque[_Message] = deque()
+        self._messages: deque[tuple[int, int, int]] = deque()  # (end, bytes, when it was sent)
         self._bytes = 0
         self._round_trip = BaseLatency(self.PERIOD_MS)
         self._narrowed_ms = -1  # when queuing last shrank the window, or -1
@@ -133,7 +126,7 @@ class PeerWindow:
     @property
     def end(self) -> int:
         """The `end` of the last unacknowledged message, or 0 if nothing is in flight."""
-        return self._messages[-1].end if self._messages else 0
+        return self._messages[-1][0] if self._messages else 0
 
     def __len__(self) -> int:
         return len(self._messages)
@@ -149,13 +142,13 @@ class PeerWindow:
         return min(max_bytes, self.size_bytes // 2)
 
     def sent(self, end: int, size_bytes: int, now_ms: int) -> None:
-        self._messages.append(_Message(end, size_bytes, now_ms))
+        self._messages.append((end, size_bytes, now_ms))
         self._bytes += size_bytes
 
     def acknowledged(self, end: int, now_ms: int) -> None:
         """Record that the messages up to `end` are acknowledged."""
         messages = self._messages
-        while messages and messages[0].end <= end:
+        while messages and messages[0][0] <= end:
             _, size_bytes, sent_ms = messages.popleft()
             if 4 * self._bytes >= self.size_bytes:  # a mostly empty window says nothing about link capacity
                 self._adapt(size_bytes, sent_ms, now_ms)

@@ -39,6 +39,7 @@ from zraft.protocol.limits import Arguments as Arguments
 from zraft.protocol.limits import CodecError as CodecError
 from zraft.protocol.query_schema import Query as Query
 from zraft.protocol.query_schema import parse_query
+from zraft.protocol.wire.values import Packer
 
 # Limits of a snapshot chunk. Encoding the maximum number of rows takes about half a millisecond.
 MAX_CHUNK_ROWS = 256
@@ -47,7 +48,6 @@ MAX_CHUNK_BYTES = 8 * 1024 * 1024
 SET_START = b"\x96"
 """The first byte of a SET from an unrestricted client: an array of six fields."""
 
-Packer = msgpack.Packer  # not thread-safe, so each call creates its own
 # No request has maps, and no array is longer than a batch: without these limits a few bytes of nested array headers
 # would have msgpack allocate gigabytes.
 unpack_fields = partial(msgpack.unpackb, use_list=False, max_array_len=MAX_BATCH_COMMANDS, max_map_len=0, max_ext_len=0)
@@ -119,14 +119,12 @@ def encode_command(session: int, number: int, acknowledged: int, op: int, *argum
 
 def pack_command(session: int, number: int, acknowledged: int, op: int, arguments: Arguments) -> bytes:
     """Like `encode_command`, but for a command that has already been validated."""
-    packed: bytes = Packer().pack((session, number, acknowledged, op, *arguments))
-    return packed
+    return Packer().pack((session, number, acknowledged, op, *arguments))
 
 
 def pack_batch(session: int, first: int, acknowledged: int, commands: Sequence[Command]) -> bytes:
     """Encode 1 to `MAX_BATCH_COMMANDS` validated commands as a batch, numbered consecutively from `first`."""
-    packed: bytes = Packer().pack((session, first, acknowledged, _BATCH, commands))
-    return packed
+    return Packer().pack((session, first, acknowledged, _BATCH, commands))
 
 
 def decode_command(data: bytes, level: int = HIGHEST_LEVEL) -> DecodedCommand:
@@ -203,8 +201,7 @@ def encode_query(query: int, *arguments: Any) -> bytes:
     """Validate and encode a query. `Query` lists the arguments. Raises `CodecError` if they are invalid."""
     query = int(query)
     parse_query(query, arguments)
-    packed: bytes = Packer().pack((query, *arguments))
-    return packed
+    return Packer().pack((query, *arguments))
 
 
 def decode_query(data: bytes) -> tuple[int, Arguments]:
@@ -226,8 +223,7 @@ def prefix_end(prefix: bytes) -> bytes | None:
 
 def encode_result(code: int, *values: object) -> bytes:
     """Encode the result of one command or query."""
-    packed: bytes = Packer().pack((code, *values))
-    return packed
+    return Packer().pack((code, *values))
 
 
 def encode_revisions(first: int, count: int) -> list[bytes]:

@@ -90,6 +90,7 @@ class RequestKind(IntEnum):
     ) -> None:
         self.role, self.effect, self.limit, self.receivers, self.audit = role, effect, limit, receivers, audit
         self.has_effect = effect in (Effect.WRITE, Effect.ADMIN)
+        self.is_write = effect is Effect.WRITE
         self.uses_keys = effect in (Effect.READ, Effect.WATCH, Effect.WRITE)
 
 

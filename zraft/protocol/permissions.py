@@ -15,8 +15,9 @@ from collections.abc import Iterable
 from functools import lru_cache
 from itertools import repeat
 
-from zraft.protocol.codec import CodecError, Packer, prefix_end, unpack_fields
+from zraft.protocol.codec import CodecError, prefix_end, unpack_fields
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
+from zraft.protocol.wire.values import Packer
 
 MARKER = b"\xc1P"
 """msgpack never uses 0xC1, so no request starts like this, and older versions apply such an entry without effect."""

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, TypeVar
 
 from zraft.flow.costs import BYTES_PER_UNIT, ROW_UNITS
-from zraft.protocol.codec import Packer
+from zraft.protocol.wire.values import Packer
 
 T = TypeVar("T")
 Work = Generator[int, None, T]

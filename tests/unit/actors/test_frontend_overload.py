@@ -81,20 +81,20 @@ def scene():
     ids=["comparison", "sorted read", "unlimited read", "nested", "range delete in a batch"],
 )
 def test_commands_that_scan_are_expensive(body):
-    cost, is_renewal, _ = estimate(body)
-    assert cost >= SCAN_UNITS and not is_renewal
+    command = estimate(body)
+    assert command.cost >= SCAN_UNITS and not command.is_renewal
 
 
 def test_the_transactions_of_a_lock_are_light():
-    assert estimate(encoded([], txn.put("a/1", "x", lease=7), txn.range("a/", limit=0)))[0] <= LIGHT_COST
-    assert estimate(encoded([txn.key("a/1").version > 0], txn.delete("a/1")))[0] <= LIGHT_COST
+    assert estimate(encoded([], txn.put("a/1", "x", lease=7), txn.range("a/", limit=0))).cost <= LIGHT_COST
+    assert estimate(encoded([txn.key("a/1").version > 0], txn.delete("a/1"))).cost <= LIGHT_COST
 
 
 def test_malformed_commands_have_a_positive_cost():
     body = encoded([txn.key("a").version > 0], txn.range("a", limit=3))
     for position in range(len(body)):
         for byte in range(256):
-            cost, _, _ = estimate(body[:position] + bytes([byte]) + body[position + 1 :])
+            cost = estimate(body[:position] + bytes([byte]) + body[position + 1 :]).cost
             assert type(cost) is int and cost > 0
 
 

@@ -68,13 +68,13 @@ def test_the_cost_is_the_sum_of_the_entry_its_bytes_its_commands_and_their_work(
         bodies.append(pack_command(1, 1, 0, commands[0][0], commands[0][1:]))
     for body in (header + each for each in bodies):
         cost = ENTRY_UNITS + len(body) // LOGGED_BYTES_PER_UNIT + len(commands) * COMMAND_UNITS + work
-        assert estimate(body) == (cost, name.startswith("renewal"), None)
-        assert type(estimate(body)[0]) is int
+        assert estimate(body) == Estimate(cost, name.startswith("renewal"))
+        assert type(estimate(body).cost) is int
 
 
 def test_the_highest_valid_compaction_of_a_batch_is_reported():
     others = [(Op.FORGET, 90, 91), (Op.REVOKE, 92), (Op.FORGET, "93"), (Op.FORGET,), (Op.FORGET + 1, 94)]
-    assert estimate(pack_batch(1, 1, 0, [(Op.FORGET, 7), (Op.FORGET, 8), (Op.FORGET, 6), *others]))[2] == 8
+    assert estimate(pack_batch(1, 1, 0, [(Op.FORGET, 7), (Op.FORGET, 8), (Op.FORGET, 6), *others])).compacts_to == 8
 
 
 # ---- the queue -----------------------------------------------------------------------------------------------------
@@ -149,7 +149,8 @@ def test_the_scheduler_agrees_with_a_reference_model(seed):
             writes.remove(removed, applied_ms)
             command = model.commands.pop(removed, None)
             if command and None not in (command.sent_ms, applied_ms):
-                expected.append((command.occupied, command.in_flight, command.sent_ms, applied_ms))
+                sample = command.occupied, command.in_flight, command.sent_ms, applied_ms
+                expected += [sample] * (expected[-1:] != [sample])
         else:
             writes.remove_sent_before(now_ms - 1)
             model.commands = {

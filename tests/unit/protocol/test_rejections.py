@@ -15,7 +15,7 @@ from zraft.protocol.permissions import NEEDS_LEVEL_3, Denied, Permissions
 from zraft.protocol.rejections import Reason, classify, may_contain_denial, reason_of, with_reason
 from zraft.protocol.txn_schema import Transaction, fields_of_transaction
 from zraft.protocol.wire.clients import ResponseStatus
-from zraft.protocol.wire.values import pack_value
+from zraft.protocol.wire.values import Packer
 from zraft.raft.change import ChangeRejected, parse_change
 from zraft.statemachine.capacity import Capacity
 
@@ -47,7 +47,7 @@ def restricted_set(user, key):
 
 def unchecked(user, op, *arguments):
     """Send a command that `encode_command` would reject."""
-    return user.raw(pack_value((user.session, 1, 0, op, *arguments)))
+    return user.raw(Packer().pack((user.session, 1, 0, op, *arguments)))
 
 
 def transact(user, operations):
@@ -60,7 +60,7 @@ def set_over_quota(user):
 
 
 def query(user, *fields):
-    return decode_result(user.machine.query(pack_value(fields)))
+    return decode_result(user.machine.query(Packer().pack(fields)))
 
 
 @pytest.mark.parametrize(

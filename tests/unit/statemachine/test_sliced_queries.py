@@ -6,8 +6,9 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import User
-from zraft.protocol.codec import Op, Packer, Query, ResultCode, decode_result, encode_query, pack_batch
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_query, pack_batch
 from zraft.protocol.txn_schema import Comparison, Delete, Field, Put, Read, Transaction, fields_of_transaction
+from zraft.protocol.wire.values import Packer
 from zraft.statemachine import range_bounds
 
 KEYS = [b"%02d" % number for number in range(24)]

@@ -19,7 +19,6 @@ from zraft.messages import (
     Identity,
     Inbound,
     Outbound,
-    OutboundBody,
     Peer,
     RepairApproved,
     RepairRequest,
@@ -92,9 +91,7 @@ class Repair:
                         self.leader, self.heard_ms, leaders[peer] = peer, self.context.now_ms(), store_id
                         self.expected_store_id = meant_for
         request = pack_peer(RepairRequest(self.damaged.store_id, not self.damaged.why_manual), EntriesCache())
-        requests = tuple(
-            OutboundBody(peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer)
-        )
+        requests = tuple((peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer))
         if requests and self.context.has_credit("transport"):
             self.context.send("transport", Outbound(requests))
 

@@ -57,7 +57,9 @@ TOO_MANY_CLIENTS = b"too many clients for its limit of open files"
 OVERLOADED = b"too many requests or bytes in flight"
 SWEEP_INTERVAL_MS = 500
 
-_WRITES = [kind for kind in GROUP_HANDLERS if kind.effect is Effect.WRITE]
+# Every request uses these, and looking them up in their enumerations would cost a tenth of the frontend's time.
+_CLUSTER, _SNAPSHOT, _OK = RequestKind.CLUSTER, RequestKind.SNAPSHOT, ResponseStatus.OK
+_WRITES = [kind for kind in GROUP_HANDLERS if kind.is_write]
 _READS = [kind for kind in GROUP_HANDLERS if kind.effect in (Effect.READ, Effect.NONE)]
 
 log = logging.getLogger(__name__)
@@ -102,7 +104,7 @@ class Frontend(Actor):
         self.gathered: defaultdict[RequestKind, list[RequestRow]] = defaultdict(list)  # the next group of each kind
         self.frontend_id = context.rng.getrandbits(62)
         self.responses = ResponseBuffer(self.port, self.frontend_id, context.kill_point, buffer_bytes)
-        self.deferred = DeferredReads(self.port, self.responses, self.gather)
+        self.deferred = DeferredReads(self.port, self.responses, self.resume)
         self.counts: FrontendStatus = {
             "client_frames_in": 0,
             "client_dropped_in": 0,
@@ -138,11 +140,11 @@ class Frontend(Actor):
                     self.reject(connection, request_id, status, text)
             for request_id, number, body in self.for_this_cluster(connection, requests):
                 kind = KINDS.get(number)
-                if kind is None or kind is RequestKind.CLUSTER:  # clients detect older nodes by this text
+                if kind is None or kind is _CLUSTER:  # clients detect older nodes by this text
                     self.reject_invalid(connection, request_id, f"no request of kind {number} in this version")
                 else:
                     # A backup counts its response, so that a client cannot queue up many large ones.
-                    size_bytes = limits.BACKUP_CHUNK_BYTES if kind is RequestKind.SNAPSHOT else len(body)
+                    size_bytes = limits.BACKUP_CHUNK_BYTES if kind is _SNAPSHOT else len(body)
                     self.admit(Request(connection, request_id, kind, body, size_bytes, now_ms))
 
     def for_this_cluster(self, connection: bytes, requests: Sequence[WireRequest]) -> Sequence[WireRequest]:
@@ -152,20 +154,20 @@ class Frontend(Actor):
         """
         if not requests:
             return requests
-        (_, kind, cluster), *others = requests
-        if kind != RequestKind.CLUSTER:
+        _, kind, cluster = requests[0]
+        if kind != _CLUSTER:
             return requests
         if cluster == self.cluster:
-            return others
+            return requests[1:]
         status = ResponseStatus.OTHER_CLUSTER if self.cluster else ResponseStatus.NOT_LEADER
-        for request_id, _, _ in others:
+        for request_id, _, _ in requests[1:]:
             self.reject(connection, request_id, status, self.cluster)
         return ()
 
     def admit(self, request: Request) -> None:
         """Dispatch a request, or reject it if it is invalid or the node is overloaded."""
         connection, request_id, kind, body = request.connection, request.id, request.kind, request.body
-        if kind.limit is LimitClass.NONE:
+        if not kind.receivers:
             self.call_handler(request)
         elif connection in self.port.surplus_connections:
             self.reject(connection, request_id, ResponseStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
@@ -174,7 +176,7 @@ class Frontend(Actor):
             self.reject_invalid(connection, request_id, text)
         elif kind.receivers[0] in self.statuses.stalled:
             self.reject(connection, request_id, ResponseStatus.BUSY, f"its {kind.receivers[0]} is stalled".encode())
-        elif self.access is None and body.startswith(MARKER):  # otherwise `access` has checked it
+        elif self.access is None and body[:2] == MARKER:  # otherwise `access` has checked it
             self.reject_invalid(connection, request_id, FORGED_HEADER)
         elif self.pending.limits[kind.limit].has_room(connection, request.size_bytes) or self.is_light_renewal(request):
             self.pending.add(request)
@@ -189,24 +191,25 @@ class Frontend(Actor):
         )
 
     def dispatch(self, request: Request) -> None:
-        """Pass a request to its handler, or to its next group. A command may have to wait for its turn."""
-        if request.kind not in GROUP_HANDLERS:
+        """Pass a request to its handler, or to its next group. A command may first have to wait for its turn."""
+        if request.kind.is_write:
+            command = estimate(request.body)
+            if command.compacts_to is not None and self.access is not None:
+                self.access.audit_compaction(request.connection, command.compacts_to)
+            if self.writes.add(request.connection, request.token, command, request.arrived_ms):
+                self.gather(request)
+        elif request.kind in GROUP_HANDLERS:
+            self.gather(request)
+        else:
             self.call_handler(request)
-        elif request.kind.effect is not Effect.WRITE or self.schedule(request):
-            self.gather(request.token)
 
-    def schedule(self, request: Request) -> bool:
-        """Return whether a command may be forwarded now. Otherwise `end_batch` gathers it when it is due."""
-        command = estimate(request.body)
-        if command.compacts_to is not None and self.access is not None:
-            self.access.audit_compaction(request.connection, command.compacts_to)
-        return self.writes.add(request.connection, request.token, command, request.arrived_ms)
-
-    def gather(self, token: int) -> None:
-        request = self.pending.by_token[token]
-        self.gathered[request.kind].append((token, request.body))
-        if request.kind.effect is Effect.WRITE:
+    def gather(self, request: Request) -> None:
+        self.gathered[request.kind].append((request.token, request.body))
+        if request.kind.is_write:
             request.body = b""  # it never runs again, and the log holds a copy
+
+    def resume(self, token: int) -> None:
+        self.gather(self.pending.by_token[token])
 
     def call_handler(self, request: Request) -> None:
         try:
@@ -283,18 +286,20 @@ class Frontend(Actor):
             self.respond(int(message.reader), ResponseStatus.REFUSED, text.encode())
 
     def on_responses(self, sender: str, message: Responses) -> None:
-        now_ms = self.context.now_ms()
+        now_ms, pending, deferred = self.context.now_ms(), self.pending, self.deferred
+        access = self.access if self.access is not None and self.access.restricted else None
         for token, status, body in message.responses:
-            request = self.pending.by_token.get(token)
-            if request is None or self.deferred.defer(request, len(body)):
+            request = pending.by_token.get(token)
+            may_wait = len(body) > limits.SMALL_BYTES or token in deferred.resumed
+            if request is None or (may_wait and deferred.defer(request, len(body))):
                 continue
-            self.pending.take(token)
-            if request.kind.effect is Effect.WRITE:
-                self.writes.remove(token, now_ms if status == ResponseStatus.OK else None)
-            if self.access is not None and self.access.restricted:
-                status, body = self.access.audit_response(request.connection, request.kind, status, body, now_ms)
+            if request.kind.is_write:
+                self.writes.remove(token, now_ms if status == _OK else None)
+            if access is not None:
+                status, body = access.audit_response(request.connection, request.kind, status, body, now_ms)
             self.responses.add(request.connection, request.id, status, body)
-            self.pending.record_latency(request, status, now_ms)
+            pending.take(token)
+            pending.times[request.kind, status].add(now_ms - request.arrived_ms)
 
     def respond(self, token: int, status: int, body: bytes = b"") -> None:
         """Respond to a request if it is still pending, wherever it waits."""
@@ -311,7 +316,7 @@ class Frontend(Actor):
         self.wakeup_ms = self.statuses.next_wakeup() if self.statuses.queries else None
         if self.writes.queued:
             for token in self.writes.take_due(self.context.now_ms()):
-                self.gather(token)
+                self.resume(token)
         if self.deferred.waiting:
             self.responses.flush()
             self.deferred.resume()

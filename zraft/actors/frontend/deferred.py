@@ -57,8 +57,6 @@ class DeferredReads:
     def defer(self, request: Request, size: int) -> bool:
         """Decide about a response. Return True if it must be discarded, in which case its request now waits."""
         connection, token = request.connection, request.token
-        if size <= limits.SMALL_BYTES and token not in self.resumed:
-            return False
         if request.kind.effect not in (Effect.READ, Effect.WATCH):
             return False  # it cannot run again
         if self._unflushed_bytes > RESPONSE_FRAME_BYTES:

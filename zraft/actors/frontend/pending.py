@@ -68,22 +68,19 @@ class PendingRequests:
                 break  # the rest arrived later
         return abandoned
 
-    def record_latency(self, request: Request, status: int, now_ms: int) -> None:
-        if request.kind.effect is not Effect.WATCH:  # a watch's duration says nothing about the node's speed
-            self.times[request.kind, status].add(now_ms - request.arrived_ms)
-
     def report_times(self) -> dict[str, dict[str, LatencyHistogram]]:
         """Return the latency histograms by request kind and outcome."""
         report: defaultdict[str, dict[str, LatencyHistogram]] = defaultdict(dict)
         for (kind, status), times in self.times.items():
-            report[kind.name.lower()][ResponseStatus(status).name.lower()] = times.report()
+            if kind.effect is not Effect.WATCH:  # a watch's duration says nothing about the node's speed
+                report[kind.name.lower()][ResponseStatus(status).name.lower()] = times.report()
         return report
 
     def report_rejections(self) -> dict[str, int]:
         """Return how many requests were rejected for each reason, by the frontend or by another actor."""
         report = {status.name.lower(): 0 for status in ResponseStatus if status not in _NOT_REJECTED}
         report |= {"surplus_connection": 0, "overload": 0, **self.rejected}
-        for (_, status), times in self.times.items():
-            if status not in _NOT_REJECTED:
+        for (kind, status), times in self.times.items():
+            if status not in _NOT_REJECTED and kind.effect is not Effect.WATCH:
                 report[ResponseStatus(status).name.lower()] += sum(times.counts)
         return report

@@ -13,16 +13,8 @@ from zraft.client.core.session import ClientSession
 from zraft.client.core.term_check import MAX_CHECKED_READS, TermCheck
 from zraft.client.requests import OPEN_SESSION
 from zraft.flow.limits import RENEWAL_RESERVE, SMALL_BYTES
-from zraft.protocol.codec import (
-    CodecError,
-    Op,
-    ResultCode,
-    batch_results,
-    decode_result,
-    pack_batch,
-    pack_command,
-)
-from zraft.protocol.kinds import Effect, RequestKind
+from zraft.protocol.codec import CodecError, Op, ResultCode, batch_results, decode_result, pack_batch, pack_command
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_BATCH_COMMANDS
 from zraft.protocol.wire.clients import WireRequest, cluster_text, pack_requests
 
@@ -99,7 +91,7 @@ class RequestOutbox:
 
     def add(self, call: Call) -> None:
         """Append a call for the leader to the appropriate queue. Only writes that need a session wait for one."""
-        if call.request.kind.effect is Effect.WRITE and call.session is None and call.request is not OPEN_SESSION:
+        if call.request.kind.is_write and call.session is None and call.request is not OPEN_SESSION:
             (self.renewals if call.request.op == Op.RENEW else self.writes).append(call)
         elif call.request.op == Op.RENEW:
             self.ready.appendleft(call)

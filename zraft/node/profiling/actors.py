@@ -15,7 +15,6 @@ from zraft.bus.actor import Actor
 from zraft.messages import Appended, Apply, Propose, Responses, Timestamps
 from zraft.node.profiling import stages
 from zraft.node.profiling.stages import Stages, Stopwatch
-from zraft.protocol.kinds import Effect
 from zraft.protocol.status import FrontendStatus
 from zraft.raft import Output, Write
 
@@ -64,7 +63,7 @@ class ProfiledFrontend(_Profiled, Frontend):
         self.stages.add(self.stopwatch.take())
 
     def write_tokens(self) -> list[int]:
-        return [token for kind, group in self.gathered.items() if kind.effect is Effect.WRITE for token, _ in group]
+        return [token for kind, group in self.gathered.items() if kind.is_write for token, _ in group]
 
     def status(self) -> FrontendStatus:
         return {**super().status(), "profile": {"every": self.stopwatch.every, **self.stages.report()}}

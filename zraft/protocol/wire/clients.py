@@ -11,7 +11,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from zraft.protocol.enums import direct_members
-from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError, pack_value, unpack_value
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, unpack_value
 
 CLIENT_VERSION = 1
 MAX_REQUESTS_PER_FRAME = 1024
@@ -63,7 +63,7 @@ class Chunk(NamedTuple):
 
 
 def pack_chunk(index: int, offset: int, size: int, data: bytes) -> bytes:
-    return pack_value((index, offset, size, data))
+    return Packer().pack((index, offset, size, data))
 
 
 def unpack_chunk(body: bytes) -> Chunk:
@@ -84,7 +84,7 @@ class TermReport(NamedTuple):
 
 def pack_term_report(term_report: TermReport) -> bytes:
     """Encode [cluster id, store id, term]."""
-    return pack_value(term_report)
+    return Packer().pack(term_report)
 
 
 def unpack_term_report(body: bytes) -> TermReport | None:
@@ -125,7 +125,7 @@ class Condition(NamedTuple):
 
 def pack_condition(condition: Condition) -> bytes:
     """Encode a two-byte length, then [cluster id, term, [store id, ...]]."""
-    packed = pack_value(condition)
+    packed = Packer().pack(condition)
     return len(packed).to_bytes(2, "big") + packed
 
 
@@ -140,7 +140,7 @@ def split_condition(body: bytes) -> tuple[Condition, bytes]:
 
 def pack_requests(items: Sequence[WireRequest]) -> bytes:
     """Encode [version, [[request id, RequestKind, body], ...]]."""
-    return pack_value((CLIENT_VERSION, items))
+    return Packer().pack((CLIENT_VERSION, items))
 
 
 def unpack_requests(frame: bytes) -> Sequence[WireRequest]:
@@ -154,7 +154,7 @@ def unpack_requests(frame: bytes) -> Sequence[WireRequest]:
 
 def pack_responses(frontend_id: int, items: Sequence[WireResponse]) -> bytes:
     """Encode [version, frontend id, [[request id, ResponseStatus, body], ...]]."""
-    return pack_value((CLIENT_VERSION, frontend_id, items))
+    return Packer().pack((CLIENT_VERSION, frontend_id, items))
 
 
 def unpack_responses(frame: bytes) -> ResponseFrame:

@@ -19,7 +19,7 @@ from zraft.messages import (
     PeerMessage,
 )
 from zraft.protocol.levels import LEVEL_1
-from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError, new_tuple, pack_value, unpack_value, unpackb
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
 
 PEER_VERSION = 2  # version 1 has no batches, and only state format 1
 _VERSION_BYTE = bytes([PEER_VERSION])
@@ -35,7 +35,7 @@ def is_from_node(frame: bytes) -> bool:
 
 def pack_entries(entries: Sequence[Entry]) -> bytes:
     """Encode a run of consecutive entries. It is sent, stored and applied in this form."""
-    return pack_value(entries)
+    return Packer().pack(entries)
 
 
 def unpack_entries(blob: bytes) -> list[Entry]:
@@ -106,7 +106,7 @@ class EntriesCache:
         bodies = []
         for peer, message in messages:
             store_id = unknown_stores[peer] if peer in unknown_stores and type(message) in ADDRESSED_TO_REQUESTER else 0
-            bodies.append(OutboundBody(peer, store_id, pack_peer(message, self)))
+            bodies.append((peer, store_id, pack_peer(message, self)))
         return tuple(bodies)
 
     def pack_append(self, message: AppendEntries) -> bytes:
@@ -114,7 +114,7 @@ class EntriesCache:
         *fields, entries = message
         if entries is not self._appended or fields != self._append:
             self._append, self._appended = fields, entries
-            self._body = pack_value((_APPEND_ENTRIES, *fields, self.pack(entries)))
+            self._body = Packer().pack((_APPEND_ENTRIES, *fields, self.pack(entries)))
         return self._body
 
 
@@ -122,7 +122,7 @@ def pack_peer(message: PeerMessage, cache: EntriesCache) -> bytes:
     """Encode one of `messages.PEER_MESSAGES` as [tag, *fields]. Entries are a nested encoded run."""
     if type(message) is AppendEntries:
         return cache.pack_append(message)
-    return pack_value((_PEER_TAGS[type(message)], *message))
+    return Packer().pack((_PEER_TAGS[type(message)], *message))
 
 
 def is_bulky(body: bytes) -> bool:
@@ -185,7 +185,7 @@ _FRAME_TYPES = (int, int, str, int, str, str, int, tuple)
 def pack_peer_frame(frame: PeerFrame) -> bytes:
     """Encode a frame as [version, cluster id, sender, its store id, its address, receiver, its store id, [body, ...],
     level], and with `part` if that is not empty."""
-    return pack_value((PEER_VERSION, *(frame if frame.part else frame[:-1])))
+    return Packer().pack((PEER_VERSION, *(frame if frame.part else frame[:-1])))
 
 
 def unpack_peer_frame(frame: bytes) -> PeerFrame:

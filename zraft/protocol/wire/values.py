@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 import msgpack
 
@@ -14,17 +14,19 @@ MAX_ARRAY = 16 * 1024  # elements; a run of log entries has fewer (raft.log.MAX_
 MAX_ELEMENTS = 6 * MAX_ARRAY  # in all arrays of a value together; a log entry counts as five
 UNCOUNTED_BYTES = 256 * 1024  # smaller values cannot do harm, and counting would slow down every message
 
+
+class _Packer(Protocol):
+    def pack(self, value: object, /) -> bytes: ...
+    def pack_array_header(self, length: int, /) -> bytes: ...
+
+
+Packer: Callable[[], _Packer] = msgpack.Packer  # not thread-safe, so callers create one per value
 unpackb = msgpack.unpackb
-new_tuple = tuple.__new__  # for decoders: faster than NamedTuple._make, but does not check the number of fields
+new_tuple = tuple.__new__  # for every message: faster than NamedTuple._make, but does not check the number of fields
 
 
 class WireError(ZraftError):
     """A frame is malformed."""
-
-
-def pack_value(value: object) -> bytes:
-    packed: bytes = msgpack.Packer().pack(value)  # a Packer is not thread-safe
-    return packed
 
 
 def _element_counter() -> Callable[[tuple[Any, ...]], tuple[Any, ...]]:

@@ -71,6 +71,7 @@ class WriteAheadLog:
         self._reader = Reader(disk, directory, meta.store_id)
         self._attempt = 0
         self._guard = DiskErrorGuard(f"{directory}: the log")
+        self._appending = self._guard("appending to", directory)
 
     @classmethod
     def open(
@@ -194,7 +195,7 @@ class WriteAheadLog:
         if not batches and hard_state is None and reset is None:
             return
         size = self._check(batches, hard_state, reset)
-        with self._guard("appending to", self._directory):
+        with self._appending:
             if self._spare.prepared_bytes < self._tail.end - DATA_START:
                 self._keep_spare_in_step()
             if self._tail.end + size > self._tail.capacity or self._damaged_through == self._tail.number:
@@ -406,8 +407,11 @@ class WriteAheadLog:
         except OSError as error:
             self._attempt += 1
             raise self._guard.failure(error, "writing", tail.path, _NOTHING_APPENDED) from error
-        with self._guard("syncing", tail.path):
+        # This is the hot path, and `with self._guard(...)` would cost five extra calls.
+        try:
             self._disk.sync(tail.handle)
+        except OSError as error:
+            raise self._guard.failure(error, "syncing", tail.path) from error
         tail.end = encoder.end
         tail.crc = encoder.crc
         self._checksums[tail.number].add(data)
