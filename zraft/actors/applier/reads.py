@@ -37,6 +37,7 @@ DOUBLING_BYTES = 16 * 1024 * 1024
 """A running read retains the records that writes replace. To bound them, its slices double after this much."""
 
 _GET_UNITS = 8
+_OK, _IN_TERM = ResponseStatus.OK, ResponseStatus.IN_TERM  # one of them is in the response to every read
 
 
 @dataclass(slots=True)
@@ -216,5 +217,4 @@ class Reads:
         size = len(result)
         self._batch_bytes += size
         self._batch_units += _GET_UNITS + size // BYTES_PER_UNIT
-        status = ResponseStatus.IN_TERM if read.condition else ResponseStatus.OK
-        self.responses.append((read.token, status, read.condition + result))
+        self.responses.append((read.token, _IN_TERM if read.condition else _OK, read.condition + result))
