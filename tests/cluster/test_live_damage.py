@@ -11,7 +11,7 @@ from tests.cluster.cluster import eventually
 from tests.cluster.recorded_load import RecordedLoad
 from zraft.chaos.damage import inflict, remaining_damage
 from zraft.node.faults.damage import FILES, KINDS
-from zraft.node.offline.inspection import Condition, inspect_directory
+from zraft.node.offline.inspection import DataHealth, inspect_directory
 
 REPAIR_SECONDS = 60.0
 POLL_SECONDS = 0.25
@@ -65,7 +65,7 @@ def damage_and_wait(cluster, case, rng):
     repairs = node.log().count(FROM_PEERS)
     node.start()
     took = wait_repaired(cluster, node, since)
-    assert (node.log().count(FROM_PEERS) > repairs) == (condition is Condition.NEEDS_REPAIR), (condition, done)
+    assert (node.log().count(FROM_PEERS) > repairs) == (condition is DataHealth.NEEDS_REPAIR), (condition, done)
     return took, f"{done} ({condition.value})"
 
 

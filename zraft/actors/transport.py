@@ -228,7 +228,7 @@ class Transport(Actor):
             if type(message) is WhoAreYou:
                 self.introduce(frame.address, IAm(message.address, self.identity.waiting, self.own.client))
             elif type(message) is IAm:
-                address, waiting, client = message
+                address, waiting, client = message.address, message.waiting, message.client
                 found = NodeFound(address, frame.sender, frame.store_id, frame.cluster_id, waiting, client, frame.level)
                 self.context.send("consensus", found)
 

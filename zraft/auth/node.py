@@ -41,7 +41,7 @@ class NodeAuth:
 
     Attributes:
         clients: The last valid access list.
-        trouble: What is wrong with the file, or "" if it is valid.
+        last_error: What is wrong with the file, or "" if it is valid.
     """
 
     def __init__(self, directory: Path) -> None:

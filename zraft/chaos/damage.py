@@ -10,7 +10,7 @@ from typing import Any
 
 from zraft.errors import StorageError
 from zraft.node.faults import damage
-from zraft.node.offline.inspection import Condition, inspect_directory
+from zraft.node.offline.inspection import DataHealth, inspect_directory
 
 
 def inflict(directory: Path, file: str, kind: str, rng: Random) -> str:
@@ -68,7 +68,7 @@ def damage_on_disk(directory: Path, snapshot_index: int = 0) -> str:
     except StorageError as error:
         return str(error)
     condition, reason = found.verdict
-    if condition is not Condition.INTACT:
+    if condition is not DataHealth.INTACT:
         return reason or found.damage[0]
     newest = max((file.last_index for file in found.snapshots), default=0)
     return f"{directory}: the snapshot of entry {snapshot_index} is missing" if newest < snapshot_index else ""

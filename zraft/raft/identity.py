@@ -162,7 +162,7 @@ def on_removed(node: RaftState, sender: str, message: Removed) -> bool:
     A node that accepts it stops campaigning until it hears from a leader. It is rejected if the node has the cited
     entry and is still a member. Merely having later entries proves nothing, because they may be uncommitted.
     """
-    index, term = message
+    index, term = message.config_index, message.config_term
     if node.is_sticky() or index <= node.commit_index or not node.membership.members:
         return False
     if node.id in node.membership.members and node.log.has(index, term):

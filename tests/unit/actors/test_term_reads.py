@@ -2,7 +2,7 @@
 
 from tests.unit.actors.consensus_scene import NOT_LEADER, OK, Scene, members
 from zraft.messages import AppendResponse, Heartbeat, ReadAt, ReadInTerm, TermRequest
-from zraft.protocol.wire.clients import Condition, TermReport, pack_condition, pack_term_report, unpack_term_report
+from zraft.protocol.wire.clients import TermCondition, TermReport, pack_condition, pack_term_report, unpack_term_report
 from zraft.raft import Membership
 
 READS = ReadInTerm(((5, b"query"), (6, b"other")))
@@ -22,7 +22,7 @@ def leading(size=3, commit=True):
 
 
 def condition(scene, *stores):
-    return pack_condition(Condition(scene.actor.announcer.cluster_id, 1, stores))
+    return pack_condition(TermCondition(scene.actor.announcer.cluster_id, 1, stores))
 
 
 def test_with_three_voters_either_follower_can_confirm_the_term():

@@ -18,8 +18,8 @@ from zraft.client.core import term_check
 from zraft.client.core.core import ClientCore
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
-    Condition,
     ResponseStatus,
+    TermCondition,
     TermReport,
     pack_condition,
     pack_responses,
@@ -212,7 +212,7 @@ class Simulation:
             machine = self.machine
             if kind == RequestKind.READ_IN_TERM and self.random.random() < 0.8:
                 self.in_term += 1
-                condition = Condition(1, 1, (1 + POOL.index(self.members[-1]), 1 + POOL.index(self.members[0])))
+                condition = TermCondition(1, 1, (1 + POOL.index(self.members[-1]), 1 + POOL.index(self.members[0])))
                 return int(ResponseStatus.IN_TERM), pack_condition(condition) + machine.query(body)
             if kind == RequestKind.READ_IN_TERM:
                 return int(self.random.choice((ResponseStatus.OK, ResponseStatus.INVALID))), machine.query(body)

@@ -9,7 +9,7 @@ from zraft.client.core.term_check import SKIP_SECONDS, TERM_REPORT_SECONDS, WORT
 from zraft.errors import Unavailable
 from zraft.protocol.codec import MAX_VALUE_BYTES
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.wire.clients import Condition, ResponseStatus, TermReport, pack_condition, pack_term_report
+from zraft.protocol.wire.clients import ResponseStatus, TermCondition, TermReport, pack_condition, pack_term_report
 
 READ, READ_IN_TERM, TERM = RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.TERM
 CLUSTER, TERM_NUMBER = 7, 5
@@ -21,7 +21,7 @@ def entry(value):
 
 
 def conditional(value=b"v", term=TERM_NUMBER, stores=(22, 33)):
-    return pack_condition(Condition(CLUSTER, term, stores)) + entry(value)
+    return pack_condition(TermCondition(CLUSTER, term, stores)) + entry(value)
 
 
 def statement(endpoint, term=TERM_NUMBER, cluster=CLUSTER):

@@ -67,7 +67,7 @@ def test_client_frames(fuzz):
         (clients.unpack_responses, clients.pack_responses(1, [(1, 0, b"result")])),
         (clients.unpack_chunk, clients.pack_chunk(1, 0, 4, b"data")),
         (clients.unpack_term_report, clients.pack_term_report(clients.TermReport(1, 2, 3))),
-        (clients.split_condition, clients.pack_condition(clients.Condition(1, 2, (3, 4)))),
+        (clients.split_condition, clients.pack_condition(clients.TermCondition(1, 2, (3, 4)))),
     ],
     ids=["frame", "chunk", "statement", "condition"],
 )

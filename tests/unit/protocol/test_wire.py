@@ -21,8 +21,8 @@ from zraft.messages import (
 from zraft.protocol.wire.clients import (
     CLIENT_VERSION,
     MAX_REQUESTS_PER_FRAME,
-    Condition,
     ResponseFrame,
+    TermCondition,
     TermReport,
     pack_condition,
     pack_requests,
@@ -102,7 +102,7 @@ def test_unknown_trailing_fields_are_ignored():
 
     statement = TermReport(3, 4, 5)
     assert unpack_term_report(msgpack.packb([*statement, "new"])) == statement
-    condition = Condition(3, 4, (5, 6))
+    condition = TermCondition(3, 4, (5, 6))
     packed = msgpack.packb([*condition, "new"])
     assert split_condition(len(packed).to_bytes(2, "big") + packed + b"rest") == (condition, b"rest")
 
@@ -113,7 +113,7 @@ POSITIVE = st.integers(1, (1 << 64) - 1)
 @quick
 @given(POSITIVE, POSITIVE, POSITIVE, st.lists(POSITIVE, max_size=9), st.binary(max_size=9))
 def test_terms_round_trip(cluster, store, term, stores, result):
-    statement, condition = TermReport(cluster, store, term), Condition(cluster, term, tuple(stores))
+    statement, condition = TermReport(cluster, store, term), TermCondition(cluster, term, tuple(stores))
     assert unpack_term_report(pack_term_report(statement)) == statement
     assert split_condition(pack_condition(condition) + result) == (condition, result)
     assert condition.holds(statement) == (store in stores)
@@ -121,7 +121,7 @@ def test_terms_round_trip(cluster, store, term, stores, result):
 
 def test_an_unknown_or_malformed_term_satisfies_no_condition():
     assert unpack_term_report(b"") is None
-    assert not Condition(1, 1, (0, 1)).holds(None)
+    assert not TermCondition(1, 1, (0, 1)).holds(None)
     for fields in ([0, 1, 1], [1, 0, 1], [1, 1, 0], [1, 1], [1, 1, True], [1, 1, "1"], [1, 1, 1.0]):
         with pytest.raises(WireError):
             unpack_term_report(msgpack.packb(fields))

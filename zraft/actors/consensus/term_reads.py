@@ -9,7 +9,7 @@ a quorum with the leader, no newer leader had been elected, because any two quor
 from __future__ import annotations
 
 from zraft.messages import ReadAt, RequestRow
-from zraft.protocol.wire.clients import Condition, TermReport, pack_condition, pack_term_report
+from zraft.protocol.wire.clients import TermCondition, TermReport, pack_condition, pack_term_report
 from zraft.raft import Membership, Raft
 
 
@@ -43,7 +43,7 @@ class Conditions:
             self._membership, self._cluster_and_term = membership, cluster_and_term
             known = membership.stores
             stores = tuple(known[peer] for peer in partners_of(raft) if known.get(peer))
-            self._packed = pack_condition(Condition(*cluster_and_term, stores)) if stores and cluster_id else b""
+            self._packed = pack_condition(TermCondition(*cluster_and_term, stores)) if stores and cluster_id else b""
         return self._packed
 
 

@@ -44,7 +44,7 @@ class Monitor(Actor):
 
     Args:
         sources: The names of the other actors, including the supervisor.
-        facts: The status fields that no actor reports.
+        process_status: The status fields that no actor reports.
         notify: Sends a notification to the service manager, if there is one.
     """
 

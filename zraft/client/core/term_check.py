@@ -1,6 +1,6 @@
 """Linearizable reads in one round trip: the client reads from the leader while it fetches another voter's term.
 
-The leader responds immediately, on the condition that a specified voter is still in its term (`Condition`).
+The leader responds immediately, on the condition that a specified voter is still in its term (`TermCondition`).
 If that voter confirms this in response to a request sent after the read began, no newer leader existed at the start of
 the read, so the leader had every acknowledged write. This is ReadIndex (dissertation 6.4) with the client as the relay.
 A term report requested before the read began, or by another client, proves nothing (read-joins-a-later-round).
@@ -19,7 +19,7 @@ from typing import NamedTuple
 from zraft.client.core.link import Call, Link
 from zraft.client.core.route import Route
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.wire.clients import Condition, ResponseStatus, TermReport, split_condition, unpack_term_report
+from zraft.protocol.wire.clients import ResponseStatus, TermCondition, TermReport, split_condition, unpack_term_report
 from zraft.protocol.wire.values import WireError
 
 # The number of serial reads after which a second connection is worth opening.
@@ -41,7 +41,7 @@ class HeldResponse(NamedTuple):
 
     call: Call
     link: Link
-    condition: Condition
+    condition: TermCondition
     result: bytes
 
 

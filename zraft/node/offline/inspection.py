@@ -28,7 +28,7 @@ from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
 
 
-class Condition(str, Enum):
+class DataHealth(str, Enum):
     """What a node would do with a directory."""
 
     INTACT = "intact"
@@ -88,18 +88,18 @@ class Inspection:
         return max(ends, key=recency, default=(0, 0))
 
     @property
-    def verdict(self) -> tuple[Condition, str]:
+    def verdict(self) -> tuple[DataHealth, str]:
         """The condition, and the reason if the node cannot start by itself."""
         if self.unfinished:
-            return Condition.UNFINISHED, self.unfinished
+            return DataHealth.UNFINISHED, self.unfinished
         if self.marker is not None and self.marker.stage in (Stage.APPROVED, Stage.MOVED):
-            return Condition.NEEDS_REPAIR, "a repair has begun, and continues when the node starts"
+            return DataHealth.NEEDS_REPAIR, "a repair has begun, and continues when the node starts"
         if self.log_loss or self.scan is None:
-            return Condition.NEEDS_REPAIR, self.log_loss
+            return DataHealth.NEEDS_REPAIR, self.log_loss
         covered = max((file.last_index for file in self.snapshots if not file.damage), default=0)
         if (base := self.scan.stretches[-1].base[0]) > covered:
-            return Condition.NEEDS_REPAIR, f"no intact snapshot covers the gap in the log up to entry {base}"
-        return Condition.DAMAGED if self.damage else Condition.INTACT, ""
+            return DataHealth.NEEDS_REPAIR, f"no intact snapshot covers the gap in the log up to entry {base}"
+        return DataHealth.DAMAGED if self.damage else DataHealth.INTACT, ""
 
 
 def recency(entry: tuple[int, int]) -> tuple[int, int]:

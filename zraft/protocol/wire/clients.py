@@ -102,7 +102,7 @@ def _first_three(fields: Any) -> tuple[Any, ...]:
     return fields[:3] if type(fields) is tuple else ()
 
 
-class Condition(NamedTuple):
+class TermCondition(NamedTuple):
     """The check that a client must make before it uses a read result from the leader of `term`.
 
     One of the nodes in `stores` must still have been in that term after the read started. Each of them forms a quorum
@@ -123,19 +123,19 @@ class Condition(NamedTuple):
         )
 
 
-def pack_condition(condition: Condition) -> bytes:
+def pack_condition(condition: TermCondition) -> bytes:
     """Encode a two-byte length, then [cluster id, term, [store id, ...]]."""
     packed = Packer().pack(condition)
     return len(packed).to_bytes(2, "big") + packed
 
 
-def split_condition(body: bytes) -> tuple[Condition, bytes]:
+def split_condition(body: bytes) -> tuple[TermCondition, bytes]:
     """Split an IN_TERM response into its condition and its result. Raises WireError."""
     end = 2 + int.from_bytes(body[:2], "big")
     fields = _first_three(unpack_value(body[2:end]))
     if (*map(type, fields),) != (int, int, tuple) or min(fields[:2]) < 1 or not set(map(type, fields[2])) <= {int}:
         raise WireError("malformed condition in an IN_TERM response")
-    return Condition(*fields), body[end:]
+    return TermCondition(*fields), body[end:]
 
 
 def pack_requests(items: Sequence[WireRequest]) -> bytes:

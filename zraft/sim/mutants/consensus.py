@@ -12,7 +12,7 @@ from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.term_check import TermChecks
 from zraft.flow.parts import Part, PartReceiver
 from zraft.messages import Applied, EntryKind
-from zraft.protocol.wire.clients import Condition
+from zraft.protocol.wire.clients import TermCondition
 from zraft.raft import follower, identity, membership, replication
 from zraft.raft.applying import ApplyQueue
 from zraft.raft.election import Election
@@ -78,8 +78,8 @@ def _join_running_round(original: Any, self: ReadIndex, reads: Any) -> None:
 
 
 @mutant("believes-any-condition", "read-joins-a-later-round")
-@instead_of(Condition, "holds")
-def _believes_any_condition(original: Any, self: Condition, term_report: Any) -> bool:
+@instead_of(TermCondition, "holds")
+def _believes_any_condition(original: Any, self: TermCondition, term_report: Any) -> bool:
     """Makes the client accept the leader's conditional response without confirming the term."""
     return True
 

@@ -24,7 +24,7 @@ from zraft.chaos.damage import inflict
 from zraft.errors import StorageError
 from zraft.node.faults.damage import FILES, KINDS
 from zraft.node.offline import MARK_NAME, stopped_node
-from zraft.node.offline.inspection import Condition, inspect_directory
+from zraft.node.offline.inspection import DataHealth, inspect_directory
 from zraft.node.offline.salvage import salvage
 from zraft.protocol.wire.peers import pack_entries
 from zraft.storage.disk import RealDisk
@@ -87,27 +87,27 @@ def node(tmp_path):
 
 
 def test_an_intact_directory_is_salvaged_completely(node):
-    assert (condition(node), salvaged(node)) == (Condition.INTACT, ((LAST_INDEX, 2), ""))
+    assert (condition(node), salvaged(node)) == (DataHealth.INTACT, ((LAST_INDEX, 2), ""))
 
 
 @pytest.mark.parametrize("damaged", [(60,), (30, 60)])
 def test_an_older_snapshot_or_the_log_alone_is_enough(node, damaged):
     for index in damaged:
         flip_snapshot(node, index)
-    assert (condition(node), salvaged(node)) == (Condition.DAMAGED, ((LAST_INDEX, 2), ""))
+    assert (condition(node), salvaged(node)) == (DataHealth.DAMAGED, ((LAST_INDEX, 2), ""))
 
 
 @pytest.mark.parametrize("index", [10, 59, 60])
 def test_damage_that_a_snapshot_covers_costs_nothing(node, index):
     flip_entries(node, index)
-    assert (condition(node), salvaged(node)) == (Condition.DAMAGED, ((LAST_INDEX, 2), ""))
+    assert (condition(node), salvaged(node)) == (DataHealth.DAMAGED, ((LAST_INDEX, 2), ""))
 
 
 @pytest.mark.parametrize("index", [61, 80, LAST_INDEX])
 def test_salvage_leaves_no_gaps(node, index):
     flip_entries(node, index)
     end, missing = salvaged(node)
-    assert (condition(node), end) == (Condition.NEEDS_REPAIR, (index - 1, 2))
+    assert (condition(node), end) == (DataHealth.NEEDS_REPAIR, (index - 1, 2))
     assert mentions(missing, f"{index} to {LAST_INDEX}")
 
 
@@ -132,21 +132,21 @@ def test_a_log_that_a_received_snapshot_contradicts_is_ignored(node):
 def test_entries_before_a_reset_are_used_if_its_snapshot_is_damaged(node):
     (node / f"{150:016d}.snapshot").write_bytes(encoded(state_at(150), term=3))
     append(node, 151, 155, term=3, reset=(150, 3))
-    assert (condition(node), salvaged(node)) == (Condition.INTACT, ((155, 3), ""))
+    assert (condition(node), salvaged(node)) == (DataHealth.INTACT, ((155, 3), ""))
     flip_snapshot(node, 150)
     end, missing = salvaged(node)
-    assert (condition(node), end) == (Condition.NEEDS_REPAIR, (LAST_INDEX, 2)) and mentions(missing, "101 to 155")
+    assert (condition(node), end) == (DataHealth.NEEDS_REPAIR, (LAST_INDEX, 2)) and mentions(missing, "101 to 155")
 
 
 def test_without_a_log_the_end_is_unknown(node):
     os.unlink(segment_path(str(node), 1))
     end, missing = salvaged(node)
-    assert (condition(node), end) == (Condition.NEEDS_REPAIR, (60, 2)) and mentions(missing, "after 60 ... unknown")
+    assert (condition(node), end) == (DataHealth.NEEDS_REPAIR, (60, 2)) and mentions(missing, "after 60 ... unknown")
 
 
 def test_a_marker_of_loss_overrules_intact_files(node):
     save_marker(RealDisk(), str(node), Marker(Stage.LOST, "an older copy", 5, 6))
-    assert condition(node) is Condition.NEEDS_REPAIR and mentions(salvaged(node)[1], "after 100")
+    assert condition(node) is DataHealth.NEEDS_REPAIR and mentions(salvaged(node)[1], "after 100")
     assert mentions(run_cli("inspect", node).stdout, "repair: lost ... an older copy")
 
 
@@ -155,7 +155,7 @@ def test_a_marker_of_loss_overrules_intact_files(node):
 @pytest.mark.parametrize("file", FILES)
 def test_the_verdict_predicts_whether_the_files_open(node, file, kind):
     assert inflict(node, file, kind, Random(f"{file} {kind}"))
-    before, needs_repair = contents(node), condition(node) is Condition.NEEDS_REPAIR
+    before, needs_repair = contents(node), condition(node) is DataHealth.NEEDS_REPAIR
     (index, _), missing = salvaged(node)
     assert contents(node) == before and (index == LAST_INDEX or missing)
     try:
