@@ -428,7 +428,7 @@ class ReadAt(NamedTuple):
 
     read_index: int
     reads: tuple[RequestRow, ...]
-    condition: bytes = b""  # for ReadInTerm: prepended to each result for the client to verify (wire.pack_condition)
+    condition: bytes = b""  # for ReadInTerm: prepended to each result for the client to verify (`pack_condition`)
     time_ms: int = 0  # the leader's current log time
 
 

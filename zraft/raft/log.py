@@ -25,7 +25,7 @@ def size_of(entries: Sequence[Entry]) -> int:
 def first_run(entries: Sequence[Entry], max_bytes: int | None = None) -> tuple[Entry, ...]:
     """Return the longest prefix within `max_bytes` (default MAX_RUN_BYTES), but at least one entry.
 
-    ENTRY_OVERHEAD_BYTES also bounds the number of entries, which receivers rely on (`wire.MAX_ARRAY`).
+    ENTRY_OVERHEAD_BYTES also bounds the number of entries, which receivers rely on (`MAX_ARRAY` in `protocol.wire`).
     """
     max_bytes = MAX_RUN_BYTES if max_bytes is None else max_bytes
     size = 0

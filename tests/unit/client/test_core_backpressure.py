@@ -32,6 +32,15 @@ def test_bytes_in_flight_are_bounded_but_reads_go_on(script):
     assert script.next_attempt().number == 6
 
 
+def test_reads_in_flight_are_bounded(script):
+    for _ in range(MAX_IN_FLIGHT + 10):
+        script.get()
+    attempts = script.sent()
+    assert len(attempts) == MAX_IN_FLIGHT
+    script.response(attempts[0], body=ok(None, 1))
+    assert len(script.sent()) == 1
+
+
 def test_after_busy_only_as_much_is_resent_as_the_node_admitted(script):
     first, *rejected = write(script, QUARTER, 40)
     script.reply_all([(attempt, BUSY, b"") for attempt in rejected])
