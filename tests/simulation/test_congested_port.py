@@ -15,8 +15,10 @@ from zraft.sim.runner import SimPlan, run
 
 pytestmark = pytest.mark.slow
 
+MORE_SEEDS = [pytest.param(range(first, first + 9), marks=pytest.mark.thorough) for first in (3, 12, 21)]
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.thorough)])
+
+@pytest.mark.parametrize("seeds", [range(3), *MORE_SEEDS])
 def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
     rng, kinds, resume = Random(1), set(), Frontend.resume
 
