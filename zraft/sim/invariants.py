@@ -286,10 +286,13 @@ class Invariants:
                 "committed entries never change", f"{name}: entry {known} has term {log.term(known)}, not {was}"
             )
         if raft.commit_index > len(committed):
-            # A commit may make the leader append the next configuration immediately, but the quorum for this commit
-            # comes from the previous one.
-            begun = raft.role is RaftRole.LEADER and seen.config[0] > before[0] and before[1] is not None
-            self._check_commit_quorum(name, raft, (before if begun else seen.config)[1], now_us)
+            configs = [seen.config[1]]
+            if raft.role is RaftRole.LEADER and seen.config[0] > before[0] and before[1] is not None:
+                # The leader has also appended a configuration. If that had to wait for this commit, the quorum comes
+                # from the previous one. Otherwise either may have been first: a smaller quorum can commit a backlog.
+                was_ready = before[0] <= seen.commit_index and seen.terms[seen.commit_index - 1] == raft.current_term
+                configs = [before[1], *configs] if was_ready else [before[1]]
+            self._check_commit_quorum(name, raft, configs, now_us)
             for index in range(len(committed) + 1, raft.commit_index + 1):
                 entry = self._entries[index, log.term(index)][0]
                 committed.append(entry)
@@ -303,21 +306,23 @@ class Invariants:
                     self._leader_completeness(term, leader_log, raft.commit_index)
         seen.commit_index = raft.commit_index
 
-    def _check_commit_quorum(self, name: str, raft: Raft, config: Membership | None, now_us: int) -> None:
-        """Check that newly committed entries are durable on a quorum of `config`, or of the initial members if None."""
+    def _check_commit_quorum(self, name: str, raft: Raft, configs: list[Membership | None], now_us: int) -> None:
+        """Check that newly committed entries are durable on a quorum of one of `configs`. None is the initial one."""
         index = raft.commit_index
         term = raft.log.term(index)
-        config = config or self.configurations.initial_membership
-        holders = []
-        for node in config.electorate:
-            disk = self.configurations.disk_of(node, config)
-            if disk is None:
-                continue
-            disk.settle(now_us)
-            terms = disk.held()
-            if len(terms) >= index and terms[index - 1] == term:
-                holders.append(node)
-        if not decide(config, holders):
+        for config in [each or self.configurations.initial_membership for each in configs]:
+            holders = []
+            for node in config.electorate:
+                disk = self.configurations.disk_of(node, config)
+                if disk is None:
+                    continue
+                disk.settle(now_us)
+                terms = disk.held()
+                if len(terms) >= index and terms[index - 1] == term:
+                    holders.append(node)
+            if decide(config, holders):
+                break
+        else:
             where = f"durable only on {holders}; {config.describe()}"
             raise Violation("committed is on a quorum", f"{name} commits {index} of {term}, {where}")
         for node, progress in (raft.leader.progress if raft.leader else {}).items():
