@@ -9,11 +9,11 @@ import sys
 import time
 
 if "zraft.cli.node" in sys.orig_argv:
-    from zraft.storage.disk import RealDisk
+    from zraft.storage import disk
 
     AGE_SECONDS = 0.3
 
-    class ForgetfulDisk(RealDisk):
+    class ForgetfulDisk(disk.RealDisk):
         def __init__(self):
             super().__init__()
             self.sync = self.write_back
@@ -45,4 +45,4 @@ if "zraft.cli.node" in sys.orig_argv:
             self.write_back(handle, time.monotonic())
             super().close(handle)
 
-    RealDisk = ForgetfulDisk
+    disk.RealDisk = ForgetfulDisk
