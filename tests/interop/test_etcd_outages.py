@@ -13,6 +13,7 @@ from tests.unit.etcd.watch_client import Stream, watching
 from zraft import AsyncClient
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.store import member_id_of
+from zraft.local.cluster import eventually
 from zraft.testing import Cluster
 
 
@@ -125,7 +126,8 @@ def test_the_first_response_of_a_replaced_cluster_has_its_id(path):
             return (await call(api, path, **({"key": b"k"} if path == "kv/put" else {}))).header.cluster_id
 
         def actual():
-            return int(cluster.statuses()[cluster.leader().name]["cluster_id"], 16)
+            # A new leader reports 0 until it has logged the id.
+            return eventually("an id", lambda: int(cluster.statuses()[cluster.leader().name]["cluster_id"], 16))
 
         await call(api, "kv/put", key=b"k")
         assert await reported() == (old := actual())
