@@ -327,11 +327,15 @@ class SimCluster:
         return leader.membership.is_changing or leader.config_index > leader.commit_index
 
     def _has_damage(self) -> bool:
-        """Return whether a member has a damaged file, or has yet to regain its role after a repair."""
+        """Return whether a member has a damaged file, or has yet to regain its role after a repair.
+
+        A wiped member does not count: it receives no snapshot until an operator replaces it.
+        """
         self.faults.forget_repaired()
-        members, models = self.invariants.configurations.newest, self.invariants.disk_models
-        running = [name for name in members.members if not self.machines[name].given_up]
-        return self._is_changing() or any(models[name].has_any_damage for name in running)
+        configurations, models = self.invariants.configurations, self.invariants.disk_models
+        running = [name for name in configurations.newest.members if not self.machines[name].given_up]
+        accepted = [name for name in running if configurations.is_member_store(name, models[name].store_id)]
+        return self._is_changing() or any(models[name].has_any_damage for name in accepted)
 
     def _is_converged(self) -> bool:
         states = set()

@@ -261,6 +261,26 @@ def test_an_empty_directory_waits_for_members_replace(joins):
     scene.finish()
 
 
+def test_damage_in_an_empty_directory_lasts_until_members_replace():
+    scene = started()
+    machine = scene.pick("follower")
+    machine.crash(power=True)
+    machine.disk.wipe()
+    scene.cluster.invariants.on_wiped(machine.name, scene.cluster.scheduler.now_us)
+    machine.start()
+    scene.run_for(500)
+    machine.crash(power=False)
+    flip(scene, machine, files(machine, ".wal")[0], 4087)
+    machine.start()
+    scene.run_for(500)
+    assert actor(machine, "log_writer").status()["log_damage"]
+    assert not scene.cluster._has_damage()  # only an operator can help this node, so the simulator does not wait for it
+    ask(scene, requests.replace_member(machine.name, None, None))
+    wait_until_repaired(scene, machine)
+    scene.finish()
+    assert not model_of(scene, machine).has_any_damage
+
+
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_with_fewer_than_three_voters_a_damaged_node_stops_and_keeps_its_files(nodes):
     scene = started(CALM._replace(nodes=nodes), writes=5)
