@@ -59,6 +59,7 @@ OPERATIONS = READS | {
     Operation.PUT: keys(WRITE, b"v", 0, True)
     + [((b"app/k", b"v", each), each == OWN) for each in (OWN, FOREIGN, UNOWNED)],
     Operation.DELETE: ranges(WRITE, after=(True,)),
+    Operation.INCREMENT: [((key + b"/count", 1), access == WRITE) for key, access in KEYS.items() if key != b"app"],
 }
 OPERATIONS[Operation.TRANSACTION] = transactions(OPERATIONS)
 COMMANDS = {

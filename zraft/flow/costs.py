@@ -74,7 +74,7 @@ def _operation_cost(operation: Any) -> int:
     kind = operation[0]
     if kind == Operation.TRANSACTION:
         return OPERATION_UNITS + _transaction_cost(*operation[1:])
-    if kind == Operation.PUT or _is_one_key(*operation[1:3]):
+    if kind in (Operation.PUT, Operation.INCREMENT) or _is_one_key(*operation[1:3]):
         return OPERATION_UNITS
     if kind == Operation.READ:
         read = Read(*operation[1:])

@@ -53,7 +53,7 @@ class KeySpace:
 
     def check_key(self, key: bytes) -> None:
         if not key.startswith(self.prefixes):
-            raise self.denial(f"the key {_quoted(key)}")
+            raise self.denial(f"the key {quoted(key)}")
 
     def check_range(self, start: bytes, end: bytes | None) -> None:
         """Raise `Denied` unless every possible key in [start, end) is permitted. An empty range always is."""
@@ -65,8 +65,8 @@ class KeySpace:
         if covered_to is None or (end is not None and end <= max(start, covered_to)):
             return
         if end == prefix_end(start):
-            raise self.denial(f"the prefix {_quoted(start)}" if start else "all keys")
-        raise self.denial(f"the keys from {_quoted(start)} " + ("on" if end is None else f"to {_quoted(end)}"))
+            raise self.denial(f"the prefix {quoted(start)}" if start else "all keys")
+        raise self.denial(f"the keys from {quoted(start)} " + ("on" if end is None else f"to {quoted(end)}"))
 
     def denial(self, what: str) -> Denied:
         return Denied(self._name, f"needs {self._access} permission for {what}")
@@ -128,5 +128,5 @@ def _merged_ranges(prefixes: tuple[bytes, ...]) -> tuple[list[bytes], list[bytes
     return starts, ends
 
 
-def _quoted(key: bytes) -> str:
+def quoted(key: bytes) -> str:
     return repr(key[:_SHOWN_BYTES])[1:] + "..." * (len(key) > _SHOWN_BYTES)

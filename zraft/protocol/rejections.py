@@ -11,6 +11,7 @@ import re
 from enum import Enum, auto
 from typing import TypeVar
 
+from zraft.protocol.integers import NOT_AN_INTEGER, OVERFLOW
 from zraft.protocol.permissions import NEEDS_LEVEL_3, PERMISSION_DENIED
 
 E = TypeVar("E", bound=BaseException)
@@ -26,6 +27,7 @@ class Reason(Enum):
     UNKNOWN_MEMBERSHIP_CHANGE = auto()
     UNKNOWN_WATCH_FIELD = auto()  # a 0.2.0 node, asked for `offset` or `established`
     NO_AUTO_REVOKE = auto()  # a grant below feature level 3
+    NO_INCREMENT = auto()  # below feature level 4
 
     # The state machine denies the request. A denial by the frontend, for the client's role, is OTHER.
     DENIED = auto()
@@ -34,6 +36,7 @@ class Reason(Enum):
     QUOTA_EXCEEDED = auto()
     INVALID_LEASE_ID = auto()
     DUPLICATE_KEY = auto()
+    NOT_AN_INTEGER = auto()  # the value that an increment found, or its sum, is not a 64-bit decimal integer
     TOO_MANY_OPERATIONS = auto()
     TOO_MANY_CHANGES = auto()  # for one log entry
     TOO_LARGE = auto()  # any other limit on keys or bytes
@@ -62,9 +65,11 @@ _PATTERNS = {
     Reason.UNKNOWN_MEMBERSHIP_CHANGE: "not a (membership change|change of the members) that this version knows",
     Reason.UNKNOWN_WATCH_FIELD: "changes takes since",
     Reason.NO_AUTO_REVOKE: "a grant takes 2 arguments",
+    Reason.NO_INCREMENT: "unknown operation 5 in a transaction",
     Reason.QUOTA_EXCEEDED: "quota exceeded",
     Reason.INVALID_LEASE_ID: "a lease is an integer",
     Reason.DUPLICATE_KEY: "a transaction cannot put a key twice",
+    Reason.NOT_AN_INTEGER: f"{NOT_AN_INTEGER}|{OVERFLOW}",
     Reason.TOO_MANY_OPERATIONS: r"a transaction has at most \d+ elements in a list|transactions are nested at most",
     Reason.TOO_MANY_CHANGES: "one command changes",
     Reason.TOO_LARGE: r"""[^'"]*\d (bytes; the limit is|keys at most|bytes at most)""",

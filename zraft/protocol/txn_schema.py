@@ -10,7 +10,7 @@ from types import NoneType
 from typing import Any, NamedTuple
 
 from zraft.protocol.enums import direct_members
-from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_4
 from zraft.protocol.limits import (
     MAX_LIST,
     MAX_NESTING,
@@ -20,6 +20,7 @@ from zraft.protocol.limits import (
     Arguments,
     CodecError,
     check_bounds,
+    check_integer,
     check_key,
     check_value,
 )
@@ -53,12 +54,13 @@ class Operator(IntEnum):
 
 @direct_members
 class Operation(IntEnum):
-    """The code of an operation in a transaction."""
+    """The code of an operation in a transaction. INCREMENT requires feature level 4."""
 
     PUT = 1
     DELETE = 2
     READ = 3
     TRANSACTION = 4
+    INCREMENT = 5
 
 
 class Condition(NamedTuple):
@@ -94,6 +96,16 @@ class Put(NamedTuple):
     previous: bool = False
 
 
+class Increment(NamedTuple):
+    """Add `amount` to the integer in `key` (see `integers`), and put the sum without a lease.
+
+    It is an operation and not a command of its own, because older nodes reject a whole batch for an unknown command.
+    """
+
+    key: bytes
+    amount: int
+
+
 class Delete(NamedTuple):
     """Delete the keys in [start, end), unbounded if `end` is None. With `previous`, their entries are returned."""
 
@@ -125,6 +137,8 @@ class Transaction(NamedTuple):
     otherwise: tuple[Any, ...]
 
 
+AnyOperation = Put | Increment | Delete | Read | Transaction
+
 _COMPARED = frozenset(map(int, Field)) - {int(Field.KEY)}
 _CONDITIONS = _COMPARED - {int(Field.COUNT)}
 _ORDERS = _CONDITIONS - {int(Field.VALUE)} | {int(Field.KEY)}  # sorting by value would copy all values
@@ -135,6 +149,7 @@ _SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {
     Condition: (_CONDITION, "a condition is [field, operator, operand]"),
     Comparison: ((*_BOUNDS, *_CONDITION), "a comparison is [start, end or nil, field, operator, operand]"),
     Put: (((bytes,), (bytes, NoneType), (int, NoneType), (bool,)), "a put is [1, key, value, lease, previous]"),
+    Increment: (((bytes,), (int,)), "an increment is [5, key, amount]"),
     Delete: ((*_BOUNDS, (bool,)), "a delete is [2, start, end or nil, previous]"),
     Read: (
         (*_BOUNDS, (int, NoneType), (int,), (bool,), (bool,), (tuple,)),
@@ -236,6 +251,11 @@ class _Parser:
             return parse_read(tuple(rest)), _Writes(set(), [])
         if kind == Operation.TRANSACTION:
             return self.transaction(rest, depth)
+        if kind == Operation.INCREMENT and self._level >= LEVEL_4:
+            increment = _shaped(Increment, rest)
+            check_key(increment.key)
+            check_integer("amount", increment.amount, MIN_SIGNED, MAX_SIGNED)
+            return increment, _Writes({increment.key}, [])
         raise CodecError(f"unknown operation {kind} in a transaction")
 
 
@@ -271,10 +291,10 @@ def _check_condition(fields: frozenset[int], field: int, operator: int, operand:
         raise CodecError("values are compared with bytes, all other fields with integers")
 
 
-_NUMBERS: dict[type, int] = {Put: 1, Delete: 2, Read: 3, Transaction: 4}
+_NUMBERS: dict[type, int] = {Put: 1, Delete: 2, Read: 3, Transaction: 4, Increment: 5}
 
 
-def fields_of_operation(operation: Put | Delete | Read | Transaction) -> Arguments:
+def fields_of_operation(operation: AnyOperation) -> Arguments:
     """Return the array that clients send for an operation."""
     fields = fields_of_transaction(operation) if isinstance(operation, Transaction) else operation
     return _NUMBERS[type(operation)], *fields

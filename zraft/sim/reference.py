@@ -7,6 +7,7 @@ supports only the transaction features that simulated clients use.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
@@ -15,7 +16,16 @@ from zraft.protocol.codec import CodecError, Op, decode_command, prefix_end
 from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
 from zraft.protocol.permissions import Permissions, split_header
-from zraft.protocol.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
+from zraft.protocol.txn_schema import (
+    Comparison,
+    Delete,
+    Field,
+    Increment,
+    Operator,
+    Put,
+    Transaction,
+    parse_transaction,
+)
 from zraft.raft.membership import epoch_of, level_of, quota_of
 from zraft.statemachine import quota
 from zraft.statemachine.contents import LEASE_BYTES
@@ -240,7 +250,8 @@ class Reference:
 
     def _execute(self, op: int, arguments: Sequence[Any]) -> None:
         if op == Op.TRANSACTION:
-            self._transact(parse_transaction(tuple(arguments)))
+            with suppress(CodecError):  # an operation of a higher feature level
+                self._transact(parse_transaction(tuple(arguments), self.level))
         elif op == Op.GRANT:
             wanted, ttl_ms, *options = arguments
             if options and self.level < LEVEL_3:
@@ -317,6 +328,11 @@ class Reference:
                 if value is None or (operation.lease is None and old is ABSENT) or (lease and not self._is_live(lease)):
                     return False
                 changed[operation.key] = value, lease
+            elif isinstance(operation, Increment):
+                total = _sum(self._values.get(operation.key, ABSENT).value, operation.amount)
+                if total is None:
+                    return False
+                changed[operation.key] = total, 0
             elif isinstance(operation, Delete):
                 changed.update(dict.fromkeys(self._keys(operation.start, operation.end)))
             elif isinstance(operation, Transaction) and not self._run(operation, changed):
@@ -337,6 +353,16 @@ class Reference:
         return sorted(key for key in self._values if start <= key and (end is None or key < end))
 
 
+def _sum(value: bytes | None, amount: int) -> bytes | None:
+    """Return the value after an increment, or None if it is rejected."""
+    try:
+        number = 0 if value is None else int(value)
+    except ValueError:
+        return None
+    fits = all(-(2**63) <= each < 2**63 for each in (number, number + amount))
+    return b"%d" % (number + amount) if fits and value in (None, b"%d" % number) else None
+
+
 def _is_permitted(permissions: Permissions, op: int, arguments: Sequence[Any], foreign_leases: set[int]) -> bool:
     """Whether a restricted client may execute a command other than RENEW and REVOKE.
 
@@ -348,6 +374,8 @@ def _is_permitted(permissions: Permissions, op: int, arguments: Sequence[Any], f
             return all(allows(each) for part in element for each in part)
         if isinstance(element, Put):
             return element.key.startswith(permissions.write.prefixes) and element.lease not in foreign_leases
+        if isinstance(element, Increment):
+            return element.key.startswith(permissions.write.prefixes)
         space = permissions.write if isinstance(element, Delete) else permissions.read
         start, end = element.start, element.end
         return (end is not None and end <= start) or any(

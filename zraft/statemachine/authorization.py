@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from zraft.protocol.codec import Arguments, Op, Query, prefix_end
 from zraft.protocol.permissions import Denied, Permissions
-from zraft.protocol.txn_schema import Comparison, Delete, Put, Read, Transaction
+from zraft.protocol.txn_schema import Comparison, Delete, Increment, Put, Read, Transaction
 from zraft.statemachine.write_set import WriteSet
 
 
@@ -92,8 +92,8 @@ def _elements(transaction: Transaction) -> Iterator[object]:
 
 
 def _check_element(permissions: Permissions, element: object) -> None:
-    # Write permission includes read permission, which covers previous values.
-    if isinstance(element, Put):
+    # Write permission includes read permission, which covers previous values and the result of an increment.
+    if isinstance(element, (Put, Increment)):
         permissions.write.check_key(element.key)
     elif isinstance(element, Delete):
         permissions.write.check_range(element.start, element.end)

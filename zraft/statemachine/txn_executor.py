@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.protocol.codec import Rejected, ResultCode
+from zraft.protocol.integers import incremented
 from zraft.protocol.limits import MAX_RESCANNED_KEYS, LimitExceeded
-from zraft.protocol.txn_schema import Delete, Put, Read, Transaction
+from zraft.protocol.txn_schema import AnyOperation, Delete, Increment, Put, Read, Transaction
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.quota import admit_transaction
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
@@ -67,7 +68,7 @@ class _Execution:
         operations = transaction.then if holds else transaction.otherwise
         return holds, [self._run_one(operation) for operation in operations]
 
-    def _run_one(self, operation: Put | Delete | Read | Transaction) -> Result:
+    def _run_one(self, operation: AnyOperation) -> Result:
         if isinstance(operation, Put):
             return self._put(*operation)
         if isinstance(operation, Delete):
@@ -76,7 +77,15 @@ class _Execution:
             if self._writes.is_crowded and (operation.conditions or operation.end != operation.start + b"\0"):
                 self._rescan(len(self._writes.records))
             return self._writes.read(operation, self._capacity, whole=True)
+        if isinstance(operation, Increment):
+            return self._increment(*operation)
         return self.run(operation)
+
+    def _increment(self, key: bytes, amount: int) -> Result:
+        old = self._writes.find(key)
+        total = incremented(key, None if old is None else value_of(old), amount)
+        self._put(key, b"%d" % total, lease=0, previous=False)
+        return (total,)
 
     def _put(self, key: bytes, value: bytes | None, lease: int | None, previous: bool) -> Result:
         writes = self._writes

@@ -25,6 +25,7 @@ from zraft.messages import ClientRights
 from zraft.protocol.codec import Op, Query, encode_command
 from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.kinds import Role
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.txn_schema import Operation
 from zraft.protocol.wire.clients import ResponseStatus
@@ -43,7 +44,7 @@ class Node:
 
     def __init__(self):
         self.machine, self.access = StateMachine(), Access(logging.getLogger(__name__))
-        self.machine.skip(1, 0, 3)
+        self.machine.skip(1, 0, HIGHEST_LEVEL)
         self.access.set_clients({client[0].ljust(40): ClientRights(*client) for client in CLIENTS})
 
     def send(self, name, kind, body):
