@@ -624,6 +624,7 @@ class ClientRights(NamedTuple):
     role: int
     prefixes: tuple[bytes, ...] | None = None  # None for unrestricted credentials
     read_prefixes: tuple[bytes, ...] = ()
+    is_old: bool = False  # the key was rotated, but not yet retired
 
 
 class AccessListUpdate(NamedTuple):

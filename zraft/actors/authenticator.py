@@ -61,10 +61,11 @@ class Authenticator(Actor):
             self.send_access_list()
 
     def send_access_list(self) -> None:
-        known = {
-            key: ClientRights(each.name, each.role, each.prefixes if each.is_restricted else None, each.read_prefixes)
-            for key, each in self.auth.known().items()
-        }
+        known = {}
+        for key, client in self.auth.known().items():
+            prefixes = client.prefixes if client.is_restricted else None
+            is_old = key in self.auth.clients.old_keys
+            known[key] = ClientRights(client.name, client.role, prefixes, client.read_prefixes, is_old)
         self.context.send("frontend", AccessListUpdate(known))
 
     def receive_frames(self, port: str, frames: list[ZapRequest]) -> None:

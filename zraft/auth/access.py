@@ -16,6 +16,7 @@ from zraft.protocol.codec import CodecError, decode_query
 from zraft.protocol.kinds import KINDS, Effect, RequestKind, Role
 from zraft.protocol.permissions import MARKER, Denied, Permissions
 from zraft.protocol.rejections import may_contain_denial
+from zraft.protocol.status import OldKeyUse
 from zraft.protocol.wire.clients import Response, ResponseStatus, WireRequest, WireResponse
 from zraft.statemachine.authorization import authorize_query
 
@@ -53,6 +54,7 @@ class Access:
         self._clients: dict[bytes, ClientRights] | None = None
         self.restricted: dict[bytes, Permissions] = {}  # by public key
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
+        self._old_key_uses: dict[bytes, tuple[int, bytes]] = {}  # the time and connection of each one's latest request
         # By name, so that one client in a retry loop cannot hide the denials of the others.
         self._logs: defaultdict[str, RejectionLog] = defaultdict(lambda: RejectionLog(log))
 
@@ -67,6 +69,7 @@ class Access:
             if client.prefixes is not None
         }
         self._changed = {key for key, permissions in self.restricted.items() if permissions.header != headers.get(key)}
+        self._old_key_uses = {key: use for key, use in self._old_key_uses.items() if key in self._clients}
 
     def authorize(
         self, connection: bytes, requests: Sequence[WireRequest], now_ms: int
@@ -80,6 +83,8 @@ class Access:
             return (), [(request_id, ResponseStatus.BUSY, b"") for request_id in waiting]
         key = key_of(connection)
         client = self._clients.get(key, _UNKNOWN)
+        if client.is_old:
+            self._old_key_uses[key] = now_ms, connection
         permissions = self.restricted.get(key)
         allowed: list[WireRequest] = []
         denials: list[WireResponse] = []
@@ -110,6 +115,18 @@ class Access:
     def role_of(self, connection: bytes) -> str | None:
         client = (self._clients or {}).get(key_of(connection))
         return Role(client.role).word if client else None
+
+    def report_old_keys(self, now_ms: int) -> list[OldKeyUse]:
+        """Return the keys that await retirement, each with its latest use since this frontend started."""
+        report = []
+        for key, client in (self._clients or {}).items():
+            if client.is_old:
+                use = OldKeyUse(name=client.name, key=key.decode(), idle_seconds=None, address=None)
+                if key in self._old_key_uses:
+                    used_ms, connection = self._old_key_uses[key]
+                    use["idle_seconds"], use["address"] = (now_ms - used_ms) // 1000, address_of(connection)
+                report.append(use)
+        return report
 
     def audit_compaction(self, connection: bytes, revision: int) -> None:
         """Log a history compaction, which affects every application although it needs only the role write."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from zraft.auth.files import (
     CLIENTS_FILE,
@@ -15,11 +16,13 @@ from zraft.auth.files import (
     NAME,
     AccessEntry,
     AccessList,
+    client_lines,
     parse_clients,
     read_credentials,
     read_text,
     render_client,
     render_clients,
+    with_keys,
     without_client,
     write_cluster_key,
     write_credentials,
@@ -37,6 +40,13 @@ if IS_UNIX:
     import fcntl
 
 ADMIN = "admin"
+
+
+class Removal(NamedTuple):
+    """What `remove` deleted: lines of the access list, and files."""
+
+    lines: list[str]
+    files: list[Path]
 
 
 def credentials_path(directory: Path, name: str) -> Path:
@@ -98,7 +108,7 @@ def add(
         return path
 
 
-def remove(directory: Path, name: str) -> None:
+def remove(directory: Path, name: str) -> Removal:
     """Remove a client from the access list and delete its files. Raises ConfigError on failure."""
     with _locked(directory):
         path = credentials_path(directory, name)
@@ -112,8 +122,51 @@ def remove(directory: Path, name: str) -> None:
         if parse_clients(remaining, list_path).by_key.keys() - before.by_key.keys():
             raise ConfigError(before.errors[0])  # the public key would become valid under another name
         _write_clients(directory, remaining)
-        _delete(path)
-        _delete(password_path(directory, name))
+        files = [file for file in (path, password_path(directory, name)) if os.path.lexists(file)]
+        for file in files:
+            _delete(file)
+        return Removal(client_lines(text, name), files)
+
+
+def rotate(directory: Path, name: str) -> Path:
+    """Give a client a new key, and return the path of its file. Its former keys stay valid until `retire`.
+
+    Raises ConfigError on failure.
+    """
+    with _locked(directory):
+        clients = read_clients(directory)
+        key, pair, path = _key_of(directory, clients, name), new_pair(), credentials_path(directory, name)
+        # The list comes first: after an interruption, the old file still works and the command can be repeated.
+        text = read_text(directory / CLIENTS_FILE)
+        _write_clients(directory, with_keys(text, name, pair.public, [*clients.old_keys_of(key), key]))
+        write_credentials(path, name, pair, clients.cluster)
+        return path
+
+
+def retire(directory: Path, name: str) -> list[str]:
+    """Revoke a client's old keys, and return their public keys. Raises ConfigError on failure."""
+    with _locked(directory):
+        clients = read_clients(directory)
+        key, path = _key_of(directory, clients, name), credentials_path(directory, name)
+        old_keys = clients.old_keys_of(key)
+        if _public_key_in(path) in old_keys:
+            raise ConfigError(f"{path} holds an old key, as after an interrupted rotation: run `auth rotate` again")
+        if old_keys:
+            _write_clients(directory, with_keys(read_text(directory / CLIENTS_FILE), name, key, ()))
+        return old_keys
+
+
+def _key_of(directory: Path, clients: AccessList, name: str) -> str:
+    key = clients.key_of(name)
+    if key is None:
+        raise ConfigError(f"{directory / CLIENTS_FILE}: no client named {redact(name)}")
+    return key
+
+
+def _public_key_in(path: Path) -> str | None:
+    with suppress(ConfigError):  # the operator may have moved the file to the application
+        return read_credentials(path).pair.public
+    return None
 
 
 def set_password(directory: Path, name: str, password: str) -> Path:

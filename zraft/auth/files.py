@@ -5,6 +5,9 @@ ConfigError, whose message never contains a secret key.
 
 A client that is restricted to prefixes has a line that starts with `#!restricted`. Nodes of 0.2.0 cannot enforce
 prefixes. They skip the line as a comment, so they reject that client and still apply the rest of the list.
+
+After a rotation, a line `#!old NAME OLD-KEY CURRENT-KEY` keeps a client's former key valid. Released nodes skip it too.
+It counts only while the client has that current key, because a released `auth remove` leaves the line behind.
 """
 
 from __future__ import annotations
@@ -14,9 +17,9 @@ import hashlib
 import logging
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +34,7 @@ CLUSTER_FILE = "cluster.key"
 CLIENTS_FILE = "clients"
 KEY_SUFFIX = ".key"
 RESTRICTED = "#!restricted"
+OLD = "#!old"
 MAX_PREFIX_BYTES = 16_384  # per client; its prefixes are copied into each of its log entries
 
 NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
@@ -90,11 +94,20 @@ class AccessList:
     cluster: str
     by_key: Mapping[str, AccessEntry]
     errors: tuple[str, ...] = ()
-    """The mistakes in lines of restricted clients. Those clients are left out of `by_key`."""
+    """The mistakes in lines of restricted clients and of old keys, which are left out."""
+    old_keys: Mapping[str, str] = field(default_factory=dict)
+    """The keys that were rotated but not yet retired, each with the client's current key."""
+
+    def key_of(self, name: str) -> str | None:
+        return next((key for key, client in self.by_key.items() if client.name == name), None)
+
+    def old_keys_of(self, key: str) -> list[str]:
+        return [old for old, current in self.old_keys.items() if current == key]
 
     def fingerprint(self) -> str:
         """Return a short hash of the public keys, names, roles and prefixes, independent of their order."""
         lines = sorted(render_client(key, client).rstrip() for key, client in self.by_key.items())
+        lines += sorted(f"{old} {current}" for old, current in self.old_keys.items())
         return hashlib.sha256("\n".join([self.cluster, *lines]).encode()).hexdigest()[:12]
 
 
@@ -113,14 +126,32 @@ def render_clients(clients: AccessList) -> str:
 
 
 def without_client(text: str, name: str) -> str:
-    """Return the text of an access list without this client's line. Comments and other lines are preserved."""
+    """Return the text of an access list without this client's lines. Comments and other lines are preserved."""
     return "".join(line for line in text.splitlines(keepends=True) if _name_in(line.split()) != name)
+
+
+def client_lines(text: str, name: str) -> list[str]:
+    """Return the lines that `without_client` deletes."""
+    return [line for line in text.splitlines() if _name_in(line.split()) == name]
+
+
+def with_keys(text: str, name: str, key: str, old_keys: Iterable[str]) -> str:
+    """Return the text of an access list in which this client has these keys. All else is preserved."""
+    lines = []
+    for line in text.splitlines(keepends=True):
+        words = line.split()
+        if _name_in(words) != name:
+            lines.append(line)
+        elif words[0] != OLD:
+            lines.append(line.rstrip().removesuffix(words[-1]) + key + "\n")
+            lines += [f"{OLD} {name} {old} {key}\n" for old in old_keys]
+    return "".join(lines)
 
 
 def _name_in(words: list[str]) -> str | None:
     if len(words) < 3:
         return None
-    return words[1] if words[0] == RESTRICTED else words[0]
+    return words[1] if words[0] in (RESTRICTED, OLD) else words[0]
 
 
 def decode_secret(data: bytes) -> str:
@@ -171,12 +202,17 @@ def read_cluster_key(path: Path) -> KeyPair:
 
 
 def read_credentials(path: Path) -> ClientSecurity:
+    _, credentials = read_named_credentials(path)
+    return credentials
+
+
+def read_named_credentials(path: Path) -> tuple[str, ClientSecurity]:
     fields = read_fields(path)
     if "node-secret" in fields:
         raise ConfigError(f"{path}: this is the cluster's secret key; clients need a file from `zraft-cli auth add`")
     if set(fields) != {"name", "secret", "cluster"} or not (is_key(fields["secret"]) and is_key(fields["cluster"])):
         raise ConfigError(f"{path}: expected a credentials file, as written by `zraft-cli auth add`")
-    return ClientSecurity(pair_of(fields["secret"]), fields["cluster"])
+    return fields["name"], ClientSecurity(pair_of(fields["secret"]), fields["cluster"])
 
 
 def parse_clients(text: str, path: Path) -> AccessList:
@@ -206,7 +242,7 @@ def parse_clients(text: str, path: Path) -> AccessList:
         by_key[key] = client
     if not cluster:
         raise ConfigError(f"{path}: the file is empty; expected an access list from `zraft-cli auth init`")
-    return _with_restricted_clients(AccessList(cluster, by_key), text, path)
+    return _with_old_keys(_with_restricted_clients(AccessList(cluster, by_key), text, path), text, path)
 
 
 def _parse_entry(name: str, role: str, where: str) -> AccessEntry:
@@ -244,6 +280,28 @@ def _with_restricted_clients(clients: AccessList, text: str, path: Path) -> Acce
             by_key[key] = client
     allowed = {key: client for key, client in by_key.items() if key not in denied}
     return AccessList(clients.cluster, allowed, tuple(errors))
+
+
+def _with_old_keys(clients: AccessList, text: str, path: Path) -> AccessList:
+    """Add the old keys in `text`. A mistake denies that key alone."""
+    lines = [(number, line.split()) for number, line in enumerate(text.splitlines(), 1)]
+    # Includes the keys of denied clients, to which an old key must not grant access either.
+    taken = {clients.cluster, *clients.by_key}
+    taken.update(word for _, words in lines if words[:1] == [RESTRICTED] for word in words)
+    old_keys: dict[str, str] = {}
+    errors = list(clients.errors)
+    for number, words in lines:
+        if words[:1] != [OLD]:
+            continue
+        if len(words) != 4 or not (is_key(words[2]) and is_key(words[3])):
+            errors.append(f"{path}:{number}: expected {OLD}, a name, its old public key and its current one")
+            continue
+        _, name, old, current = words
+        if current not in clients.by_key or clients.by_key[current].name != name:
+            continue
+        if old in taken or old_keys.setdefault(old, current) != current:
+            errors.append(f"{path}:{number}: the old public key of {name} is listed twice")
+    return replace(clients, errors=tuple(errors), old_keys=old_keys)
 
 
 def _parse_restricted(words: list[str], where: str) -> AccessEntry:

@@ -88,13 +88,16 @@ class NodeAuth:
 
     def known(self) -> dict[str, AccessEntry]:
         """Return the clients by public key. The nodes are included, because the JSON gateway connects as a client."""
-        return {**self.clients.by_key, self._pair.public: AccessEntry("a node of this cluster", Role.WRITE)}
+        by_key = self.clients.by_key
+        old = {key: by_key[current] for key, current in self.clients.old_keys.items()}
+        return {**by_key, **old, self._pair.public: AccessEntry("a node of this cluster", Role.WRITE)}
 
     def may_connect(self, key: str, domain: str) -> bool:
         """Return whether this public key may connect to the port that `domain` identifies."""
         if domain == PEERS_DOMAIN:
             return key == self._pair.public
-        return domain == CLIENTS_DOMAIN and (key == self._pair.public or key in self.clients.by_key)
+        is_known = key == self._pair.public or key in self.clients.by_key or key in self.clients.old_keys
+        return domain == CLIENTS_DOMAIN and is_known
 
     def for_sockets(self) -> SocketSecurity:
         own = self._pair

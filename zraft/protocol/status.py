@@ -164,6 +164,15 @@ class AccessListStatus(TypedDict):
     trouble: str  # why the file could not be reloaded, or ""
 
 
+class OldKeyUse(TypedDict):
+    """A key that was rotated but not yet retired, and its latest request. None means that there was no request."""
+
+    name: str
+    key: str
+    idle_seconds: int | None
+    address: str | None
+
+
 class AuthenticatorStatus(TypedDict, total=False):
     access: AccessListStatus
     access_refused: int
@@ -202,6 +211,7 @@ class NodeStatus(
 
     dropped: int  # only in responses to clients: the sum of `drop_counters`
     client_role: str | None  # only in responses to clients: the role of the requesting client
+    old_keys: list[OldKeyUse]  # only in responses to clients with the role admin, because it names other applications
     disk_busy: bool  # only for metrics: log_writer did not respond in time
 
 

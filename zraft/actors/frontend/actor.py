@@ -258,6 +258,8 @@ class Frontend(Actor):
     def on_status_gathered(self, token: int, role: str | None, fields: NodeStatus, missing: object) -> None:
         dropped = sum(drop_counters(fields).values())
         status = {"node": self.node.name, **self.process_status, **fields, "client_role": role, "dropped": dropped}
+        if self.access is not None and role == "admin":
+            status["old_keys"] = self.access.report_old_keys(self.context.now_ms())
         self.on_responses(self.name, Responses(((token, ResponseStatus.OK, json.dumps(status).encode()),)))
 
     def on_wakeup(self, now_ms: int) -> None:
