@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import zmq
 
 from zraft.errors import ConfigError
 from zraft.net.descriptors import shortage_as_unavailable
+
+if TYPE_CHECKING:
+    from zraft.net.curve import ClientSecurity
 
 CREDENTIALS_VARIABLE = "ZRAFT_CREDENTIALS"
 _ALIAS_VARIABLE = "ZRAFT_KEY"  # the name in 0.2.0
@@ -23,27 +25,55 @@ _VARIABLE_REFERENCE = re.compile(r"env:([A-Z_][A-Z0-9_]*|\w{1,32})", re.ASCII)
 _MAX_QUOTED_NAME = 32  # too short to hold a secret key, which has 40 characters
 
 
-class CredentialsFile:
-    """A client's credentials file. It is reread for every new connection, so that rotation needs no restart.
+class Key(NamedTuple):
+    """One version of a credentials file."""
 
-    `security` holds the result of the last successful read. The constructor raises `ConfigError` if the first read
-    fails.
+    name: str
+    security: ClientSecurity
+
+
+class CredentialsFile:
+    """A client's credentials file, and the keys that it held before. The constructor raises `ConfigError`.
+
+    Attributes:
+        newest: The result of the last successful read.
+        accepted: The key for new connections. It follows `newest` as soon as a node has accepted that.
+        is_incomplete: Whether the file exists but is invalid, as it is while it is being copied.
     """
 
     def __init__(self, path: str) -> None:
         # Lazy, as most programs use no authentication.
-        from zraft.auth.files import read_credentials, warn_if_world_readable
+        from zraft.auth.files import read_named_credentials, warn_if_world_readable
 
         self.path = os.path.abspath(os.path.expanduser(path))
-        self._read = partial(read_credentials, Path(self.path))
-        self.security = self._read()
+        self._read = partial(read_named_credentials, Path(self.path))
+        self.newest = self.accepted = self._former = Key(*self._read())
+        self.is_incomplete = False
         warn_if_world_readable(Path(self.path))
 
+    @property
+    def security(self) -> ClientSecurity:
+        return self.newest.security
+
     def apply(self, socket: zmq.Socket[Any]) -> None:
-        """Configure `socket` to authenticate with the current credentials."""
-        with suppress(ConfigError):
-            self.security = self._read()
         self.security.apply(socket)
+
+    def reload(self) -> None:
+        """Read the file again. A missing or invalid file changes no key."""
+        self.is_incomplete = False
+        if os.path.isfile(self.path):  # reading a pipe again could block
+            try:
+                self.newest = Key(*self._read())
+            except ConfigError:
+                self.is_incomplete = True
+
+    def keys(self) -> list[Key]:
+        """Return the keys that a node may accept, newest first. Its access list can lag behind those of the others."""
+        return list(dict.fromkeys((self.newest, self.accepted, self._former)))
+
+    def on_accepted(self, key: Key) -> None:
+        if key == self.newest != self.accepted:
+            self._former, self.accepted = self.accepted, key
 
 
 class CredentialsVariable:

@@ -236,6 +236,8 @@ class EventLoopRunner:
         self._receive()
         core = self._core
         now = self._sent_at = self.loop.time()
+        if now >= core.denials.due_at:
+            self._sockets.check_credentials(core, now)
         core.tick(now)
         for endpoint in core.dropped_endpoints() & self._sockets.by_endpoint.keys():
             if endpoint in self._readers:  # a new socket has no reader yet

@@ -35,6 +35,8 @@ class Polling:
     def send(self) -> None:
         core, sockets = self.core, self.sockets
         now = time.monotonic()
+        if now >= core.denials.due_at:
+            sockets.check_credentials(core, now)
         core.tick(now)
         for endpoint in core.dropped_endpoints():
             if endpoint in sockets.by_endpoint:

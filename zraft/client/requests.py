@@ -64,6 +64,8 @@ class Request(NamedTuple):
         origin: For a watch, the cluster to which its revisions refer.
         fences: The positions of a transaction's comparisons that must fail if another cluster replaces this one.
         accepted_code: A result code besides OK that is passed to `convert` instead of being raised.
+        cleans_up: Whether it is part of a write that must revoke its unused leases. Its error is then returned instead
+            of being raised, and a grant or revocation outlives its caller: see `core.cleanup`.
     """
 
     name: str
@@ -77,6 +79,7 @@ class Request(NamedTuple):
     origin: Origin | None = None
     fences: tuple[int, ...] = ()
     accepted_code: int = 0
+    cleans_up: bool = False
 
 
 def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = False) -> ZraftError:

@@ -7,7 +7,7 @@ because it cannot check atomically that no key is attached.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import itemgetter
@@ -16,7 +16,7 @@ from typing import Any, Protocol, TypeVar
 from zraft.client import leases, txn
 from zraft.client.requests import Request, command, query, rejection
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
-from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
+from zraft.errors import InvalidRequest, LockLost, OutcomeUnknown, Unsupported, ZraftError
 from zraft.protocol.codec import Op, Query, ResultCode
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import is_read_only
@@ -105,27 +105,32 @@ def _attempt(
     lease_ids = [{ttl: next(unassigned) for ttl in its_ttls} for its_ttls in ttls]
     try:
         requests = [_request(name, after_grant(each), ids) for each, ids in zip(transactions, lease_ids, strict=True)]
-        results = yield from _send(requests)
-        for result in results:
-            if isinstance(result, ZraftError):
-                raise result
-    except InvalidRequest:
-        if len(transactions) == 1:  # of several, others may have been applied
-            yield from _revoke(granted)
+    except Exception:  # `after_grant` runs the caller's code
+        yield from _revoke(granted)
         raise
+    outcomes = yield from _settle(requests)
     used = {
         ids[ttl]
-        for each, ids, result in zip(transactions, lease_ids, results, strict=True)
-        if result is not None
-        for ttl in _ttls(each.fields, result)
+        for each, ids, outcome in zip(transactions, lease_ids, outcomes, strict=True)
+        for ttl in _ttls_in_use(each, outcome)
     }
     yield from _revoke([lease for lease in granted if lease not in used])
-    return results
+    _raise_first(outcomes)
+    return outcomes
+
+
+def _ttls_in_use(transaction: Operation, outcome: TxnResult | ZraftError | None) -> Iterable[Ttl]:
+    """Return the TTLs whose leases have a key, or may get one. Revoking those would delete the caller's write."""
+    if isinstance(outcome, OutcomeUnknown):
+        return _ttls(transaction.fields)
+    if outcome is None or isinstance(outcome, ZraftError):
+        return ()
+    return _ttls(transaction.fields, outcome)
 
 
 def _request(name: str, transaction: Operation, lease_ids: Mapping[Ttl, int]) -> Request:
     """Return the request with these leases for its TTLs. Its response is None if one of them has expired, and the
-    error if a lease of the caller has. Raising would hide the outcomes of the concurrent requests."""
+    error if a lease of the caller has."""
     if not lease_ids:
         return txn.transaction(transaction, name)
     request = txn.transaction(transaction._replace(fields=_with_leases(transaction.fields, lease_ids)), name)
@@ -162,19 +167,36 @@ def _with_leases(fields: Any, lease_ids: Mapping[Ttl, int]) -> Any:
     return fields
 
 
-def _grant(name: str, ttls: Sequence[Ttl]) -> Steps[list[int]]:
-    try:
-        return (yield from _send([command(name, Op.GRANT, (0, int(ttl), True), itemgetter(1)) for ttl in ttls]))
-    except InvalidRequest as error:
-        if reason_of(error) is not Reason.NO_AUTO_REVOKE:
-            raise
-    return (yield from _send([command(name, Op.GRANT, (0, int(ttl)), itemgetter(1)) for ttl in ttls]))
+def _grant(name: str, ttls: Sequence[Ttl], options: tuple[bool, ...] = (True,)) -> Steps[list[int]]:
+    """Grant all leases or none. `options` asks the cluster to revoke each together with its last key."""
+    outcomes = yield from _settle([command(name, Op.GRANT, (0, int(ttl), *options), itemgetter(1)) for ttl in ttls])
+    granted = [outcome for outcome in outcomes if not isinstance(outcome, ZraftError)]
+    if len(granted) < len(ttls):
+        yield from _revoke(granted)
+        if options and any(reason_of(outcome) is Reason.NO_AUTO_REVOKE for outcome in outcomes):
+            return (yield from _grant(name, ttls, ()))
+        _raise_first(outcomes)
+    return granted
 
 
 def _revoke(lease_ids: Sequence[int]) -> Steps[None]:
+    """Revoke leases, ignoring errors: the caller needs the outcome of the write."""
     if lease_ids:
-        with suppress(ZraftError):  # they expire anyway, and the caller needs the outcome of the write
-            yield from _send([leases.revoke(lease) for lease in lease_ids])
+        yield from _settle([leases.revoke(lease) for lease in lease_ids])
+
+
+def _settle(requests: list[Request]) -> Steps[list[Any]]:
+    """Send requests, and return the response or the error of each."""
+    try:
+        return (yield from _send([request._replace(cleans_up=True) for request in requests]))
+    except ZraftError as error:  # the client is closed, or its thread does not respond
+        return [error] * len(requests)
+
+
+def _raise_first(outcomes: Sequence[object]) -> None:
+    for outcome in outcomes:
+        if isinstance(outcome, ZraftError):
+            raise outcome
 
 
 def _send(requests: list[Request]) -> Steps[list[Any]]:

@@ -33,6 +33,7 @@ class Reason(Enum):
     DENIED = auto()
     DENIED_BELOW_LEVEL_3 = auto()  # the only denial that the session does not cache
 
+    CREDENTIALS_UNKNOWN = auto()  # the key of an open connection is no longer in the access list
     QUOTA_EXCEEDED = auto()
     INVALID_LEASE_ID = auto()
     DUPLICATE_KEY = auto()
@@ -61,6 +62,7 @@ class Reason(Enum):
 _PATTERNS = {
     Reason.DENIED_BELOW_LEVEL_3: rf"{PERMISSION_DENIED}.*{re.escape(NEEDS_LEVEL_3)}\Z",
     Reason.DENIED: PERMISSION_DENIED,
+    Reason.CREDENTIALS_UNKNOWN: "the client's credentials are not in|this node does not know the key",  # or 0.2.0
     Reason.UNKNOWN_REQUEST: "no request of kind |unknown query ",
     Reason.UNKNOWN_MEMBERSHIP_CHANGE: "not a (membership change|change of the members) that this version knows",
     Reason.UNKNOWN_WATCH_FIELD: "changes takes since",

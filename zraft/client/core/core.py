@@ -3,6 +3,7 @@
 Time is passed in as `now`, in monotonic seconds. A runner drives the core with this loop:
 
     for each received frame:              core.on_frame(endpoint, frame, now)
+    if now >= core.denials.due_at:        check the credentials, see `zraft.client.rotation`
     core.tick(now)                        # after the frames, so that their senders do not appear silent
     for endpoint in core.dropped_endpoints():
         close its DEALER, if one is open
@@ -29,7 +30,9 @@ from typing import Any
 from zraft.client.connection_log import ConnectionLog
 from zraft.client.core.calls import CLOSED, Calls
 from zraft.client.core.carry_over import CarryOver, with_void_fences
+from zraft.client.core.cleanup import Cleanup, with_error_as_response
 from zraft.client.core.cluster_check import ClusterCheck
+from zraft.client.core.denials import Denials
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
 from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
@@ -42,7 +45,7 @@ from zraft.errors import InvalidRequest, ZraftError
 from zraft.flow.limits import RENEWAL_RESERVE
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.rejections import classify, reason_of, with_reason
+from zraft.protocol.rejections import Reason, classify, reason_of, with_reason
 from zraft.protocol.wire.clients import ResponseStatus, unpack_responses
 from zraft.protocol.wire.values import WireError
 
@@ -66,7 +69,9 @@ class ClientCore:
         self._calls = Calls()
         self._cluster = ClusterCheck(self._route, self._calls)
         self._carry_over = CarryOver(self._calls, self._outbox)
+        self._cleanup = Cleanup(self._calls, self.submit)
         self._log = ConnectionLog()
+        self.denials = Denials(self._route, self._calls, self._outbox, self._retry)
         self.leases = KeptLeases(self.submit)
         self._opening = False
         self._probe: Call | None = None  # see _look_for_leader
@@ -88,6 +93,8 @@ class ClientCore:
 
         `on_done(value, None)` or `on_done(None, error)` is called once, no later than shortly after `deadline`.
         """
+        if request.cleans_up:
+            on_done = with_error_as_response(on_done)
         call = Call(request, deadline, on_done, endpoint is not None)
         error: ZraftError | None = None
         if self._calls.closed:
@@ -108,7 +115,7 @@ class ClientCore:
 
     def cancel(self, call: Call) -> None:
         """Drop a call without running its callback. It is not sent again, but may still take effect."""
-        if not call.done:
+        if not call.done and not self._cleanup.adopt(call):
             self._calls.end(call)
 
     def close(self, deadline: float, on_closed: Callable[[], None], why: str = CLOSED) -> None:
@@ -351,6 +358,8 @@ class ClientCore:
         if status in (ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER):
             call.attempts_in_doubt -= 1
         elif status in (ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN):
+            if classify(text) is Reason.CREDENTIALS_UNKNOWN and self.denials.due_at != inf:
+                return self.denials.hold(call, link, text, current, now)
             if status == ResponseStatus.FORBIDDEN and not classify(text).is_denial:
                 self._route.hang_up_idle()  # to pick up rotated credentials
             return self._calls.reject(call, text or "rejected by the node", link.endpoint, status)
@@ -415,7 +424,7 @@ class ClientCore:
         is_waiting = self._outbox.is_waiting()
         if not self._calls.closed:
             wakeup = min(wakeup, self._discovery.due_at, self._cluster.due_at(is_waiting))
-        wakeup = min(wakeup, self._route.next_wakeup(is_waiting and self._cluster.is_agreed, now))
+        wakeup = min(wakeup, self.denials.due_at, self._route.next_wakeup(is_waiting and self._cluster.is_agreed, now))
         return None if wakeup == inf else wakeup
 
     def _check_link(self, link: Link, now: float) -> None:
@@ -460,7 +469,11 @@ class ClientCore:
         late = self._calls.take_late(now)
         for call in late:
             text, reason = describe_timeout(call, self._route, self._cluster.blocked_reason() or self._last_error)
-            self._calls.give_up(call, text, reason)
+            on_done = call.on_done
+            if self._cleanup.adopt(call):
+                on_done(None, with_reason(self._calls.failure(call, text), reason))
+            else:
+                self._calls.give_up(call, text, reason)
         if late:
             self._drop_done()
 
@@ -484,6 +497,8 @@ class ClientCore:
     def _switch_cluster(self, old_id: int, now: float) -> None:
         """Adopt the first cluster (`old_id` is 0) or a replacement, which invalidates sessions and revisions."""
         new_id = self._cluster.cluster_id
+        self._cleanup.clear()
+        self.denials.clear()
         pending = [call for call in self._calls.live if not call.pinned]
         self._outbox.start_over(new_id)
         self._checks = TermChecks(self._route)

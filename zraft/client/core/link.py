@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from zraft.client.core.session import ClientSession
 from zraft.client.requests import Request
@@ -115,6 +115,14 @@ class Call:
         self.earlier = ()
 
 
+class DeniedCall(NamedTuple):
+    """A call whose credentials the node did not know, with the text and the time of that response."""
+
+    call: Call
+    text: str
+    at: float
+
+
 class Link:
     """The state of the connection to one endpoint. Times are in monotonic seconds."""
 
@@ -129,6 +137,8 @@ class Link:
         """The pending watches. They are separate because they are long polls, and exempt from the in-flight limit."""
         self.lost: dict[int, Call] = {}
         """The calls whose attempt on this link is presumed lost, by request id."""
+        self.denied: list[DeniedCall] = []
+        """The calls that wait for other credentials, see `denials`."""
         self.pinned: deque[Call] = deque()
         """The unsent calls for this specific endpoint."""
         self.pinned_hold_until = 0.0
@@ -207,7 +217,7 @@ class Link:
 
     def has_calls(self) -> bool:
         """Return whether any call is queued for this link or could still get a response from it."""
-        return bool(self.pending or self.pinned or self.lost or self.watches)
+        return bool(self.pending or self.pinned or self.lost or self.watches or self.denied)
 
     def calls(self) -> list[Call]:
         """Return the calls whose latest attempt is pending on this link."""

@@ -1,0 +1,85 @@
+"""Holds the calls whose credentials a node no longer accepts, while the runner looks for other credentials.
+
+A denied attempt had no effect, and sessions belong to the name of the credentials, not to their key. So the call can be
+retried on a new connection, and a write is still applied once. `zraft.client.rotation` does the I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+
+from zraft.client.core.calls import Calls
+from zraft.client.core.link import Call, DeniedCall, Link
+from zraft.client.core.outbox import RequestOutbox
+from zraft.client.core.route import Route
+from zraft.protocol.wire.clients import ResponseStatus
+
+LAST_MOMENT_SECONDS = 0.1
+"""A held call fails this long before its deadline, so that it raises `PermissionDenied` instead of timing out."""
+
+
+class Denials:
+    """The denied calls of one client, which are stored on their links to keep those open.
+
+    Attributes:
+        due_at: When the runner must check the credentials, and then call `reconnect` or `fail`. It stays inf if they
+            cannot change, and then no call is held.
+    """
+
+    def __init__(
+        self, route: Route, calls: Calls, outbox: RequestOutbox, retry: Callable[[Link, Sequence[Call], str], None]
+    ) -> None:
+        self.due_at = inf
+        self._route = route
+        self._calls = calls
+        self._outbox = outbox
+        self._retry = retry
+
+    def hold(self, call: Call, link: Link, text: str, current: bool, now: float) -> None:
+        """Take over a denied call. `current` is false if it has already been retried."""
+        call.attempts_in_doubt -= 1
+        if current:
+            link.denied.append(DeniedCall(call, text, now))
+            self.due_at = now
+
+    def endpoints(self) -> list[str]:
+        """Return the endpoints for which calls are held."""
+        return [link.endpoint for link in self._route.links.values() if link.denied]
+
+    def reconnect(self, endpoint: str) -> bool:
+        """Close the connection and retry its calls. Return False instead if one of them could not be retried."""
+        link = self._route.links.get(endpoint)
+        if link is None or not all(call.request.repeatable for call in link.calls()):
+            return False
+        self._retry(link, link.calls(), "was reconnected")
+        denied, link.denied = link.denied, []
+        for call, _, _ in reversed(denied):
+            if call.pinned:
+                call.link = link
+            self._outbox.put_back(call)
+        link.last_error = ""
+        self._route.writable(link)
+        self._route.hang_up(link)
+        return True
+
+    def fail(self, endpoint: str, patience_seconds: float, now: float) -> None:
+        """Fail the calls that are about to time out, or all if the first was denied `patience_seconds` ago."""
+        link = self._route.links[endpoint]
+        denied, link.denied = link.denied, []
+        is_over = any(now >= each.at + patience_seconds for each in denied)
+        for each in denied:
+            if each.call.done:
+                continue
+            if is_over or each.call.deadline <= now + LAST_MOMENT_SECONDS:
+                each.call.attempts_in_doubt += 1  # `reject` discounts the denied attempt
+                self._calls.reject(each.call, each.text, endpoint, ResponseStatus.FORBIDDEN)
+            else:
+                link.denied.append(each)
+        if is_over:
+            self._route.hang_up_idle()  # so that later calls do not wait again
+
+    def clear(self) -> None:
+        """Release the calls for the leader without retrying or failing them, because the caller takes them over."""
+        for link in self._route.links.values():
+            link.denied = [each for each in link.denied if each.call.pinned]
