@@ -124,6 +124,7 @@ class AsyncClient:
     delete = awaited(Operations.delete)
     delete_prefix = awaited(Operations.delete_prefix)
     cas = awaited(Operations.cas)
+    increment = awaited(Operations.increment)
     compact_history = awaited(Operations.compact_history)
     txn = awaited(Operations.txn)
     grant_lease = awaited(Operations.grant_lease)

@@ -291,6 +291,31 @@ class Operations:
         put = txn.put(key, requests.checked_value(new), lease=txn.checked_expiry("cas", lease or 0, ttl))
         return (yield from commit("cas", txn.txn([matches], [put]), fence)).succeeded
 
+    def increment(
+        self, key: Data, amount: int = 1, *, fence: Fence | None = None, timeout: Duration | None = None
+    ) -> Steps[int]:
+        """Atomically add to the integer in `key`, which counts as 0 if it does not exist. Needs feature level 4.
+
+        The value is a signed 64-bit integer in decimal, without spaces, a plus sign or leading zeros. Like `set`, this
+        detaches the key from its lease. `zraft.recipes.Counter` also works at lower levels and with any integer.
+
+        Args:
+            key: The key that holds the integer.
+            amount: A signed 64-bit integer.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The new value.
+
+        Raises:
+            InvalidRequest: `amount`, the stored value or their sum is not such an integer; nothing was written.
+            LockLost: `fence` is no longer held; nothing was written.
+            Unsupported: The cluster is below feature level 4.
+        """
+        return int((yield from commit("increment", txn.txn(then=[txn.increment(key, amount)]), fence)).results[0])
+
     def range(
         self,
         prefix: Data | Keys,

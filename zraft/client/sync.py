@@ -122,6 +122,7 @@ class Client:
     delete = blocking(Operations.delete)
     delete_prefix = blocking(Operations.delete_prefix)
     cas = blocking(Operations.cas)
+    increment = blocking(Operations.increment)
     compact_history = blocking(Operations.compact_history)
     txn = blocking(Operations.txn)
     grant_lease = blocking(Operations.grant_lease)

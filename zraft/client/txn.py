@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
-from typing import Any, Generic, NamedTuple, TypeVar
+from operator import index
+from typing import Any, Generic, NamedTuple, SupportsIndex, TypeVar
 
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, checked_ttl, lease_id
@@ -14,6 +15,7 @@ from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest
 from zraft.protocol import txn_schema
 from zraft.protocol.codec import Op, prefix_end
+from zraft.protocol.integers import is_signed_64
 from zraft.protocol.limits import MAX_INTEGER, MIN_SIGNED
 from zraft.protocol.txn_schema import Field, Operator, fields_of_transaction
 
@@ -191,7 +193,7 @@ entry = Keys(b"", None)
 
 
 class Operation(NamedTuple):
-    """One step of a transaction, created by `put`, `delete`, `get`, `range` or `txn`. Its fields are internal.
+    """One step of a transaction, created by a function such as `put` or `delete`. Its fields are internal.
 
     Attributes:
         fields: The operation as it is sent to the cluster.
@@ -199,7 +201,7 @@ class Operation(NamedTuple):
         fences: The positions of the comparisons that check a fence.
     """
 
-    fields: txn_schema.Put | txn_schema.Delete | txn_schema.Read | txn_schema.Transaction
+    fields: txn_schema.AnyOperation
     convert: Callable[[Sequence[Any], int], Any]
     fences: tuple[int, ...] = ()
 
@@ -253,6 +255,28 @@ def put(
     given = None if value is None else checked_value(value)
     fields = txn_schema.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
     return Operation(fields, lambda result, revision: None if result[0] is None else key_value(result[0]))
+
+
+def increment(key: Data, amount: int = 1) -> Operation:
+    """Add to an integer in a transaction. See `Client.increment` for the format and the errors.
+
+    Args:
+        key: The key that holds the integer.
+        amount: A signed 64-bit integer.
+
+    Returns:
+        An operation. Its result is the new value.
+
+    Raises:
+        InvalidRequest: The key is too long, or `amount` is not such an integer.
+    """
+    if not isinstance(amount, SupportsIndex):
+        raise InvalidRequest(f"increment: amount must be an integer, not {type(amount).__name__}")
+    if not is_signed_64(index(amount)):
+        raise InvalidRequest("increment: amount must fit in a signed 64-bit integer")
+    return Operation(
+        txn_schema.Increment(checked_key(key), int(index(amount))), lambda result, revision: int(result[0])
+    )
 
 
 def delete(keys: Data | Keys, *, previous: bool = False) -> Operation:

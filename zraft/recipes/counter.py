@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
+from math import inf
 from operator import index
 from typing import SupportsIndex
+from weakref import WeakKeyDictionary
 
 from zraft.client.aio import AsyncClient
-from zraft.client.contention import Backoff, Turn
+from zraft.client.contention import Backoff, Turn, Turns
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
-from zraft.client.txn import get, key, put
+from zraft.client.txn import get, increment, key, put
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
+from zraft.protocol.integers import is_signed_64, parse_integer
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import awaited, check_client, sync_method
+
+RECHECK_SECONDS = 10.0
+"""How often a client of a cluster below feature level 4 tries an increment, to notice `finalize-upgrade`."""
+
+_unsupported_until: WeakKeyDictionary[Turns, float] = WeakKeyDictionary()
+"""By client, because programs often create a `Counter` per call. Its `Turns` identifies a client behind a proxy too."""
 
 
 class _Counter:
     def __init__(self, client: Client | AsyncClient, name: Data) -> None:
         self._client = awaited(client)
         self._key = checked_key(name)
-        self._last_seen: bytes | None = None  # saves a round trip while nobody else counts
+        self._last_seen: bytes | None = None  # by a compare-and-swap; saves a round trip while nobody else counts
 
     async def _add(self, amount: int = 1, *, fence: Fence | None = None) -> int:
         """Add to the counter atomically.
@@ -39,13 +49,30 @@ class _Counter:
         """
         if not isinstance(amount, SupportsIndex):
             raise InvalidRequest(f"add: amount must be an integer, not {type(amount).__name__}")
+        amount = index(amount)
+        if self._may_increment(amount):
+            try:
+                return int((await self._client.txn([], [increment(self._key, amount)], fence=fence)).results[0])
+            except InvalidRequest as error:
+                if reason_of(error) is Reason.NO_INCREMENT:
+                    _unsupported_until[self._client.turns] = self._client.waiting.now() + RECHECK_SECONDS
+                elif reason_of(error) is not Reason.NOT_AN_INTEGER:
+                    raise
+        return await self._compare_and_swap(amount, fence)
+
+    def _may_increment(self, amount: int) -> bool:
+        """Whether an increment is worth trying. A wrong guess costs a request, but does not change the result."""
+        is_supported = self._client.waiting.now() >= _unsupported_until.get(self._client.turns, -inf)
+        return is_supported and is_signed_64(amount) and parse_integer(self._last_seen) is not None
+
+    async def _compare_and_swap(self, amount: int, fence: Fence | None) -> int:
         counter = key(self._key)
         backoff = Backoff(self._client.waiting)
         with Turn(self._client.turns) as turn:
             while True:
                 await turn.wait(("counter", self._key))
                 started, expected = self._client.waiting.now(), self._last_seen
-                total = self._parse(expected) + index(amount)
+                total = self._parse(expected) + amount
                 unchanged = counter.version == 0 if expected is None else counter.value == expected
                 result = await self._client.txn(
                     [unchanged], then=[put(self._key, b"%d" % total)], otherwise=[get(self._key)], fence=fence
@@ -82,6 +109,9 @@ class _Counter:
 
 class Counter(_Counter):
     """A shared integer: ``Counter(client, "invoices").add()`` returns each number once.
+
+    An addition is one `Client.increment`. Below feature level 4, and for integers that an increment does not accept, it
+    is a compare-and-swap, which is much slower when many clients compete.
 
     Args:
         client: The client to use.

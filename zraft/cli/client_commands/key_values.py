@@ -1,4 +1,4 @@
-"""zraft-cli set, get, delete, cas and range."""
+"""zraft-cli set, get, delete, cas, increment and range."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zraft.cli.shared.files import stdin
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Parsed, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand, given
 from zraft.errors import InvalidRequest, ZraftError
-from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES, MAX_SIGNED, MIN_SIGNED
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -196,6 +196,28 @@ def cas_command(
     if not swapped:
         what = "has a value" if absent else "has a different value or does not exist"
         raise Failure(f"not swapped: {key!r} {what}", ExitStatus.FAILED)
+
+
+@click.command("increment", cls=SessionCommand, short_help="Atomically add to the integer in a key.")
+@click.option(
+    "--by",
+    type=WholeNumber(MIN_SIGNED, MAX_SIGNED),
+    default=1,
+    metavar="N",
+    help="Add N instead of 1; may be negative.",
+)
+@fence_option
+@click.argument("key")
+@click.pass_obj
+def increment_command(session: CliSession, by: int, fence: Holder | None, key: str) -> None:
+    """Atomically add to the integer in KEY, and print the new value. A missing key counts as 0.
+
+    The value and the sum must be signed 64-bit integers in decimal, without spaces, a newline, a plus sign or leading
+    zeros. Otherwise nothing changes, and the exit status is 1. Needs feature level 4.
+    """
+    with session.connect() as client:
+        value = client.increment(os.fsencode(key), by, **given(fence=fence))
+    session.print({"value": value}, str(value))
 
 
 @click.command("range", cls=SessionCommand, short_help="Print all keys that begin with a prefix.")
