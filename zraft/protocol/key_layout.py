@@ -5,6 +5,14 @@ from __future__ import annotations
 CLAIMS = b"/claims/"
 """Follows the name of a queue in the keys that claim its items."""
 
+ITEMS = b"/items/"
+
+
+def claimed_item(claim: bytes) -> bytes:
+    """Return the key of the item for a key that contains `CLAIMS`. The name of a queue may contain that too."""
+    queue, _, name = claim.rpartition(CLAIMS)
+    return queue + ITEMS + name
+
 
 def name_of(key: bytes, lease: int) -> bytes | None:
     """Return the name of the lock for which this key contends, or None for any other key."""

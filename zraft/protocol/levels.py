@@ -20,9 +20,9 @@ LEVEL_3 = 3
 cluster reaches it only by `zraft-cli finalize-upgrade`, so that the upgrade can be rolled back until then."""
 
 LEVEL_4 = 4
-"""Not released yet, so it may still change: small revisions, `advance_revision`, members that move, increments, and a
-default quota that follows the volume. Like level 3, an upgraded cluster reaches it only by
-`zraft-cli finalize-upgrade`."""
+"""Not released yet, so it may still change: small revisions, `advance_revision`, members that move, increments, quotas
+for prefixes, limits for lease owners, and a default quota that follows the volume. Like level 3, an upgraded cluster
+reaches it only by `zraft-cli finalize-upgrade`."""
 
 HIGHEST_LEVEL = LEVEL_4
 """The highest level that this version supports."""

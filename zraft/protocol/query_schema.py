@@ -22,6 +22,7 @@ from zraft.protocol.limits import (
 from zraft.protocol.txn_schema import Read, Transaction, check_lease, parse_read, parse_transaction
 
 MAX_LOCK_NAMES = 1000  # even the longest names then fit into a response
+MAX_USAGE_GROUPS = 1000  # and the longest prefixes
 
 
 @direct_members
@@ -34,11 +35,13 @@ class Query(IntEnum):
     - READ: revision (0 for the current one), max_bytes, then the fields of `txn_schema.Read`
     - CHANGES: since, start, end, then the fields of `WatchDetails`
     - LEASE: lease
-    - LEASES: lease id to continue after (None for the first page), limit
+    - LEASES: lease id to continue after (None for the first page), limit, optionally an owner
     - CONTENDERS: name of a lock, limit
     - POSITION: key of a contender, value of the contenders to skip (or None)
     - TRANSACTION: comparisons, then, otherwise, all without puts and deletes
     - LOCKS: start, end, limit
+    - USAGE: prefix, limit on the number of groups
+    - QUOTAS: none
     """
 
     GET = 1
@@ -52,6 +55,8 @@ class Query(IntEnum):
     POSITION = 9
     TRANSACTION = 10
     LOCKS = 11
+    USAGE = 12
+    QUOTAS = 13
 
 
 class WatchDetails(NamedTuple):
@@ -122,8 +127,11 @@ def _check_one_lease(arguments: Arguments) -> None:
 
 
 def _check_leases(arguments: Arguments) -> None:
-    check_count("leases", arguments, 2, "after, limit")
-    after, limit = arguments
+    if len(arguments) not in (2, 3):
+        raise CodecError("leases takes after, limit and optionally an owner")
+    after, limit, *owners = arguments
+    if not all(type(owner) is str and owner for owner in owners):
+        raise CodecError("the owner of a lease is a name that is not empty")
     if after is not None:
         check_lease(after)
     check_integer("leases limit", limit, 1)
@@ -141,6 +149,17 @@ def _check_locks(arguments: Arguments) -> None:
     start, end, limit = arguments
     check_bounds(start, end)
     check_integer("locks limit", limit, 1, MAX_LOCK_NAMES)
+
+
+def _check_usage(arguments: Arguments) -> None:
+    check_count("usage", arguments, 2, "prefix, limit")
+    prefix, limit = arguments
+    check_key(prefix)
+    check_integer("usage limit", limit, 0, MAX_USAGE_GROUPS)
+
+
+def _check_quotas(arguments: Arguments) -> None:
+    check_count("quotas", arguments, 0, "none")
 
 
 def _check_position(arguments: Arguments) -> None:
@@ -177,4 +196,6 @@ _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.POSITION: _check_position,
     Query.TRANSACTION: _parse_transaction,
     Query.LOCKS: _check_locks,
+    Query.USAGE: _check_usage,
+    Query.QUOTAS: _check_quotas,
 }

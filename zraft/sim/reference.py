@@ -6,16 +6,17 @@ supports only the transaction features that simulated clients use.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import CodecError, Op, decode_command, prefix_end
-from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3
+from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
 from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
 from zraft.protocol.permissions import Permissions, split_header
+from zraft.protocol.quotas import QUOTA_HEADER, decode_quota_entry
 from zraft.protocol.txn_schema import (
     Comparison,
     Delete,
@@ -27,15 +28,10 @@ from zraft.protocol.txn_schema import (
     parse_transaction,
 )
 from zraft.raft.membership import epoch_of, level_of, quota_of
-from zraft.statemachine import quota
-from zraft.statemachine.contents import LEASE_BYTES
-from zraft.statemachine.record import LEASED_FIELDS_BYTES
+from zraft.sim.quota_model import QuotaModel
 
 Changed = dict[bytes, tuple[bytes, int] | None]
 """Maps each changed key to (new value, lease ID or 0), or to None if it is deleted."""
-
-Values = Mapping[bytes, tuple[bytes, int] | None]
-"""Maps keys to (value, lease ID or 0), or to None if they are absent."""
 
 
 class KeyState(NamedTuple):
@@ -74,64 +70,6 @@ _ATTRIBUTES: dict[int, str] = {
 }
 
 
-def _usage(values: Values) -> int:
-    return sum(quota.KEY_BYTES + len(key) + len(value) + 8 * bool(lease) for key, (value, lease) in _present(values))
-
-
-def _present(values: Values) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
-    return ((key, state) for key, state in values.items() if state)
-
-
-class QuotaModel:
-    """The storage quota. It recounts the usage for every write, and omits the lease limit.
-
-    The leases that count against it are those at the start of the entry, and those granted since.
-    """
-
-    def __init__(self) -> None:
-        self.quota_bytes = 0
-        self._reserve_start = 0
-        self._lease_bytes = 0
-        self._leases_with_keys: set[int] = set()
-
-    def end_entry(self, values: Values, lease_count: int, quota_bytes: int) -> None:
-        self._lease_bytes = lease_count * LEASE_BYTES
-        self._leases_with_keys = {lease for _, (_, lease) in _present(values)}
-        used = _usage(values) + self._lease_bytes
-        inherited = min(used, self._reserve_start) if quota_bytes == self.quota_bytes else used
-        self.quota_bytes, self._reserve_start = quota_bytes, max(quota_bytes, inherited)
-
-    def grant(self, values: Values, auto_revoke: bool) -> bool:
-        """Count a new lease if it is admitted, and return whether it is."""
-        if self._share_of_reserve(_usage(values) + LEASE_BYTES) > (0.5 if auto_revoke else 1):
-            return False
-        self._lease_bytes += LEASE_BYTES
-        return True
-
-    def judge(self, values: Values, changed: Values, auto_revoked: Collection[int]) -> set[int] | None:
-        """Return None if a write is admitted, or else the leases that its rejection revokes if they are empty."""
-        after = _usage({**values, **changed})
-        if after + self._lease_bytes <= self.quota_bytes:
-            return None
-        leased = {key: (value, lease) for key, (value, lease) in _present(changed) if lease}
-        privileged = {key: state for key, state in leased.items() if _is_lock_or_claim(key, *state)}
-        empty = {lease for key, (_, lease) in leased.items() if key not in privileged} - self._leases_with_keys
-        share = self._share_of_reserve(after)
-        if share <= 0.25:
-            empty.intersection_update(auto_revoked)
-        after += LEASE_BYTES * len(empty.difference(auto_revoked))
-        is_admitted = after <= _usage(values) or (share <= 1 and after <= _usage({**values, **privileged}))
-        return None if is_admitted else empty
-
-    def _share_of_reserve(self, key_bytes: int) -> float:
-        return (key_bytes + self._lease_bytes - self._reserve_start) / quota.reserve_bytes(self.quota_bytes)
-
-
-def _is_lock_or_claim(key: bytes, value: bytes, lease: int) -> bool:
-    is_small = LEASED_FIELDS_BYTES + len(value) <= quota.MAX_COORDINATION_BYTES
-    return is_small and (b"/claims/" in key or key.endswith(b"/%x" % lease))
-
-
 class Reference:
     """The reference state machine. It executes each (session, sequence number) exactly once.
 
@@ -167,7 +105,11 @@ class Reference:
         self._index = index
         self._now_ms = max(self._now_ms, entry.time_ms)
         self._expire_leases(entry.kind == EntryKind.COMMAND)
-        if entry.kind == EntryKind.COMMAND:
+        self._quota.owner, self._quota.is_level_4 = "", self.level >= LEVEL_4
+        if entry.kind == EntryKind.COMMAND and entry.data.startswith(QUOTA_HEADER):
+            if self.level >= LEVEL_4:
+                self._quota.set_limit(self._stored(), *decode_quota_entry(entry.data))
+        elif entry.kind == EntryKind.COMMAND:
             self._apply(index, entry.data)
         elif entry.kind == EntryKind.CONFIG and level_of(entry.data) > self.level:
             self.level = level_of(entry.data)
@@ -178,8 +120,9 @@ class Reference:
                 self._end_lease(lease)
         self._detached.clear()
         quota_bytes = quota_of(entry.data) if entry.kind == EntryKind.CONFIG else self._quota.quota_bytes
-        if quota_bytes or self._quota.quota_bytes:
-            self._quota.end_entry(self._stored(), len(self.leases), quota_bytes)
+        if quota_bytes or self._quota.is_active:
+            owners = {lease: self._lease_owners.get(lease, "") for lease in self.leases}
+            self._quota.end_entry(self._stored(), owners, quota_bytes)
         if index == 1:
             self._last_id = epoch_of(entry.data)
         self.revision_at.append(self._revision)
@@ -215,6 +158,7 @@ class Reference:
         done = self._sessions.get(session)
         if done is None or (owner and owner != self._session_owners[session]):
             return
+        self._quota.owner = "" if op == Op.CLOSE_SESSION else owner
         commands = arguments[0] if op == Op.BATCH else [(op, *arguments)]
         for position, (what, *rest) in enumerate(commands):
             one = number + position
@@ -256,9 +200,7 @@ class Reference:
             wanted, ttl_ms, *options = arguments
             if options and self.level < LEVEL_3:
                 return
-            if wanted in self.leases or (
-                self._quota.quota_bytes and not self._quota.grant(self._stored(), any(options))
-            ):
+            if wanted in self.leases or (self._quota.is_active and not self._quota.grant(self._stored(), any(options))):
                 return
             lease = wanted or self._next_id() or self._index * MAX_BATCH_COMMANDS
             while lease in self.leases:
@@ -286,7 +228,7 @@ class Reference:
 
     def _write(self, changed: Changed) -> None:
         """Make these changes if the quota admits them."""
-        abandoned = self._quota.judge(self._stored(), changed, self._auto_revoked) if self._quota.quota_bytes else None
+        abandoned = self._quota.judge(self._stored(), changed, self._auto_revoked) if self._quota.is_active else None
         if abandoned is None:
             self._change(changed)
         else:

@@ -36,7 +36,7 @@ def authorize_command(permissions: Permissions, writes: WriteSet, op: int, argum
 
 
 def authorize_query(permissions: Permissions, query: int, arguments: Arguments) -> None:
-    """Raise `Denied` unless a parsed query is permitted. The handlers of lease queries check what they find."""
+    """Raise `Denied` unless a parsed query is permitted. Handlers that list things filter what they find."""
     read = permissions.read
     if query == Query.GET:
         read.check_key(arguments[0])
@@ -55,7 +55,10 @@ def authorize_query(permissions: Permissions, query: int, arguments: Arguments) 
     elif query in (Query.CONTENDERS, Query.POSITION):  # both reveal the other keys of a lock
         lock = arguments[0] if query == Query.CONTENDERS else arguments[0].rpartition(b"/")[0]
         read.check_range(lock + b"/", prefix_end(lock + b"/"))
-    elif query not in (Query.LEASE, Query.LEASES):
+    elif query == Query.USAGE:
+        if arguments[0]:  # the empty prefix stands for all keys that the client may read
+            read.check_range(arguments[0], prefix_end(arguments[0]))
+    elif query not in (Query.LEASE, Query.LEASES, Query.QUOTAS):
         raise Denied(permissions.name, f"needs unrestricted credentials for query {query}")
 
 

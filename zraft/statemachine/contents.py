@@ -6,11 +6,8 @@ from sortedcontainers import SortedList
 
 from zraft.protocol.levels import LEVEL_1
 from zraft.statemachine.leases import Leases
+from zraft.statemachine.prefix_quotas import PrefixQuotas
 from zraft.statemachine.range_bounds import RangeBounds
-
-# The approximate memory of a key's and a lease's Python objects. The quota depends on them, so they must never change.
-RECORD_OVERHEAD_BYTES = 220
-LEASE_BYTES = 768
 
 
 class Contents:
@@ -25,7 +22,9 @@ class Contents:
     - `used_bytes`: the size of all keys, records and leases, including their overhead;
     - `quota_bytes`: the limit on `used_bytes`, or 0 if there is none (see `quota`);
     - `excess_bytes`: how much was already above the quota when that was set, and has not been deleted since. It does
-      not count against the reserve, so that an overfull queue can drain too.
+      not count against the reserve, so that an overfull queue can drain too;
+    - `reserve_bases`: from feature level 4 on, for each owner that uses the reserve, the size of its `Holding` at which
+      it would use none. So the share of an owner becomes free again whenever and however its leases end.
     """
 
     def __init__(self) -> None:
@@ -39,3 +38,15 @@ class Contents:
         self.order: SortedList[bytes] = SortedList()
         self.leases = Leases()
         self.bounds = RangeBounds()
+        self.prefix_quotas = PrefixQuotas(self.records, self.order)
+        self.reserve_bases: dict[str, int] = {}
+
+    @property
+    def reserve_used(self) -> int:
+        """How much of the reserve is used. It is negative while the store is below its quota."""
+        return self.used_bytes - self.quota_bytes - self.excess_bytes
+
+    def reserve_used_by(self, owner: str) -> int:
+        """Return how much of the reserve an owner uses."""
+        base = self.reserve_bases.get(owner)
+        return 0 if base is None else max(0, min(self.leases.holding_of(owner).used_bytes - base, self.reserve_used))

@@ -3,13 +3,14 @@
 A lease expires when log time reaches its `expires_ms`. As with sessions, expiry depends only on the log, so all nodes
 agree on it.
 
-Each key's record stores its lease id. The key sets and the lock index in this module are derived from the records.
+Each key's record stores its lease id. The key sets, the lock index and the holdings of owners are derived data.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from hashlib import blake2b
 from heapq import heapify, heappop, heappush, heapreplace, merge
 from struct import Struct
@@ -18,12 +19,15 @@ from typing import NamedTuple, TypeVar
 from zraft.protocol.key_layout import name_of
 from zraft.protocol.limits import MAX_EXPIRED_BY_NO_OP, MAX_RESPONSE_BYTES, LimitExceeded
 from zraft.protocol.txn_schema import Field
-from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
+from zraft.statemachine.record import RECORD_OVERHEAD_BYTES, FullEntry, fields_of, full_entry_of, lease_of, value_of
 
 _SUM_MASK = (1 << 64) - 1
 _FIELDS = Struct("<qQQ").pack
 _MAX_STALE = 64  # stale heap entries tolerated before a rebuild, in addition to one per lease
 _SORTED_AT_ONCE = 8192
+
+LEASE_BYTES = 768
+"""The approximate memory of a lease's Python objects. The quota depends on it, so it must never change."""
 
 MAX_LISTED_BYTES = 7 * 1024 * 1024
 """The keys of a lease are listed in one response, which must fit into a frame."""
@@ -47,6 +51,14 @@ class Lease(NamedTuple):
     expires_ms: int
     auto_revoke: bool = False
     owner: str = ""
+
+
+@dataclass(slots=True)
+class Holding:
+    """The number of leases of one owner, and the usage of these leases and their keys."""
+
+    leases: int = 0
+    used_bytes: int = 0
 
 
 class LeasedKeys:
@@ -131,10 +143,14 @@ def _contender(key: bytes, record: bytes) -> Contender:
 
 
 class Leases:
-    """All leases by id. `digest_sum` is the sum of their digests modulo 2^64."""
+    """All leases by id. `digest_sum` is the sum of their digests modulo 2^64.
+
+    `by_owner` has every owner that holds a lease, and "" for the leases of unrestricted clients.
+    """
 
     def __init__(self) -> None:
         self.by_id: dict[int, Lease] = {}
+        self.by_owner: dict[str, Holding] = {}
         self.digest_sum = 0
         self._keys: dict[int, LeasedKeys] = {}  # only for leases that have keys
         self.contenders = Contenders()
@@ -149,6 +165,9 @@ class Leases:
     def lock_count(self) -> int:
         """The number of locks, semaphores and elections that are currently held."""
         return len(self.contenders.by_name)
+
+    def holding_of(self, owner: str) -> Holding:
+        return self.by_owner.get(owner) or Holding()
 
     def keys_of(self, lease_id: int) -> LeasedKeys:
         """Return the keys attached to a lease. The caller must not modify them."""
@@ -217,6 +236,8 @@ class Leases:
         by_id = self.by_id
         for lease_id, lease in changed.items():
             old = by_id.get(lease_id)
+            if old is None or lease is None or old.owner != lease.owner:  # not a renewal
+                self._transfer(lease_id, old, lease)
             if old is not None:
                 self.digest_sum -= _digest_of(lease_id, old)
             if lease is not None:
@@ -233,6 +254,22 @@ class Leases:
                 queue[:] = [(each.expires_ms, at) for at, each in by_id.items() if each.auto_revoke == auto_revoke]
                 heapify(queue)
 
+    def _transfer(self, lease_id: int, old: Lease | None, new: Lease | None) -> None:
+        """Move a lease between holdings. It may already have keys, because they are stored first."""
+        used_bytes = LEASE_BYTES
+        if (leased := self._keys.get(lease_id)) is not None:
+            used_bytes += RECORD_OVERHEAD_BYTES * len(leased.keys) + leased.size_bytes
+        if new is not None:
+            holding = self.by_owner[new.owner] = self.holding_of(new.owner)
+            holding.leases += 1
+            holding.used_bytes += used_bytes
+        if old is not None:
+            holding = self.by_owner[old.owner]
+            holding.leases -= 1
+            holding.used_bytes -= used_bytes
+            if not holding.leases:
+                del self.by_owner[old.owner]
+
     def attach(self, key: bytes, record: bytes) -> None:
         """Index `key` under the lease in its new record, if any."""
         lease_id = lease_of(record)
@@ -242,6 +279,8 @@ class Leases:
             if leased.within is not None and not key.startswith(leased.within):
                 leased.within = None
             leased.size_bytes += len(key) + len(record)
+            if (lease := self.by_id.get(lease_id)) is not None:
+                self.by_owner[lease.owner].used_bytes += RECORD_OVERHEAD_BYTES + len(key) + len(record)
             self.contenders.add(key, record)
 
     def detach(self, key: bytes, record: bytes) -> None:
@@ -251,6 +290,8 @@ class Leases:
             leased = self._keys[lease_id]
             leased.keys.remove(key)
             leased.size_bytes -= len(key) + len(record)
+            if (lease := self.by_id.get(lease_id)) is not None:
+                self.by_owner[lease.owner].used_bytes -= RECORD_OVERHEAD_BYTES + len(key) + len(record)
             if not leased.keys:
                 del self._keys[lease_id]
             self.contenders.remove(key, record)

@@ -5,7 +5,9 @@ Machines that applied the same entries have the same state, results and `state_h
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 
 from zraft.errors import impossible
@@ -21,7 +23,7 @@ from zraft.protocol.codec import (
     encode_revisions,
 )
 from zraft.protocol.command_schema import Op, check_arguments
-from zraft.protocol.levels import LEVEL_1, LEVEL_2
+from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_4
 from zraft.protocol.limits import (
     MAX_CACHED_BYTES,
     MAX_EXPIRED_BY_COMMAND,
@@ -32,15 +34,18 @@ from zraft.protocol.limits import (
 )
 from zraft.protocol.permissions import split_header
 from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.quotas import NEEDS_LEVEL_4, QUOTA_HEADER, UsageStatus, decode_quota_entry
 from zraft.statemachine.authorization import authorize_command
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.statemachine.history import History, WatchResult
 from zraft.statemachine.query_handlers import encode_changes, start_query
-from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
+from zraft.statemachine.quota import OverQuota, admit_set, result_cache_bytes
+from zraft.statemachine.record import KEY_BYTES
 from zraft.statemachine.sessions import Results, Session, Sessions
 from zraft.statemachine.set_groups import take_sets
 from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
+from zraft.statemachine.usage import usage_status
 from zraft.statemachine.work import STEP_KEYS, Work, finish
 from zraft.statemachine.write_set import WriteSet
 
@@ -73,6 +78,8 @@ class StateMachine:
         """Log time: the largest timestamp of any entry applied so far."""
         self.commands = 0
         """The number of commands that this instance has applied, counting each command in a batch."""
+        self.over_quota: Counter[str] = Counter()
+        """The quota rejections by text, until the applier takes them. They are not part of the state."""
         self._frozen: StateEncoder | None = None
         self.on_progress: Callable[[], None] = lambda: None
         """Called between commands, because one entry with many transactions can take seconds."""
@@ -120,6 +127,11 @@ class StateMachine:
         return self._store.quota_bytes or None
 
     @property
+    def usage(self) -> UsageStatus:
+        """What takes the space, as far as that is known without a scan."""
+        return usage_status(self._store)
+
+    @property
     def session_count(self) -> int:
         return len(self._sessions)
 
@@ -142,8 +154,8 @@ class StateMachine:
         """A hash of the replicated state, as 16 hexadecimal digits.
 
         It covers the records, the revision, the sessions and log time. From feature level 2 on, it also covers the
-        leases, the level and the compaction revision. Keys are hashed when they change, so a call only has to rehash
-        the sessions used since the previous one.
+        leases, the level, the compaction revision and the quotas. Keys are hashed when they change, so a call only has
+        to rehash the sessions used since the previous one.
         """
         return hash_state(hashed_numbers(self._store, self.log_time_ms), self._sessions.digest_sum)
 
@@ -161,6 +173,8 @@ class StateMachine:
             permissions, command = split_header(data, level)
             session_id, number, acknowledged, op, arguments = decode_command(command, level)
         except CodecError as error:
+            if data.startswith(QUOTA_HEADER):  # checked here, so that other commands do not pay for it
+                return self._change_quota(index, now_ms, data)
             result = encode_result(ResultCode.BAD_COMMAND, str(error))
             self._advance(index, now_ms, command_bytes=len(data))
             return result
@@ -246,6 +260,7 @@ class StateMachine:
         if quota_bytes != store.quota_bytes:
             store.quota_bytes = quota_bytes
             store.excess_bytes = quota_bytes and max(0, store.used_bytes - quota_bytes)
+            store.reserve_bases.clear()
             self._sessions.max_cached_bytes = result_cache_bytes(quota_bytes)
 
     def start_epoch(self, epoch: int, base_revision: int = 0) -> None:
@@ -348,6 +363,19 @@ class StateMachine:
             self._store.last_id = session_id
         return result
 
+    def _change_quota(self, index: int, now_ms: int, data: bytes) -> bytes:
+        """Set or remove the quota of a prefix. The result has the new quota, or whether there was one to remove."""
+        self._advance(index, now_ms, command_bytes=len(data))  # as older versions do, which reject the entry
+        if self._store.level < LEVEL_4:
+            return encode_result(ResultCode.BAD_COMMAND, NEEDS_LEVEL_4)
+        try:
+            prefix, limit_bytes = decode_quota_entry(data)
+            if limit_bytes is None:
+                return encode_result(_OK, self._store.prefix_quotas.remove(prefix))
+            return encode_result(_OK, self._store.prefix_quotas.set_limit(prefix, limit_bytes).listed())
+        except CodecError as error:
+            return encode_result(ResultCode.BAD_COMMAND, str(error))
+
     def _execute_batch(
         self,
         session: Session,
@@ -406,7 +434,7 @@ class StateMachine:
                 key, value = arguments
                 if writes.permissions is not None:
                     writes.permissions.write.check_key(key)
-                if not writes.has_room(KEY_BYTES + len(key) + len(value)):
+                if not writes.has_room(KEY_BYTES + len(key) + len(value)) or self._store.prefix_quotas.prefixes:
                     admit_set(writes, key, value)
                 writes.set_all((key,), (value,))
                 return encode_result(_OK, writes.revision)
@@ -415,6 +443,8 @@ class StateMachine:
                 authorize_command(writes.permissions, writes, op, checked)
             return encode_result(_OK, *COMMAND_HANDLERS[op](writes, *checked))
         except CodecError as error:
+            if isinstance(error, OverQuota):
+                self.over_quota[str(error)] += 1
             return encode_result(ResultCode.BAD_COMMAND, str(error))
         except Rejected as rejection:
             return encode_result(rejection.code, rejection.value)
@@ -438,6 +468,9 @@ def _execute_sets(
         return None
     keys, values = columns
     if not writes.has_room(KEY_BYTES * count + sum(map(len, chain(keys, values)))):
+        return None
+    quotas = writes.contents.prefix_quotas
+    if quotas.prefixes and not all(map(partial(quotas.take_room, {}), keys, values)):
         return None
     if writes.permissions is not None and not writes.permissions.write.has_all(keys):
         return None

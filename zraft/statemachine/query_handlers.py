@@ -7,15 +7,17 @@ from collections.abc import Iterator
 from zraft.flow.costs import CALL_UNITS
 from zraft.protocol.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
-from zraft.protocol.permissions import Permissions, split_header
+from zraft.protocol.permissions import Denied, Permissions, split_header
 from zraft.protocol.query_schema import Query, WatchDetails
 from zraft.protocol.txn_schema import Read, Transaction
+from zraft.protocol.wire.values import Packer
 from zraft.statemachine.authorization import authorize_query, not_owner
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.history import WatchResult, Withheld
 from zraft.statemachine.pinned_view import PinnedView
 from zraft.statemachine.record import fields_of, value_of
 from zraft.statemachine.store import Store
+from zraft.statemachine.usage import list_quotas, measure_usage
 from zraft.statemachine.view import View
 from zraft.statemachine.work import Work, pack_array, pack_rows, smallest
 
@@ -68,8 +70,11 @@ def _execute(
             return encode_result(_OK, store.leases.contenders.position(store.records, *arguments), store.revision)
         if query == Query.LOCKS:
             return (yield from _locks(store, step, *arguments))
-        after, limit = arguments
-        return (yield from _leases(store, step, after, limit, now_ms, permissions.name if permissions else ""))
+        if query == Query.USAGE:
+            return (yield from measure_usage(store, step, permissions, *arguments))
+        if query == Query.QUOTAS:
+            return list_quotas(store, permissions)
+        return (yield from _leases(store, step, now_ms, permissions, *arguments))
     except CodecError as error:
         return encode_result(ResultCode.BAD_COMMAND, str(error))
     except Rejected as rejection:
@@ -177,10 +182,23 @@ def _lease(store: Store, step: int, lease_id: int, now_ms: int, permissions: Per
     revision, keys = store.revision, store.leases.listed_keys(lease_id)
     yield len(keys) // 8  # for the copy
     keys = yield from smallest(keys, len(keys), step)
-    return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, (yield from pack_rows(keys, step)), revision)
+    owner = Packer().pack(lease.owner if permissions is None or lease.owner == permissions.name else "")
+    return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, (yield from pack_rows(keys, step)), revision, owner)
 
 
-def _leases(store: Store, step: int, after: int | None, limit: int, now_ms: int, owner: str) -> Work[bytes]:
+def _leases(
+    store: Store,
+    step: int,
+    now_ms: int,
+    permissions: Permissions | None,
+    after: int | None,
+    limit: int,
+    owner: str = "",
+) -> Work[bytes]:
+    if permissions is not None:
+        if owner not in ("", permissions.name):
+            raise Denied(permissions.name, "may list only its own leases")
+        owner = permissions.name
     revision, leases, limit = store.revision, store.leases.by_id.copy(), min(limit, MAX_LEASES)
     yield len(leases) // 8  # for the copy
     ids = (
@@ -191,4 +209,6 @@ def _leases(store: Store, step: int, after: int | None, limit: int, now_ms: int,
     )
     found = yield from smallest(ids, limit + 1, step)
     rows = [(lease_id, leases[lease_id].ttl_ms, leases[lease_id].expires_ms - now_ms) for lease_id in found[:limit]]
-    return pack_array(_OK, (yield from pack_rows(rows, step)), len(found) > limit, revision)
+    # The owners are a field of their own, because released clients expect exactly three in a row.
+    owners = yield from pack_rows([leases[lease_id].owner for lease_id in found[:limit]], step)
+    return pack_array(_OK, (yield from pack_rows(rows, step)), len(found) > limit, revision, owners)

@@ -1,4 +1,4 @@
-"""Decides which writes the storage quota admits (feature level 3).
+"""Decides which writes the storage quota admits (feature level 3), and the limits on one application (level 4).
 
 Data may grow up to the quota. Above it lies a reserve for leases, locks and queue claims, without which nobody could
 drain a queue or coordinate a cleanup. A grant does not say what its lease is for, so the reserve has three zones:
@@ -8,6 +8,13 @@ drain a queue or coordinate a cleanup. A grant does not say what its lease is fo
   one with each `set(ttl=)`, which would otherwise fill the reserve.
 - The second half is closed to `auto_revoke` leases, which locks never use.
 
+From feature level 4 on, one application cannot take everything:
+
+- The zones also apply to each owner's share of the reserve, and an owner may hold only a share of the leases.
+- A prefix with a quota has a small reserve of its own for locks and claims.
+
+Leases of unrestricted clients have no owner and no share, because they may belong to any number of applications.
+
 The numbers and messages are replicated state and must never change (see `protocol.limits`).
 """
 
@@ -15,19 +22,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.protocol.key_layout import CLAIMS, name_of
+from zraft.protocol.key_layout import CLAIMS, claimed_item, name_of
+from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.limits import CodecError
-from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
-from zraft.statemachine.record import FIELDS_BYTES, lease_of
+from zraft.protocol.permissions import quoted
+from zraft.protocol.quotas import SHARES
+from zraft.statemachine.contents import Contents
+from zraft.statemachine.leases import LEASE_BYTES
+from zraft.statemachine.prefix_quotas import Growth, PrefixQuota
+from zraft.statemachine.record import KEY_BYTES, lease_of, usage_of
 from zraft.statemachine.write_set import WriteSet
 
 QUOTA_EXCEEDED = "quota exceeded"
 """The start of every rejection. It has no result code, because released clients treat those as an unknown outcome."""
 
-KEY_BYTES = RECORD_OVERHEAD_BYTES + FIELDS_BYTES
-"""The usage of a key without a lease, in addition to the lengths of the key and its value."""
-
 MIN_RESERVE_BYTES = 4 * 1024 * 1024
+MIN_PREFIX_RESERVE_BYTES = 256 * 1024
 MAX_COORDINATION_BYTES = 4096  # the largest record of a lock or claim that may use the reserve
 MAX_LEASES = 500_000
 RESERVE_LEASES = 50_000
@@ -47,6 +57,16 @@ def reserve_bytes(quota_bytes: int) -> int:
     return max(MIN_RESERVE_BYTES, quota_bytes // 8)
 
 
+def prefix_reserve_bytes(limit_bytes: int, quota_bytes: int) -> int:
+    """Return how far locks and claims may exceed the quota of a prefix."""
+    return min(max(MIN_PREFIX_RESERVE_BYTES, limit_bytes // 8), reserve_bytes(quota_bytes) // SHARES)
+
+
+def max_owned_leases(quota_bytes: int) -> int:
+    """Return how many leases one owner may hold in a store with this quota, or 0 if there is no quota."""
+    return min(MAX_LEASES, quota_bytes // LEASE_BYTES) // SHARES
+
+
 def result_cache_bytes(quota_bytes: int) -> int:
     """Return the limit on the cached results of all sessions together, or 0 if there is no quota."""
     return quota_bytes and max(MIN_RESULT_CACHE_BYTES, quota_bytes // 8)
@@ -54,9 +74,14 @@ def result_cache_bytes(quota_bytes: int) -> int:
 
 def admit_set(writes: WriteSet, key: bytes, value: bytes) -> None:
     """Raise `OverQuota` unless the key may be set."""
-    growth = KEY_BYTES + len(key) + len(value) - _usage(key, writes.find(key))
-    if growth > 0 and not writes.has_room(growth):
+    growth = KEY_BYTES + len(key) + len(value) - usage_of(key, writes.find(key))
+    if growth <= 0:
+        return
+    if not writes.has_room(growth):
         raise _store_is_full(writes.contents)
+    quotas = writes.contents.prefix_quotas
+    if quotas.prefixes and (quota := quotas.find(key)) is not None and _overrun(writes, quota, growth) > 0:
+        raise _prefix_is_full(quota)
 
 
 def admit_grant(writes: WriteSet, auto_revoke: bool) -> None:
@@ -65,10 +90,27 @@ def admit_grant(writes: WriteSet, auto_revoke: bool) -> None:
     if store.quota_bytes:
         if len(store.leases) + writes.granted >= MAX_LEASES + RESERVE_LEASES // divisor:
             raise _too_many_leases()
-        if _reserve_used(writes) + LEASE_BYTES > reserve_bytes(store.quota_bytes) // divisor:
-            raise _store_is_full(store)
+        if owner := _owner(writes):
+            _check_owned_leases(writes, owner, auto_revoke)
+        limit_bytes = reserve_bytes(store.quota_bytes) // divisor
+        if _reserve_used(writes, LEASE_BYTES) > limit_bytes:
+            is_free = store.reserve_used + writes.size_change + LEASE_BYTES <= limit_bytes
+            raise _store_is_full(store, owner if is_free else "")
     writes.granted += 1
     writes.size_change += LEASE_BYTES
+
+
+def _check_owned_leases(writes: WriteSet, owner: str, auto_revoke: bool) -> None:
+    store = writes.contents
+    limit = max_owned_leases(store.quota_bytes)
+    if len(store.leases) + writes.granted >= MAX_LEASES:
+        limit = min(limit, RESERVE_LEASES // SHARES)
+    if auto_revoke:  # keys with a TTL leave the last eighth to the owner's locks and claims
+        limit -= limit // 8
+    if store.leases.holding_of(owner).leases + writes.granted >= limit:
+        raise OverQuota(
+            f"{QUOTA_EXCEEDED}: {owner} is limited to {limit} leases: revoke unused ones, or let keys share a lease"
+        )
 
 
 def admit_transaction(writes: WriteSet, growth: int, written: Written) -> None:
@@ -88,39 +130,95 @@ def admit_transaction(writes: WriteSet, growth: int, written: Written) -> None:
     if growth <= 0 or (growth <= allowance and _reserve_used(writes) <= reserve):
         return
     if is_full or empty_leases:
-        rejection = _store_is_full(store) if is_full else _too_many_leases()
+        is_free = growth <= allowance and store.reserve_used + writes.size_change <= reserve
+        rejection = _store_is_full(store, _owner(writes) if is_free else "") if is_full else _too_many_leases()
         rejection.leases = abandoned
         raise rejection
 
 
-def _classify(writes: WriteSet, written: Written) -> tuple[int, dict[int, bool]]:
-    """Return how much of the reserve these puts may use, and `auto_revoke` of the empty leases that get other data."""
+def admit_under_prefixes(writes: WriteSet, growths: Growth, written: Written) -> None:
+    """Like `admit_transaction`, for the quotas of the prefixes that the transaction changes."""
+    store = writes.contents
+    for quota, growth in growths.items():
+        if growth <= 0 or (overrun := _overrun(writes, quota, growth)) <= 0:
+            continue
+        reserve = prefix_reserve_bytes(quota.limit_bytes, store.quota_bytes)
+        reserve_used = overrun - quota.excess_bytes
+        covered = [(key, old) for key, old in written if store.prefix_quotas.find(key) is quota]
+        allowance, _ = _classify(writes, covered, admits_delays=reserve_used <= reserve // 2)
+        if growth > allowance or reserve_used > reserve:
+            rejection = _prefix_is_full(quota)
+            rejection.leases = _abandoned(writes, written)
+            raise rejection
+
+
+def _abandoned(writes: WriteSet, written: Written) -> list[int]:
+    """Return the empty leases that a rejection revokes. Plain ones are kept unless their owner has many."""
+    store = writes.contents
+    _, empty_leases = _classify(writes, written, admits_delays=False)
+    are_many = 0 < max_owned_leases(store.quota_bytes) < 2 * store.leases.holding_of(_owner(writes)).leases
+    return [lease_id for lease_id, auto_revoke in empty_leases.items() if auto_revoke or are_many]
+
+
+def _classify(writes: WriteSet, written: Written, admits_delays: bool = True) -> tuple[int, dict[int, bool]]:
+    """Return how much of the reserve these puts may use, and `auto_revoke` of the empty leases that get other data.
+
+    A *delay* is a claim on an `auto_revoke` lease. A queue can drain without it.
+    """
     allowance = 0
     empty_leases = {}
     for key, old in written:
         record = writes.find(key)
         if record is None or (lease := writes.find_lease(lease_id := lease_of(record))) is None:
             continue
+        is_eligible = len(record) <= MAX_COORDINATION_BYTES and (admits_delays or not lease.auto_revoke)
         # Released clients cannot mark locks and claims, so they are recognized by the key layout of the recipes.
-        if len(record) <= MAX_COORDINATION_BYTES and (CLAIMS in key or name_of(key, lease_id) is not None):
-            allowance += _usage(key, record) - _usage(key, old)
+        if is_eligible and (name_of(key, lease_id) is not None or _is_claim(writes, key)):
+            allowance += usage_of(key, record) - usage_of(key, old)
         elif not writes.contents.leases.keys_of(lease_id).keys:
             empty_leases[lease_id] = lease.auto_revoke
     return allowance, empty_leases
 
 
-def _usage(key: bytes, record: bytes | None) -> int:
-    return 0 if record is None else RECORD_OVERHEAD_BYTES + len(key) + len(record)
+def _is_claim(writes: WriteSet, key: bytes) -> bool:
+    return CLAIMS in key and (writes.contents.level < LEVEL_4 or writes.find(claimed_item(key)) is not None)
 
 
-def _reserve_used(writes: WriteSet) -> int:
-    store = writes.contents
-    return store.used_bytes + writes.size_change - store.quota_bytes - store.excess_bytes
+def _owner(writes: WriteSet) -> str:
+    """Return the owner whose limits apply to this entry, or "" if there is none."""
+    return writes.permissions.name if writes.permissions is not None and writes.contents.level >= LEVEL_4 else ""
 
 
-def _store_is_full(store: Contents) -> OverQuota:
+def _reserve_used(writes: WriteSet, growth: int = 0) -> int:
+    """Return the use of the reserve after `growth`, or that of the owner's share, scaled up, if it is higher."""
+    store, change = writes.contents, writes.size_change + growth
+    used = store.reserve_used + change
+    if used > 0 and (owner := _owner(writes)):
+        return max(used, SHARES * min(used, store.reserve_used_by(owner) + change))
+    return used
+
+
+def _overrun(writes: WriteSet, quota: PrefixQuota, growth: int) -> int:
+    """Return by how much a prefix exceeds its quota if it grows by `growth` bytes beyond what is staged."""
+    return quota.used_bytes + writes.prefix_growth().get(quota, 0) + growth - quota.limit_bytes
+
+
+def _store_is_full(store: Contents, owner: str = "") -> OverQuota:
+    """Name the `owner` if the reserve has room, but its share does not."""
+    limited = f"{QUOTA_EXCEEDED}: the store is limited to {store.quota_bytes} bytes"
+    if store.level < LEVEL_4:
+        return OverQuota(f"{limited}: delete keys, or raise `quota_bytes`")
+    if owner:
+        limited += f", and {owner} has used its share of the reserve"
+    # It does not say whose they are, because a restricted client must learn nothing about other applications.
+    remedy = "revoke leases" if 2 * LEASE_BYTES * len(store.leases) > store.used_bytes else "delete keys"
+    return OverQuota(f"{limited}: {remedy}, or raise `quota_bytes`; `zraft-cli usage` shows what takes the space")
+
+
+def _prefix_is_full(quota: PrefixQuota) -> OverQuota:
     return OverQuota(
-        f"{QUOTA_EXCEEDED}: the store is limited to {store.quota_bytes} bytes: delete keys, or raise `quota_bytes`"
+        f"{QUOTA_EXCEEDED}: the prefix {quoted(quota.prefix)} is limited to {quota.limit_bytes} bytes: "
+        "delete some of its keys, or raise the limit with `zraft-cli quota set`"
     )
 
 

@@ -14,6 +14,7 @@ cost a cache miss on every write. Packed records can also be copied into snapsho
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from struct import Struct
 
@@ -47,6 +48,12 @@ FIELDS_BYTES = _FIELDS.size
 
 LEASED_FIELDS_BYTES = FIELDS_BYTES + _LEASE.size
 """The size of a leased key's record without its value."""
+
+RECORD_OVERHEAD_BYTES = 220
+"""The approximate memory of a key's Python objects. The quota depends on it, so it must never change."""
+
+KEY_BYTES = RECORD_OVERHEAD_BYTES + FIELDS_BYTES
+"""The usage of a key without a lease, in addition to the lengths of the key and its value."""
 
 FullEntry = tuple[bytes, bytes | None, int, int, int, int]
 """An entry in a result: (key, value, create_revision, mod_revision, version, lease id or 0).
@@ -94,6 +101,15 @@ def _value_begin(record: bytes) -> int:
 
 def value_of(record: bytes) -> bytes:
     return record[_value_begin(record) :]
+
+
+def usage_of(key: bytes, record: bytes | None) -> int:
+    """Return what a key counts against a quota, which is 0 if it is absent or deleted."""
+    return RECORD_OVERHEAD_BYTES + len(key) + len(record) if record else 0
+
+
+def usage_of_all(keys: Sequence[bytes], records: Iterable[bytes]) -> int:
+    return RECORD_OVERHEAD_BYTES * len(keys) + sum(map(len, keys)) + sum(map(len, records))
 
 
 def stored_digest(record: bytes) -> int:

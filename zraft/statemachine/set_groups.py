@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from zraft.protocol.codec import SET_START, CodecError, decode_command
 from zraft.protocol.command_schema import Op
 from zraft.protocol.limits import MAX_CACHED_RESULTS, check_set
-from zraft.statemachine.quota import KEY_BYTES
+from zraft.statemachine.prefix_quotas import Growth
+from zraft.statemachine.record import KEY_BYTES
 from zraft.statemachine.sessions import Session, Sessions
 from zraft.statemachine.store import Store
 
@@ -29,7 +30,8 @@ def take_sets(store: Store, sessions: Sessions, now_ms: int, commands: Sequence[
     if not _is_uneventful(store, sessions, now_ms, len(commands)):
         return []
     group: dict[int, PlainSet] = {}  # by session ID
-    used_bytes = store.used_bytes
+    used_bytes, quotas = store.used_bytes, store.prefix_quotas
+    growth: Growth = {}
     for data in commands:
         if data[:1] != SET_START:
             break
@@ -45,13 +47,17 @@ def take_sets(store: Store, sessions: Sessions, now_ms: int, commands: Sequence[
             break
         key, value = arguments
         used_bytes += KEY_BYTES + len(data)
-        if used_bytes > store.quota_bytes > 0:
+        if used_bytes > store.quota_bytes > 0 or (quotas.prefixes and not quotas.take_room(growth, key, value)):
             break
         group[session_id] = session, number, acknowledged, key, value
     return list(group.values())
 
 
 def _is_uneventful(store: Store, sessions: Sessions, now_ms: int, count: int) -> bool:
-    """Whether `count` SETs cause no expiry and no eviction, which happen between entries."""
+    """Whether `count` SETs cause no expiry, eviction or counting for a quota, which happen between entries."""
     lease_ms = store.leases.next_due_ms
-    return (lease_ms is None or now_ms < lease_ms) and sessions.keeps_all(now_ms, count)
+    return (
+        (lease_ms is None or now_ms < lease_ms)
+        and not store.prefix_quotas.counting
+        and sessions.keeps_all(now_ms, count)
+    )

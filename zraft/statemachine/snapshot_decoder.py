@@ -11,7 +11,7 @@ from typing import Any
 
 from zraft.errors import ZraftError
 from zraft.protocol.codec import CodecError, decode_chunk
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3, LEVEL_4
 from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
     MAX_CACHED_RESULTS,
@@ -25,10 +25,11 @@ from zraft.protocol.limits import (
     max_value_bytes,
 )
 from zraft.protocol.permissions import is_owner
-from zraft.statemachine.contents import LEASE_BYTES
+from zraft.protocol.quotas import check_quota
 from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revisions, joined
-from zraft.statemachine.leases import Lease
+from zraft.statemachine.leases import LEASE_BYTES, Lease
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.prefix_quotas import PrefixQuota
 from zraft.statemachine.record import (
     FIELDS_BYTES,
     LEASED,
@@ -46,12 +47,14 @@ from zraft.statemachine.snapshot_encoder import (
     KEYS,
     LEASES,
     LEVEL_2_FORMAT,
+    QUOTAS,
     SESSIONS,
+    SHARES,
     STATE_FORMAT,
 )
 from zraft.statemachine.store import Store
 
-_ORDER = (HEAD, KEYS, SESSIONS, LEASES, HISTORY, END)
+_ORDER = (HEAD, KEYS, SESSIONS, LEASES, QUOTAS, SHARES, HISTORY, END)
 _HEAD_NUMBERS = ("last_applied", "log_time_ms", "revision", "key count", "session count", "history start")
 _LEVEL_2_HEAD_NUMBERS = (*_HEAD_NUMBERS, "lease count", "level", "oldest revision")
 
@@ -146,6 +149,12 @@ class StateDecoder:
             self._load_sessions(values)
         elif kind == LEASES:
             self._load_leases(values)
+        elif kind in (QUOTAS, SHARES) and self._store.level < LEVEL_4:
+            raise SnapshotError(f"chunk kind {kind} needs feature level {LEVEL_4}")
+        elif kind == QUOTAS:
+            self._load_quotas(values)
+        elif kind == SHARES:
+            self._load_shares(values)
         elif kind == HISTORY:
             self._load_history(values)
         else:
@@ -251,6 +260,26 @@ class StateDecoder:
             self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms, auto_revoke, owner)})
             self._last_lease = lease_id
             self._store.used_bytes += LEASE_BYTES
+
+    def _load_quotas(self, values: list[Any]) -> None:
+        for row in _rows_of(values, "quotas"):
+            if type(row) is not tuple or len(row) != 5 or row[1] is None:
+                raise SnapshotError("a quota must be: prefix, limit, usage, excess, first uncounted key")
+            prefix, limit_bytes, used_bytes, excess_bytes, uncounted = row
+            check_quota(prefix, limit_bytes)
+            _check_integer("usage of a prefix", used_bytes, 0, self._store.used_bytes)
+            _check_integer("excess of a prefix", excess_bytes, 0, used_bytes)
+            if uncounted is not None and not (type(uncounted) is bytes and uncounted.startswith(prefix)):
+                raise SnapshotError("the first uncounted key of a quota must have its prefix")
+            self._store.prefix_quotas.add(PrefixQuota(*row))
+
+    def _load_shares(self, values: list[Any]) -> None:
+        for row in _rows_of(values, "shares of the reserve"):
+            if type(row) is not tuple or len(row) != 2 or not is_owner(row[0]):
+                raise SnapshotError("a share of the reserve must be: owner, base")
+            owner, base = row
+            _check_integer("base of a share", base, MIN_SIGNED, MAX_SIGNED)
+            self._store.reserve_bases[owner] = base
 
     def _owner_of(self, row: Any) -> str:
         """Return the owner in the row of a session or lease, or "" if it has no valid one."""

@@ -13,6 +13,8 @@ across chunks.
                             results as [number, result] in ascending order, which may span chunks
     leases    [6, rows]     from feature level 2 on: [id, ttl_ms, expires_ms];
                             from level 3 on a fourth field, true, marks `auto_revoke`
+    quotas    [7, rows]     from feature level 4 on: [prefix, limit, usage, excess, first uncounted key or nil]
+    shares    [8, rows]     from feature level 4 on: [owner, base of its share of the reserve]
     history   [5, runs]     the newest changes without gaps, each run as [first revision, keys, records, size]
     end       [4, state_hash]
 
@@ -41,7 +43,7 @@ STATE_FORMAT = 3
 LEVEL_2_FORMAT = 4
 """The state format from feature level 2 on."""
 
-HEAD, KEYS, SESSIONS, END, HISTORY, LEASES = 1, 2, 3, 4, 5, 6
+HEAD, KEYS, SESSIONS, END, HISTORY, LEASES, QUOTAS, SHARES = 1, 2, 3, 4, 5, 6, 7, 8
 
 CHUNK_BYTES = 128 * 1024
 
@@ -52,7 +54,21 @@ _MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 def hashed_numbers(store: Store, log_time_ms: int) -> tuple[int, ...]:
     """Return the inputs to `hash_state` other than the session digests."""
     numbers = (store.revision, log_time_ms, store.digest_sum, *_optional(store))
-    return numbers if store.level < LEVEL_2 else (*numbers, store.level, store.oldest, store.leases.digest_sum)
+    if store.level >= LEVEL_2:
+        numbers += (store.level, store.oldest, store.leases.digest_sum)
+    if chunks := _quota_chunks(store):
+        numbers += (int.from_bytes(blake2b(b"".join(chunks), digest_size=8).digest(), "little"),)
+    return numbers
+
+
+def _quota_chunks(store: Store) -> list[bytes]:
+    """Encode the prefix quotas and the shares of the reserve at once, which is cheap because there are few."""
+    tables = (QUOTAS, [quota.stored() for quota in store.prefix_quotas]), (SHARES, sorted(store.reserve_bases.items()))
+    return [
+        encode_chunk(kind, rows[at : at + MAX_CHUNK_ROWS])
+        for kind, rows in tables
+        for at in range(0, len(rows), MAX_CHUNK_ROWS)
+    ]
 
 
 def _optional(store: Store) -> tuple[int, ...]:
@@ -87,6 +103,7 @@ class StateEncoder:
         self._hashed_numbers = hashed_numbers(store, log_time_ms)
         self._history_begin = runs[0].first - 1 if runs else store.revision
         self._leases = store.leases.frozen_rows()
+        self._quota_chunks = _quota_chunks(store)
         self._has_level_2 = store.level >= LEVEL_2
         numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self._history_begin)
         level_2_numbers = (len(store.leases), store.level, store.oldest) if self._has_level_2 else ()
@@ -120,6 +137,8 @@ class StateEncoder:
         leases = list(islice(self._leases, MAX_CHUNK_ROWS))
         if leases:
             return encode_chunk(LEASES, leases)
+        if self._quota_chunks:
+            return self._quota_chunks.pop(0)
         runs = take_runs(self._runs, MAX_CHUNK_ROWS, max_bytes)
         if runs:
             return encode_chunk(HISTORY, list(map(self._row_of, runs)))

@@ -16,11 +16,12 @@ from sortedcontainers import SortedList
 
 from zraft.errors import impossible
 from zraft.protocol.codec import MAX_CHUNK_ROWS
-from zraft.protocol.levels import LEVEL_2, LEVEL_3
+from zraft.protocol.levels import LEVEL_2, LEVEL_3, LEVEL_4
 from zraft.protocol.query_schema import WatchDetails
-from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
+from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of, runs_of_sets
-from zraft.statemachine.record import mod_revision_of, stored_digest
+from zraft.statemachine.leases import LEASE_BYTES
+from zraft.statemachine.record import mod_revision_of, stored_digest, usage_of_all
 from zraft.statemachine.write_set import Step, WriteSet, look_up
 
 _SUM_MASK = (1 << 64) - 1
@@ -49,7 +50,26 @@ class Store(Contents):
     def commit(self, writes: WriteSet, command_bytes: int = 0) -> None:
         """Apply a write set that was started at the current revision. `command_bytes` is the size of its command."""
         if writes.steps or writes.leases or writes.oldest > self.oldest:
-            self._commit(writes, runs_of(writes.steps, command_bytes, self.level >= LEVEL_2))
+            runs = runs_of(writes.steps, command_bytes, self.level >= LEVEL_2)
+            if writes.permissions is not None and (self.reserve_bases or not writes.has_room(0)):
+                self._commit_and_charge(writes, runs, writes.permissions.name)
+            else:
+                self._commit(writes, runs)
+
+    def _commit_and_charge(self, writes: WriteSet, runs: list[Run], owner: str) -> None:
+        """Commit an owner's entry in a full store, and update how much of the reserve that owner uses."""
+        taken, used_before = self.reserve_used_by(owner), self.used_bytes
+        held_before = self.leases.holding_of(owner).used_bytes
+        self._commit(writes, runs)
+        held = self.leases.holding_of(owner).used_bytes
+        if held == held_before and self.used_bytes == used_before:  # a renewal, for example
+            return
+        # Replacing a lock with a key that has no lease shrinks the holding, but returns nothing to the reserve.
+        taken = min(taken + max(held - held_before, self.used_bytes - used_before), self.reserve_used)
+        if taken > 0 and self.level >= LEVEL_4:
+            self.reserve_bases[owner] = held - taken
+        else:
+            self.reserve_bases.pop(owner, None)
 
     def commit_sets(self, writes: WriteSet, commands: Sequence[bytes]) -> None:
         """Like `commit`, for the write set of several entries that each set one key."""
@@ -86,6 +106,10 @@ class Store(Contents):
             self._commit_leases(writes)
         if self.excess_bytes:
             self.excess_bytes = max(0, min(self.excess_bytes, self.used_bytes - self.quota_bytes))
+        if self.reserve_bases and self.reserve_used <= 0:
+            self.reserve_bases.clear()
+        if self.prefix_quotas.prefixes:
+            self.prefix_quotas.commit(writes.prefix_growth())
         if writes.oldest > self.oldest:
             self.forget(writes.oldest)
 
@@ -186,7 +210,7 @@ class Store(Contents):
         """Add records from a snapshot without changing the revision. Keys must arrive in ascending order."""
         self.records.update(zip(keys, records, strict=True))
         self.order.update(keys)
-        self.used_bytes += sum(map(len, keys)) + sum(map(len, records)) + RECORD_OVERHEAD_BYTES * len(keys)
+        self.used_bytes += usage_of_all(keys, records)
         self._digest_sum += sum(map(stored_digest, records))
 
     def discard(self, limit: int) -> int:

@@ -10,7 +10,7 @@ from zraft.protocol.integers import incremented
 from zraft.protocol.limits import MAX_RESCANNED_KEYS, LimitExceeded
 from zraft.protocol.txn_schema import AnyOperation, Delete, Increment, Put, Read, Transaction
 from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.quota import admit_transaction
+from zraft.statemachine.quota import admit_transaction, admit_under_prefixes
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
 from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES, count_between
 from zraft.statemachine.write_set import AtomicChanges, WriteSet
@@ -32,6 +32,8 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
             writes.check_lease_size(lease_id)
         if execution.written:
             admit_transaction(writes, writes.size_change - size_before, execution.written)
+            if writes.contents.prefix_quotas.prefixes:
+                admit_under_prefixes(writes, changes.prefix_growth(), execution.written)
     return result
 
 

@@ -20,9 +20,18 @@ from zraft.protocol.limits import (
 )
 from zraft.protocol.permissions import Permissions
 from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
+from zraft.statemachine.contents import Contents
 from zraft.statemachine.leases import Lease, in_order
-from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head, stored_digest
+from zraft.statemachine.prefix_quotas import Growth
+from zraft.statemachine.record import (
+    RECORD_OVERHEAD_BYTES,
+    begin_digest,
+    fields_of,
+    lease_of,
+    make_record,
+    pack_head,
+    stored_digest,
+)
 from zraft.statemachine.view import View
 
 # `set_all` uses these for every SET of a batch. The constructor of `Step` would cost about 3 %.
@@ -67,7 +76,7 @@ class WriteSet(View):
     """
 
     __slots__ = (
-        "capacity", "created_keys", "digest_change", "granted", "has_deleted", "has_leased", "index",
+        "_tally", "capacity", "created_keys", "digest_change", "granted", "has_deleted", "has_leased", "index",
         "last_id", "leases", "now_ms", "oldest", "permissions", "revision", "size_change", "steps",
     )  # fmt: skip
 
@@ -92,6 +101,7 @@ class WriteSet(View):
         self.leases: dict[int, Lease | None] = {}
         self.capacity: Capacity | None = _FULL_CAPACITY
         self.permissions = permissions
+        self._tally: tuple[int, Growth] | None = None  # a number of steps, and their growth
         if contents.leases.by_id:
             self._expire_leases(max_expired if contents.level >= LEVEL_3 else MAX_CHANGED_KEYS)
 
@@ -126,6 +136,14 @@ class WriteSet(View):
         """Whether the store stays within its quota if it grows by `growth` bytes beyond what is staged."""
         store = self.contents
         return store.used_bytes + self.size_change + growth <= store.quota_bytes or not store.quota_bytes
+
+    def prefix_growth(self) -> Growth:
+        """Return the staged change in the usage of each prefix quota. Staging itself does no work for them."""
+        counted, growth = self._tally or (0, {})
+        for step in self.steps[counted:]:
+            self.contents.prefix_quotas.tally(growth, step.keys, step.replaced, step.records)
+        self._tally = len(self.steps), growth
+        return growth
 
     def set_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Set each key in order and detach it from any lease. Writing an unchanged value still creates a revision."""
@@ -280,6 +298,10 @@ class AtomicChanges:
         if old is not None:
             self._change(key, old, b"")
         return old
+
+    def prefix_growth(self) -> Growth:
+        """Return how these changes alone alter the usage of each prefix quota."""
+        return self._writes.contents.prefix_quotas.tally({}, self._keys, self._replaced, self._records)
 
     def _change(self, key: bytes, old: bytes | None, new: bytes) -> None:
         writes = self._writes

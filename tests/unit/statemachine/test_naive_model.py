@@ -114,10 +114,10 @@ class ModelComparison(RuleBasedStateMachine):
         model = self.model
         assert self.query(Query.READ, 0, 10_000, b"", None) == model.read_at(0, b"", None, None, 0, False, False, ())
         rows = [(lease, ttl, end - model.now) for lease, (ttl, end) in sorted(model.leases.items())]
-        assert self.query(Query.LEASES, None, 10) == (0, tuple(rows), False, model.revision)
+        assert self.query(Query.LEASES, None, 10) == (0, tuple(rows), False, model.revision, ("",) * len(rows))
         for lease, ttl, left in rows:
             keys = tuple(key for key, entry in sorted(model.keys.items()) if entry[5] == lease)
-            assert self.query(Query.LEASE, lease) == (0, ttl, left, keys, model.revision)
+            assert self.query(Query.LEASE, lease) == (0, ttl, left, keys, model.revision, "")
 
     def query(self, query, *arguments):
         return decode_result(self.driver.machine.query(encode_query(query, *arguments)))
