@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -22,6 +24,9 @@ from zraft.recipes.adapters import sync_method
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.lock_base import LockBase
 from zraft.recipes.waiting import Deadline
+
+FIRST_REJOIN_PAUSE_SECONDS = 0.5
+MAX_REJOIN_PAUSE_SECONDS = 5.0
 
 log = logging.getLogger(__name__)
 
@@ -91,14 +96,27 @@ class _Party(LockBase):
     async def _rejoin(self, acquisition: Acquisition) -> None:
         has_joined = False
         try:
-            has_joined = await acquisition._acquire(Deadline(), self._loss_handler(acquisition))
-        except Closed:
-            pass
-        except ZraftError as error:
-            log.error("cannot rejoin party %s: %s", self._title, error)
+            has_joined = await self._acquire_again(acquisition)
         finally:
             if not has_joined:
                 await acquisition._release(REVOKE_SECONDS)
+
+    async def _acquire_again(self, acquisition: Acquisition) -> bool:
+        """Retry until the member is back or has left. No caller could handle an error, and its cause may pass."""
+        pause_seconds, logged = FIRST_REJOIN_PAUSE_SECONDS, None
+        while True:
+            try:
+                return await acquisition._acquire(Deadline(), self._loss_handler(acquisition))
+            except ZraftError as error:
+                if isinstance(error, Closed) or sys.is_finalizing():
+                    return False
+                if type(error) is not logged:
+                    log.error("cannot rejoin party %s: %s; retrying", self._title, error)
+                    logged = type(error)
+            with suppress(ZraftError):  # the failed attempt may have granted a lease
+                await acquisition._withdraw(REVOKE_SECONDS)
+            await self._client.waiting.sleep(pause_seconds)
+            pause_seconds = min(2 * pause_seconds, MAX_REJOIN_PAUSE_SECONDS)
 
     @abstractmethod
     def _start(self, work: Coroutine[Any, Any, None]) -> None:

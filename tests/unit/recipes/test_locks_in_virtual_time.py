@@ -9,7 +9,7 @@ from math import inf
 import pytest
 
 from tests.sampling import sampled
-from zraft import InvalidRequest, LockLost, ZraftError
+from zraft import InvalidRequest, LockLost, PermissionDenied, QuotaExceeded, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
 from zraft.recipes.claims import Claim
 from zraft.sim.cluster import SimCluster
@@ -355,6 +355,27 @@ async def test_members_rejoin_after_every_loss_unless_they_have_left(world):
         await asyncio.sleep(3)
         assert await stays.members() == [(stays.key, b"stays")] and not stays.lost
         await break_lock(world.client, stays)
+
+
+@pytest.mark.parametrize("error", [PermissionDenied, QuotaExceeded])
+@simulated
+async def test_members_rejoin_after_a_rejection_unless_they_have_left(world, error):
+    async def reject(*_, **__):
+        raise error("txn: rejected")
+
+    client = world.client
+    stays, leaves = (AsyncParty(client, "a", ttl=600) for _ in range(2))
+    await stays.join("stays")
+    await leaves.join("leaves")
+    client.txn = reject
+    for lease in await client.leases():
+        await client.revoke_lease(lease.id)
+    await asyncio.sleep(5)
+    assert stays.lost and await client.leases() == []
+    await leaves.leave()
+    del client.txn
+    await asyncio.sleep(6)
+    assert await stays.members() == [(stays.key, b"stays")] and not stays.lost
 
 
 @pytest.mark.parametrize("delay", [0, 0.002, 0.005, 0.01, 0.02, 1])
