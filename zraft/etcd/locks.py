@@ -12,6 +12,7 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
 from zraft import txn
+from zraft.client.leases import REVOKE_SECONDS
 from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
@@ -135,7 +136,18 @@ class Locks:
         return contender.claim, revision
 
     async def _enqueue(self, name: bytes, lease: int, value: bytes) -> _Contender:
-        lease = lease or (await self._ask(self._client.grant_lease, DEFAULT_TTL_SECONDS)).id
+        if lease:
+            return await self._write_key(name, lease, value)
+        lease = (await self._ask(self._client.grant_lease, DEFAULT_TTL_SECONDS)).id
+        try:
+            return await self._write_key(name, lease, value)
+        except ZraftError:
+            # The caller never learns this lease. If its key was written after all, that would block the lock.
+            with suppress(ZraftError):
+                await self._ask(self._client.revoke_lease, lease, timeout=REVOKE_SECONDS)
+            raise
+
+    async def _write_key(self, name: bytes, lease: int, value: bytes) -> _Contender:
         key = b"%b/%x" % (name, lease)
         put = txn.put(key, value, lease=lease)
         read = txn.range(txn.key(key), keys_only=True)

@@ -102,3 +102,10 @@ async def test_a_canceled_retry_leaves_the_queue(client, api):
         request.cancel()
     await asyncio.wait(requests)
     assert [each.key for each in await client.range("l/")] == [b"l/1"]
+
+
+@with_api
+async def test_a_rejected_request_without_a_lease_leaves_none_behind(client, api):
+    with pytest.raises(EtcdError):
+        await call(api, "lock/lock", name=b"l" * 100_000)
+    assert await client.leases() == []
