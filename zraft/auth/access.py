@@ -54,11 +54,12 @@ class Access:
         self._clients: dict[bytes, ClientRights] | None = None
         self.restricted: dict[bytes, Permissions] = {}  # by public key
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
-        self._old_key_uses: dict[bytes, tuple[int, bytes]] = {}  # the time and connection of each one's latest request
+        # The time and address of each old key's latest request. Before the first, it is when the key became old.
+        self._old_key_uses: dict[bytes, tuple[int, str | None]] = {}
         # By name, so that one client in a retry loop cannot hide the denials of the others.
         self._logs: defaultdict[str, RejectionLog] = defaultdict(lambda: RejectionLog(log))
 
-    def set_clients(self, clients: Mapping[str, ClientRights]) -> None:
+    def set_clients(self, clients: Mapping[str, ClientRights], now_ms: int = 0) -> None:
         """Replace the access list. Call `withdraw` for each pending request afterwards."""
         headers = {key: permissions.header for key, permissions in self.restricted.items()}
         self._clients = {key.encode(): client for key, client in clients.items()}
@@ -69,7 +70,9 @@ class Access:
             if client.prefixes is not None
         }
         self._changed = {key for key, permissions in self.restricted.items() if permissions.header != headers.get(key)}
-        self._old_key_uses = {key: use for key, use in self._old_key_uses.items() if key in self._clients}
+        self._old_key_uses = {
+            key: self._old_key_uses.get(key, (now_ms, None)) for key, client in self._clients.items() if client.is_old
+        }
 
     def authorize(
         self, connection: bytes, requests: Sequence[WireRequest], now_ms: int
@@ -84,7 +87,7 @@ class Access:
         key = key_of(connection)
         client = self._clients.get(key, _UNKNOWN)
         if client.is_old:
-            self._old_key_uses[key] = now_ms, connection
+            self._old_key_uses[key] = now_ms, address_of(connection)
         permissions = self.restricted.get(key)
         allowed: list[WireRequest] = []
         denials: list[WireResponse] = []
@@ -117,16 +120,11 @@ class Access:
         return Role(client.role).word if client else None
 
     def report_old_keys(self, now_ms: int) -> list[OldKeyUse]:
-        """Return the keys that await retirement, each with its latest use since this frontend started."""
-        report = []
-        for key, client in (self._clients or {}).items():
-            if client.is_old:
-                use = OldKeyUse(name=client.name, key=key.decode(), idle_seconds=None, address=None)
-                if key in self._old_key_uses:
-                    used_ms, connection = self._old_key_uses[key]
-                    use["idle_seconds"], use["address"] = (now_ms - used_ms) // 1000, address_of(connection)
-                report.append(use)
-        return report
+        clients = self._clients or {}
+        return [
+            {"name": clients[key].name, "key": key.decode(), "idle_seconds": (now_ms - ms) // 1000, "address": address}
+            for key, (ms, address) in self._old_key_uses.items()
+        ]
 
     def audit_compaction(self, connection: bytes, revision: int) -> None:
         """Log a history compaction, which affects every application although it needs only the role write."""

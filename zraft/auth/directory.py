@@ -135,7 +135,7 @@ def rotate(directory: Path, name: str) -> Path:
     """
     with _locked(directory):
         clients = read_clients(directory)
-        key, pair, path = _key_of(directory, clients, name), new_pair(), credentials_path(directory, name)
+        key, pair, path = current_key(directory, clients, name), new_pair(), credentials_path(directory, name)
         # The list comes first: after an interruption, the old file still works and the command can be repeated.
         text = read_text(directory / CLIENTS_FILE)
         _write_clients(directory, with_keys(text, name, pair.public, [*clients.old_keys_of(key), key]))
@@ -147,7 +147,7 @@ def retire(directory: Path, name: str) -> list[str]:
     """Revoke a client's old keys, and return their public keys. Raises ConfigError on failure."""
     with _locked(directory):
         clients = read_clients(directory)
-        key, path = _key_of(directory, clients, name), credentials_path(directory, name)
+        key, path = current_key(directory, clients, name), credentials_path(directory, name)
         old_keys = clients.old_keys_of(key)
         if _public_key_in(path) in old_keys:
             raise ConfigError(f"{path} holds an old key, as after an interrupted rotation: run `auth rotate` again")
@@ -156,7 +156,7 @@ def retire(directory: Path, name: str) -> list[str]:
         return old_keys
 
 
-def _key_of(directory: Path, clients: AccessList, name: str) -> str:
+def current_key(directory: Path, clients: AccessList, name: str) -> str:
     key = clients.key_of(name)
     if key is None:
         raise ConfigError(f"{directory / CLIENTS_FILE}: no client named {redact(name)}")

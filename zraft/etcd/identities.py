@@ -18,7 +18,7 @@ from typing import NamedTuple
 from weakref import WeakSet
 
 from zraft import AsyncClient
-from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_credentials
+from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_named_credentials
 from zraft.auth.passwords import PASSWORD_SUFFIX, PasswordHash, read_password
 from zraft.errors import ConfigError, ZraftError
 from zraft.etcd.api import Api
@@ -77,6 +77,7 @@ class CredentialsDirectory:
         self.has_passwords = False
         self._endpoints = endpoints
         self._credentials: dict[str, ClientSecurity] = {}
+        self._owners: dict[str, tuple[str, str]] = {}  # the client name and the cluster in each credentials file
         self._passwords: dict[str, PasswordHash] = {}
         try:
             self._apply(list(path.iterdir()))
@@ -98,7 +99,7 @@ class CredentialsDirectory:
     def _apply(self, entries: list[Path]) -> list[str]:
         keys, passwords = _files(entries, KEY_SUFFIX), _files(entries, PASSWORD_SUFFIX)
         for name in self.clients.keys() - keys.keys():
-            del self.clients[name], self._credentials[name]
+            del self.clients[name], self._credentials[name], self._owners[name]
         for name in self._passwords.keys() - passwords.keys():
             del self._passwords[name]
         problems = [_problem(self._load_key, path, name in self.clients) for name, path in keys.items()]
@@ -109,9 +110,12 @@ class CredentialsDirectory:
         return [problem for problem in problems if problem]
 
     def _load_key(self, path: Path) -> None:
-        if (credentials := read_credentials(path)) != self._credentials.get(path.stem):
+        name, credentials = read_named_credentials(path)
+        # A client follows a rotation of its own key, so its watches and lock waiters continue.
+        if (name, credentials.cluster) != self._owners.get(path.stem):
             self.clients[path.stem] = AsyncClient(self._endpoints, credentials=path)
-            self._credentials[path.stem] = credentials
+            self._owners[path.stem] = name, credentials.cluster
+        self._credentials[path.stem] = credentials
 
     def _load_password(self, path: Path) -> None:
         self._passwords[path.stem] = read_password(path)
@@ -175,7 +179,7 @@ class Identities:
         return active.api
 
     async def reload(self) -> list[str]:
-        """Close the connections that have used a file that was removed or replaced, and return any problems."""
+        """Close the connections of the identities and tokens that have ended, and return any problems."""
         await self._close_retired()  # one reload later, so that canceled lock waiters could delete their keys
         accounts = set(self.directory.accounts.values())
         problems = self.directory.reload()

@@ -165,12 +165,12 @@ class AccessListStatus(TypedDict):
 
 
 class OldKeyUse(TypedDict):
-    """A key that was rotated but not yet retired, and its latest request. None means that there was no request."""
+    """A key that was rotated but not yet retired."""
 
     name: str
     key: str
-    idle_seconds: int | None
-    address: str | None
+    idle_seconds: int  # since its latest request, or else since the frontend learned that it is old
+    address: str | None  # the sender of that request
 
 
 class AuthenticatorStatus(TypedDict, total=False):

@@ -9,6 +9,7 @@ import pytest
 from zraft.auth import directory
 from zraft.errors import ConfigError
 from zraft.etcd.identities import CredentialsDirectory
+from zraft.protocol.kinds import Role
 
 
 @pytest.fixture
@@ -59,3 +60,12 @@ def test_a_missing_directory_ends_all_identities_and_prevents_a_start(identities
     assert identities.clients == {}
     with pytest.raises(ConfigError, match="--credentials-dir"):
         CredentialsDirectory(identities.path, [])
+
+
+def test_an_identity_keeps_its_client_after_a_rotation_but_not_under_another_name(identities, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.identities.AsyncClient", lambda *_, **__: object())
+    client = identities.clients["admin"]
+    directory.rotate(identities.path, "admin")
+    assert identities.reload() == [] and identities.clients["admin"] is client
+    directory.add(identities.path, "reader", Role.READ).replace(identities.path / "admin.key")
+    assert identities.reload() == [] and identities.clients["admin"] is not client

@@ -270,7 +270,7 @@ class Frontend(Actor):
     def on_access_list(self, sender: str, message: AccessListUpdate) -> None:
         """Update the access list, and reject pending requests whose client is no longer authorized."""
         assert self.access is not None
-        self.access.set_clients(message.clients)
+        self.access.set_clients(message.clients, self.context.now_ms())
         for request in list(self.pending.by_token.values()):
             if rejection := self.access.withdraw(request.connection, request.kind):
                 self.respond(request.token, rejection.status, rejection.body)

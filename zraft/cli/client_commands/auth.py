@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from zraft.cli.client_commands.old_keys import old_keys_command
 from zraft.cli.shared.files import read_text, stdin
 from zraft.cli.shared.program import ExitStatus, Failure, hidden_alias
 from zraft.cli.shared.session import CliSession, SessionGroup
@@ -94,7 +95,10 @@ def add_command(
 @DIRECTORY
 @click.pass_obj
 def list_command(session: CliSession, directory: Path) -> None:
-    """Print the access list. Its fingerprint goes to stderr, for comparison with each node's status."""
+    """Print the access list.
+
+    Its fingerprint goes to stderr, for comparison with each node's status. So do the clients that have old keys.
+    """
     from zraft.auth.directory import read_clients
     from zraft.auth.prefix_text import encode_prefix, render_prefixes
 
@@ -107,40 +111,76 @@ def list_command(session: CliSession, directory: Path) -> None:
         if client.is_restricted:
             fields["prefixes"] = [encode_prefix(prefix) for prefix in client.prefixes]
             fields["read_prefixes"] = [encode_prefix(prefix) for prefix in client.read_prefixes]
+        if old_keys := clients.old_keys_of(key):
+            fields["old_keys"] = old_keys
         data.append(fields)
         prefixes = " ".join(render_prefixes(client.prefixes, client.read_prefixes)) or "(all keys)"
         rows.append((client.name, client.role.word, key, prefixes)[: len(columns)])
     session.print_table(data, columns, rows)
     click.echo(f"fingerprint {clients.fingerprint()}", err=True)
+    if rotated := dict.fromkeys(clients.by_key[key].name for key in clients.old_keys.values()):
+        click.echo(f"old keys are valid until `auth retire`: {', '.join(rotated)}", err=True)
 
 
 @auth_group.command("remove")
 @DIRECTORY
 @click.argument("name")
-def remove_command(directory: Path, name: str) -> None:
-    """Revoke the credentials of the client NAME. Also deletes its credentials file and its password.
+@click.pass_obj
+def remove_command(session: CliSession, directory: Path, name: str) -> None:
+    """Revoke the credentials of the client NAME, and print what was deleted.
+
+    That is its lines in the access list, including any old keys, its credentials file and its password.
 
     Then copy the access list (`clients`) to every node. Nodes reject the client within two seconds, even on open
     connections.
     """
     from zraft.auth.directory import remove
 
-    remove(directory, name)
+    lines, files = remove(directory, name)
+    text = [f"removed from {directory / 'clients'}: {line}" for line in lines] + [f"deleted {path}" for path in files]
+    session.print({"lines": lines, "files": [str(path) for path in files]}, "\n".join(text))
 
 
 @auth_group.command("rotate")
 @DIRECTORY
+@click.argument("name", required=False)
 @click.pass_obj
-def rotate_command(session: CliSession, directory: Path) -> None:
-    """Replace all credentials. Clients keep their names, roles, prefixes and passwords.
+def rotate_command(session: CliSession, directory: Path, name: str | None) -> None:
+    """Give the client NAME a new key, or replace all credentials. Prints the paths of the new files.
 
-    Do this if `cluster.key` is compromised. Then copy `cluster.key` and `clients` to every node, restart the nodes, and
-    give each client its new file.
+    Clients keep their names, roles, prefixes, passwords and leases.
+
+    With NAME, the old key stays valid until `auth retire`. Copy `clients` to every node, and give the client its new
+    file. A running client switches without an interruption.
+
+    Without NAME, `cluster.key` is replaced too, and no old key stays valid. Do this if `cluster.key` is compromised.
+    Then copy `cluster.key` and `clients` to every node, restart the nodes, and give each client its new file.
     """
-    from zraft.auth.directory import credentials_path, renew
+    from zraft.auth.directory import credentials_path, renew, rotate
 
-    paths = [str(credentials_path(directory, name)) for name in renew(directory)]
+    if name is None:  # an empty name, as from an unset shell variable, must not replace everything
+        paths = [str(credentials_path(directory, each)) for each in renew(directory)]
+    else:
+        paths = [str(rotate(directory, name))]
+        click.echo(f"the old key of {name} stays valid until `auth retire`", err=True)
     session.print(paths, "\n".join(paths))
+
+
+@auth_group.command("retire")
+@DIRECTORY
+@click.argument("name")
+@click.pass_obj
+def retire_command(session: CliSession, directory: Path, name: str) -> None:
+    """Revoke the old keys of the client NAME after a rotation. Prints their public keys.
+
+    Check with `auth old-keys` that they are no longer in use. Afterwards, copy `clients` to every node.
+    """
+    from zraft.auth.directory import retire
+
+    keys = retire(directory, name)
+    if not keys:
+        click.echo(f"{name} has no old key", err=True)
+    session.print(keys, "\n".join(keys) or None)
 
 
 @auth_group.command("set-password", context_settings={"allow_extra_args": True, "ignore_unknown_options": True})
@@ -184,6 +224,7 @@ def remove_password_command(directory: Path, name: str) -> None:
     remove_password(directory, name)
 
 
+auth_group.add_command(old_keys_command)
 auth_group.add_command(hidden_alias(init_command, "new"))
 auth_group.add_command(hidden_alias(rotate_command, "renew"))
 keys_alias = hidden_alias(auth_group, "keys")

@@ -110,3 +110,30 @@ def test_prefixes_are_added_and_listed(tmp_path):
     web = json.loads(run("-o", "json", "auth", "list", tmp_path).stdout)[1]
     assert (web["prefixes"], web["read_prefixes"]) == (["my%20app/", "%FF%1B"], ["shared/"])
     assert run("auth", "list", tmp_path).stdout.endswith("\tprefix=my%20app/ prefix=%FF%1B read-prefix=shared/\n")
+
+
+def test_one_client_can_be_rotated_and_its_old_key_retired(tmp_path):
+    def listed():
+        return json.loads(run("-o", "json", "auth", "list", tmp_path).stdout)
+
+    run("auth", "init", tmp_path)
+    run("auth", "add", tmp_path, "web", "--role", "write", "--prefix", "web/")
+    admin, web = listed()
+    for command in ("rotate", "retire", "old-keys"):
+        for name in ("", "wbe"):
+            assert_error(run("auth", command, tmp_path, name), 2, "zraft-cli: ... no client named")
+    assert run("auth", "rotate", tmp_path, "web").stdout == f"{tmp_path / 'web.key'}\n"
+    key = listed()[1]["key"]
+    assert listed() == [admin, {**web, "key": key, "old_keys": [web["key"]]}]
+    assert mentions(run("auth", "list", tmp_path).stderr, "old keys ... web")
+    assert run("auth", "retire", tmp_path, "web").stdout == f"{web['key']}\n"
+    assert listed() == [admin, {**web, "key": key}]
+    again = run("auth", "retire", tmp_path, "web")
+    assert (again.exit_code, again.stdout) == (0, "")
+
+
+def test_remove_prints_the_permissions_and_files_that_it_deleted(tmp_path):
+    run("auth", "init", tmp_path)
+    run("auth", "add", tmp_path, "web", "--role", "write", "--prefix", "web/")
+    line, file = run("auth", "remove", tmp_path, "web").stdout.splitlines()
+    assert "web write prefix=web/" in line and str(tmp_path / "web.key") in file
