@@ -19,6 +19,9 @@ MIN_PYTHON = (3, 10)
 EXTRAS = ("plain", "web", "etcd", "test")
 """The extras from setup.cfg, each of which includes the ones before it. "plain" means no extra."""
 
+CHECK_SECTIONS = (b"tool:pytest", b"tool.ruff", b"tool.mypy", b"[tool.mypy")
+"""The sections of setup.cfg and pyproject.toml that do not affect the installation."""
+
 # An older wheel beats a build from source: the latest cryptography has no wheel for Intel Macs.
 PIP_OPTIONS = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--prefer-binary"]
 PYPI = "https://pypi.org/simple"
@@ -38,14 +41,31 @@ class SetUpFailed(Exception):
 
 
 def run(program):
-    """Replace this process with the installed program, creating the virtualenv first if necessary.
+    """Run the installed program in place of this script, creating the virtualenv first if necessary.
 
     This avoids `python -m`, which would search the current directory for modules first.
     """
     if program in ("zraft-node", "zraft-etcd", "zraft-web"):
         _block_sighup_without_terminal()
     ensure_venv(extra_for(program, sys.argv[1:]))
-    os.execv(VENV_PYTHON, [VENV_PYTHON, os.path.join(VENV, "bin", program)] + sys.argv[1:])
+    if program == "zraft-cli" and not os.environ.get("PYTHONPATH") and os.path.samefile(sys.executable, VENV_PYTHON):
+        _run_cli_here()
+    else:
+        os.execv(VENV_PYTHON, [VENV_PYTHON, os.path.join(VENV, "bin", program)] + sys.argv[1:])
+
+
+def _run_cli_here():
+    """Run zraft-cli with the packages of `.venv`. Starting the same interpreter again would add a quarter to `get`."""
+    import site
+
+    own = site.getsitepackages() + [site.getusersitepackages()]
+    # Python appends its package directories, and all that their .pth files add, to the standard library.
+    end = next((at for at, path in enumerate(sys.path) if path in own), len(sys.path))
+    sys.executable, sys.prefix, sys.exec_prefix = VENV_PYTHON, VENV, VENV
+    sys.path[end:] = site.getsitepackages([VENV]) + [ROOT]
+    from zraft.cli.main import main
+
+    main()
 
 
 def _block_sighup_without_terminal():
@@ -82,22 +102,29 @@ def ensure_venv(extra):
 
 
 def _is_finished(extra):
-    """Return whether `.venv` has this extra and matches the checkout's path, setup.cfg and pyproject.toml."""
+    """Return whether `.venv` has this extra, and is up to date."""
+    fingerprint, installed = _read_marker()
+    return installed in EXTRAS[EXTRAS.index(extra) :] and fingerprint == _fingerprint() and os.path.exists(VENV_PYTHON)
+
+
+def _read_marker():
+    """Return the fingerprint and the extra of the last finished set-up, or two Nones."""
     try:
         with open(MARKER, encoding="utf-8") as marker:
             fingerprint, installed = marker.read().split()
     except (OSError, ValueError):
-        return False
-    if installed not in EXTRAS[EXTRAS.index(extra) :]:
-        return False
-    return fingerprint == _fingerprint() and os.path.exists(VENV_PYTHON)
+        return None, None
+    return (fingerprint, installed) if installed in EXTRAS else (None, None)
 
 
 def _fingerprint():
+    """Return a checksum of all that decides what is installed."""
     checksum = crc32(os.fsencode(ROOT))  # a virtualenv that was moved still imports from its old place
     for name in ("setup.cfg", "pyproject.toml"):
         with open(os.path.join(ROOT, name), "rb") as file:
-            checksum = crc32(b"\0" + file.read(), checksum)
+            for section in (b"\n" + file.read()).split(b"\n["):
+                if not section.startswith(CHECK_SECTIONS):
+                    checksum = crc32(b"\0" + section.strip(), checksum)
     return f"{checksum:08x}"
 
 
@@ -109,14 +136,25 @@ def _set_up(extra):
         _take_lock(lock)
         if _is_finished(extra):
             return
+        _report(f"preparing {VENV} ({_reason(extra)}; takes up to a minute)")
+        # Updating only a smaller extra would leave another set-up to each program that needs more.
+        extra = max(extra, _read_marker()[1] or extra, key=EXTRAS.index)
         if os.path.exists(MARKER):
             os.remove(MARKER)
-        _report(f"preparing {VENV} (needed once; takes up to a minute)")
         if not _is_usable_venv():
             _make_venv(lock)
         _install(extra, lock)
         _write_marker(extra)
         _report("finished")
+
+
+def _reason(extra):
+    fingerprint, installed = _read_marker()
+    if installed is None:
+        return "needed once"
+    if fingerprint != _fingerprint():
+        return "the checkout has moved, or setup.cfg or pyproject.toml has changed"
+    return f"this command needs zraft[{extra}]" if os.path.exists(VENV_PYTHON) else "its Python is missing"
 
 
 def _check_python():

@@ -3,6 +3,8 @@
 import importlib.util
 import re
 import runpy
+import shutil
+import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -35,6 +37,7 @@ def commands(set_up, tmp_path, monkeypatch):
     monkeypatch.setattr(set_up, "VENV_PYTHON", sys.executable)
     monkeypatch.setattr(set_up, "_run", record)
     monkeypatch.setattr(set_up, "_is_usable_venv", lambda: bool(recorded))
+    monkeypatch.setattr(set_up, "_run_cli_here", lambda: None)
     monkeypatch.setattr("os.execv", lambda path, arguments: None)
     return recorded
 
@@ -55,6 +58,67 @@ def test_each_program_installs_its_extra_once(set_up, commands):
     set_up.ensure_venv("test")
     set_up.run("zraft-etcd")
     assert installed(set_up, commands) == ["", "[etcd]", "[test]"]
+
+
+@pytest.fixture
+def edit(set_up, tmp_path, monkeypatch):
+    """Return a function that replaces text in a copy of the project's configuration."""
+    for name in ("setup.cfg", "pyproject.toml"):
+        shutil.copy(Path(set_up.ROOT, name), tmp_path)
+    monkeypatch.setattr(set_up, "ROOT", str(tmp_path))
+
+    def replace(name, old, new):
+        text = (tmp_path / name).read_text()
+        assert old in text
+        (tmp_path / name).write_text(text.replace(old, new))
+
+    return replace
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "set_ups"),
+    [
+        ("setup.cfg", "timeout = 120", "timeout = 60", 1),
+        ("pyproject.toml", "line-length = 120", "line-length = 100", 1),
+        ("pyproject.toml", "[tool.mypy]", "[[tool.mypy.overrides]]\nstrict = false\n\n[tool.mypy]", 1),
+        ("setup.cfg", "click>=", "click>", 2),
+        ("setup.cfg", "zraft-sim =", "zraft-simulator =", 2),
+        ("pyproject.toml", "setuptools>=", "setuptools>", 2),
+    ],
+)
+def test_only_a_change_to_the_installation_repeats_the_set_up(set_up, commands, edit, name, old, new, set_ups):
+    set_up.run("zraft-cli")
+    edit(name, old, new)
+    set_up.run("zraft-cli")
+    assert len(installed(set_up, commands)) == set_ups
+
+
+def test_one_set_up_follows_a_change_and_names_it(set_up, commands, edit, capsys):
+    set_up.run("zraft-etcd")
+    assert "setup.cfg" not in capsys.readouterr().err
+    edit("setup.cfg", "click>=", "click>")
+    for program in ("zraft-cli", "zraft-web", "zraft-etcd"):
+        set_up.run(program)
+    assert installed(set_up, commands) == ["[etcd]", "[etcd]"]
+    assert "setup.cfg" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.prefix == sys.base_prefix, reason="the tests do not run in a virtualenv")
+def test_the_cli_runs_without_a_second_interpreter_and_ignores_the_packages_of_the_first(tmp_path):
+    user_packages = tmp_path / "lib" / NAME / "site-packages"
+    user_packages.mkdir(parents=True)
+    (user_packages / "click.py").write_text("raise SystemExit('the wrong click')")
+    code = f"""
+import os, sys, setup_venv
+assert {str(user_packages)!r} in sys.path
+setup_venv.VENV, setup_venv.VENV_PYTHON, setup_venv.ensure_venv = {sys.prefix!r}, {sys.executable!r}, len
+del os.execv
+setup_venv.run("zraft-cli")
+"""
+    command = [Path(sys.executable).resolve(), "-Bc", code, "--version"]
+    environment = {"PYTHONUSERBASE": str(tmp_path)}
+    assert subprocess.check_output(command, cwd=SOURCE.parent, env=environment, text=True).startswith("zraft-cli ")
 
 
 def test_wheels_are_preferred_to_newer_sources(set_up, commands):
