@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 from collections import UserDict
-from functools import partial
 from importlib import import_module
 from typing import Any
 
@@ -90,7 +91,14 @@ def completion_command(shell: str) -> None:
     click.echo(_COMPLETION_LINES[shell])
 
 
-main = partial(cli.main, prog_name=PROGRAM)
+def main(*arguments: Any, **settings: Any) -> Any:
+    """Run the program. The arguments are those of `click.Command.main`."""
+    # Imports create most objects of a short command, and none of them is garbage. Collecting during the imports, and
+    # freeing every class one by one at exit, would take a fifth of its CPU time.
+    gc.set_threshold(100_000)
+    atexit.register(gc.freeze)
+    return cli.main(*arguments, **{"prog_name": PROGRAM, **settings})
+
 
 if __name__ == "__main__":
     main()

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
 
 from zraft.client.thread import PendingResponse
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop, Future
 
 T = TypeVar("T")
 
@@ -56,15 +58,24 @@ class _ThreadSignal:
         return self._response.wait(seconds)
 
 
+def _running_loop() -> AbstractEventLoop:
+    # asyncio would add a fifth to the start-up time of a blocking client. A task has loaded it, so this reads no file.
+    import asyncio
+
+    return asyncio.get_running_loop()
+
+
 class _TaskSignal:
     def __init__(self) -> None:
-        self._future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._future: Future[None] = _running_loop().create_future()
 
     def set(self) -> None:
         if not self._future.done() and not self._future.get_loop().is_closed():
             self._future.set_result(None)
 
     async def wait(self, seconds: float) -> bool:
+        import asyncio  # see `_running_loop`
+
         if not self._future.done():
             await asyncio.wait([self._future], timeout=max(0.0, seconds))
         return self._future.done()
@@ -81,4 +92,4 @@ class Waiting(NamedTuple):
 
 
 THREADS = Waiting(time.monotonic, _ThreadSignal)
-TASKS = Waiting(lambda: asyncio.get_running_loop().time(), _TaskSignal)
+TASKS = Waiting(lambda: _running_loop().time(), _TaskSignal)

@@ -1,11 +1,12 @@
-"""File helpers for commands: atomic creation, progress bars, and - for stdin and stdout."""
+"""File helpers for commands: atomic creation, progress bars, and - for stdin and stdout.
+
+Slow imports are in the functions that need them, because `set` and `get` load this module too.
+"""
 
 from __future__ import annotations
 
 import os
-import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -49,7 +50,7 @@ def stdin() -> IO[bytes]:
 
 def read_text(file: Path) -> tuple[str, str]:
     """Return the display name and text of a file, or of stdin for -. Raises Failure if it cannot be decoded."""
-    from zraft.node.config.lenient import decode_text  # YAML is slow to import, and `set` and `get` need none of this
+    from zraft.node.config.lenient import decode_text
 
     source = name_of(file)
     data = stdin().read() if source == "stdin" else file.read_bytes()
@@ -67,6 +68,9 @@ def name_of(file: Path) -> str:
 @contextmanager
 def seekable_input(file: Path) -> Iterator[Path]:
     """Yield a path that can be read repeatedly. Stdin (-) and pipes are first copied to a temporary file."""
+    import shutil
+    import tempfile
+
     if str(file) != "-" and not file.is_fifo():
         yield file
         return
@@ -93,6 +97,9 @@ def check_writable(file: Path) -> None:
 @contextmanager
 def buffered_stdout() -> Iterator[IO[bytes]]:
     """Yield a temporary file that is copied to stdout only if the block succeeds."""
+    import shutil
+    import tempfile
+
     if sys.stdout.isatty():
         raise Failure("cannot write a binary backup to a terminal: name a file, or use a pipe", ExitStatus.USAGE)
     with tempfile.TemporaryFile() as spool:
@@ -108,7 +115,9 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
 
     Raises Failure if the file exists or cannot be written.
     """
-    from zraft.storage.sync import sync_all  # storage is slow to import, and `set` and `get` need none of it
+    import tempfile
+
+    from zraft.storage.sync import sync_all
 
     part: Path | None = None
     try:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import json
-import shutil
 import sys
 import unicodedata
 from collections.abc import Sequence
@@ -81,6 +80,12 @@ def _width(text: str) -> int:
     return sum(2 if unicodedata.east_asian_width(char) in ("W", "F") else 1 for char in spacing)
 
 
+def _terminal_columns() -> int:
+    import shutil  # it loads three compression libraries, which would slow the start of every command
+
+    return shutil.get_terminal_size().columns
+
+
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print rows below their column names: aligned on a terminal, otherwise with tabs between the cells."""
     lines = [columns, *rows]
@@ -104,7 +109,7 @@ def print_entries(entries: Sequence[KeyValue], keys_only: bool = False) -> None:
         for entry in entries:
             click.echo(entry.key if keys_only else entry.key + b"\t" + entry.value)
         return
-    room = max(shutil.get_terminal_size().columns - len("  REVISION  VERSION  "), MIN_VALUE_COLUMNS)
+    room = max(_terminal_columns() - len("  REVISION  VERSION  "), MIN_VALUE_COLUMNS)
     keys = [printable(entry.key) for entry in entries]  # never truncated, or different keys could look the same
     value_room = room - max(width for width in map(_width, ["KEY", *keys]) if width <= room)
     rows = [("KEY", *([] if keys_only else ["VALUE"]), "REVISION", "VERSION")]
@@ -152,7 +157,7 @@ def print_change(change: Change, previous: bool = False) -> None:
     if previous and change.previous is not None:
         values = [change.value or b"", change.previous.value]
     if sys.stdout.isatty():
-        room = shutil.get_terminal_size().columns - len("revision  deleted") - 2 * (1 + len(values))
+        room = _terminal_columns() - len("revision  deleted") - 2 * (1 + len(values))
         key = printable(change.key)
         cells = [_truncate(value, (room - _width(key)) // len(values)) for value in values]
         click.echo("  ".join((f"{change.revision:>8}", f"{what:7}", key, *cells)).rstrip())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import difflib
 import errno
 import io
 import logging
@@ -22,7 +21,6 @@ import click
 
 from zraft import __version__
 from zraft.cli.shared.output import escape_lines
-from zraft.diagnosis.view import NO_RESPONSE, describe_error
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
 from zraft.system import systemd
 from zraft.system.platforms import IS_UNIX
@@ -190,6 +188,8 @@ class Group(_OneLineErrors, click.Group):
         """Look up a command, and suggest the closest visible name if it does not exist."""
         name, names = args[0], self.list_commands(ctx)
         if name not in names and not ctx.resilient_parsing and not name.startswith("-"):
+            import difflib  # only a mistyped command needs it
+
             names = [other for other in names if not self.commands[other].hidden]
             meant = _SYNONYMS.get(name)
             near = [meant] if meant in names else difflib.get_close_matches(name, names, n=1)
@@ -275,6 +275,8 @@ def leader_in(status: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
 
 def require_response(status: Sequence[Mapping[str, Any]]) -> None:
     """Raise Failure if no node responded."""
+    from zraft.diagnosis.view import NO_RESPONSE, describe_error  # --help and usage errors need no protocol modules
+
     if not all(node.get("error") for node in status):
         return
     reasons = [f"{node['endpoint']} {why}" for node in status if (why := describe_error(node)) != NO_RESPONSE]

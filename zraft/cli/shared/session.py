@@ -5,10 +5,9 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 from click.core import ParameterSource
@@ -22,8 +21,7 @@ if TYPE_CHECKING:
     from zraft.client.sync import Client
 
 
-@dataclass(frozen=True)
-class CliSession:
+class CliSession(NamedTuple):
     """The values of the global options."""
 
     endpoint: tuple[str, ...] = ()
@@ -144,14 +142,14 @@ def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CL
     options = [
         option(
             ["-e", "--endpoint"],
-            lambda session, given: replace(session, endpoint=(*session.endpoint, *given)),
+            lambda session, given: session._replace(endpoint=(*session.endpoint, *given)),
             multiple=True,
             metavar="ENDPOINT",
             help=f"Client address of a node, such as tcp://127.0.0.1:7101; may be repeated. Default: {default}.",
         ),
         option(
             ["-c", "--config"],
-            lambda session, given: replace(session, config=given),
+            lambda session, given: session._replace(config=given),
             type=click.Path(path_type=Path),
             metavar="CONFIG",
             help="Read the endpoints from a node's configuration file.",
@@ -164,22 +162,22 @@ def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CL
         ),
         option(
             ["--timeout"],
-            lambda session, given: replace(session, timeout=given),
+            lambda session, given: session._replace(timeout=given),
             type=SECONDS,
-            default=CliSession.timeout,
+            default=CliSession().timeout,
             metavar="S",
             help="Request timeout in seconds.",
         ),
         option(
             ["-o", "--output"],
-            lambda session, given: replace(session, as_json=given == "json"),
+            lambda session, given: session._replace(as_json=given == "json"),
             type=click.Choice(["text", "json"]),
             default="text",
             help='Output format. In JSON, a key or value that is not UTF-8 is {"base64": "..."}.',
         ),
         # Hidden aliases of --credentials and -o json.
         SessionOption(["--key", "key_file"], _with_legacy_key, hidden=True),
-        SessionOption(["--json"], lambda session, given: replace(session, as_json=True), is_flag=True, hidden=True),
+        SessionOption(["--json"], lambda session, given: session._replace(as_json=True), is_flag=True, hidden=True),
     ]
     return [option for option in options if option.opts[0] in flags]
 
