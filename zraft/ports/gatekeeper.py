@@ -11,6 +11,7 @@ input limit by reconnecting, and a stalled actor gets no new clients.
 from __future__ import annotations
 
 import logging
+import select
 import socket
 import threading
 import time
@@ -20,12 +21,16 @@ from typing import Any
 
 import zmq
 
+from zraft.bus.poller import is_readable
 from zraft.ports.guard import Guard
 from zraft.ports.slots import MAX_HANDSHAKES
 from zraft.ports.zap import AuthenticatorLink, ZapHandler, ZapRequest
 
 SWEEP_SECONDS = 0.05
 SWEEP_CPU_SHARE = 0.02  # with thousands of connections, sweeps become less frequent
+QUIET_CPU_SECONDS = 0.01
+"""Receiving takes CPU time, so little can have arrived while the whole process has used less than this."""
+QUIET_SWEEP_SECONDS = 0.5  # the longest pause between sweeps of a quiet process, for the limits that depend on time
 REQUESTS_PER_TURN = 64
 
 log = logging.getLogger(__name__)
@@ -82,19 +87,24 @@ class Gatekeeper:
         self._zap = ZapHandler(context)
         self._authenticator = AuthenticatorLink(context) if requires_auth else None
         self._entrances: dict[str, Entrance] = {}  # by ZAP domain
-        self._poller = zmq.Poller()
-        self._poller.register(self._zap.socket, zmq.POLLIN)
+        self._poll = select.poll()  # as in `bus.poller`, because zmq.Poller makes several system calls per socket
+        self._sockets: list[zmq.Socket[bytes]] = []
+        self._listen(self._zap.socket)
         if self._authenticator is not None:
-            self._poller.register(self._authenticator.socket, zmq.POLLIN)
+            self._listen(self._authenticator.socket)
         self._thread = threading.Thread(target=self._run, name="gatekeeper", daemon=True)
         self._is_closing = False
-        self._sweep_at = 0.0
+        self._sweep_at = self._swept_cpu_seconds = 0.0
 
     def add(self, domain: str, guard: Guard) -> Entrance:
         entrance = self._entrances[domain] = Entrance(guard)
-        self._poller.register(guard.monitor, zmq.POLLIN)
-        self._poller.register(entrance.gatekeeper_end, zmq.POLLIN)
+        self._listen(guard.monitor)
+        self._poll.register(entrance.gatekeeper_end, select.POLLIN)
         return entrance
+
+    def _listen(self, source: zmq.Socket[bytes]) -> None:
+        self._sockets.append(source)
+        self._poll.register(int(source.get(zmq.FD)), select.POLLIN)
 
     def start(self) -> None:
         self._thread.start()
@@ -113,13 +123,22 @@ class Gatekeeper:
     def _run(self) -> None:
         while not self._is_closing:
             try:
-                self._poller.poll(round(SWEEP_SECONDS * 1000))
+                self._wait()
                 self._read_requests()
                 self._admit()
                 self._sweep()
             except Exception:  # without this thread, the node would look healthy but accept no connection
                 log.exception("error in the gatekeeper")
                 time.sleep(SWEEP_SECONDS)
+
+    def _wait(self) -> None:
+        """Wait for input or for the next sweep. Sweeping at the full rate would be a fifth of an idle node's work."""
+        if any(map(is_readable, self._sockets)):  # their descriptors signal only new messages
+            return
+        while not self._poll.poll(SWEEP_SECONDS * 1000) and not self._is_closing:
+            is_quiet = time.process_time() - self._swept_cpu_seconds < QUIET_CPU_SECONDS
+            if not is_quiet or time.monotonic() >= self._sweep_at + QUIET_SWEEP_SECONDS:
+                return
 
     def _read_requests(self) -> None:
         for request in islice(iter(self._zap.receive, None), REQUESTS_PER_TURN):
@@ -147,3 +166,4 @@ class Gatekeeper:
             for entrance in self._entrances.values():
                 entrance.guard.sweep()
             self._sweep_at = time.monotonic() + max(SWEEP_SECONDS, (time.thread_time() - started) / SWEEP_CPU_SHARE)
+            self._swept_cpu_seconds = time.process_time()
