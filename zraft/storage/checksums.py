@@ -22,7 +22,8 @@ class BlockChecksums:
         self._checksums = array("I")
         self._last = 0  # of the incomplete block at the end
 
-    def add(self, data: bytes) -> None:
+    def add(self, data: bytes | memoryview) -> None:
+        data = memoryview(data)  # so that slices are not copied
         position, room = 0, BLOCK_BYTES - (self.end - self.start) % BLOCK_BYTES
         while len(data) - position >= room:
             self._checksums.append(crc32(data[position : position + room], self._last))
@@ -36,9 +37,10 @@ class BlockChecksums:
         blocks = range((offset - self.start) // BLOCK_BYTES, -((self.start - stop) // BLOCK_BYTES))
         begin = self.start + blocks.start * BLOCK_BYTES
         data = read_readable(disk, handle, begin, min(len(blocks) * BLOCK_BYTES, self.end - begin))
+        view = memoryview(data)
         for position, block in enumerate(blocks):
             expected = self._checksums[block] if block < len(self._checksums) else self._last
-            if crc32(data[position * BLOCK_BYTES : (position + 1) * BLOCK_BYTES]) != expected:
+            if crc32(view[position * BLOCK_BYTES : (position + 1) * BLOCK_BYTES]) != expected:
                 return None
         return data[offset - begin : stop - begin]
 
@@ -66,4 +68,5 @@ def read_file(disk: Disk, path: str, length: int | None = None) -> bytes | None:
     except FileNotFoundError:
         return None
     with closing_file(disk, handle):
-        return read_readable(disk, handle, 0, disk.size(handle) if length is None else length)
+        size = disk.size(handle)
+        return read_readable(disk, handle, 0, size if length is None else min(length, size))

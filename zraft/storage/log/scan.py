@@ -97,10 +97,11 @@ class Scan:
             if position and number != self.tail.number + 1:
                 self._break(number - 1, 0, MISSING)
             self.seal = self._checkpoint(is_sealed=True) if position and self._is_chained else None
-            self.tail = self._load(number)
-            self._enter(self.tail)
             following = self._header_of(number + 1)
-            self._read_records(self.tail, None if following is None else following.previous_end)
+            sealed_end = None if following is None else following.previous_end
+            self.tail = self._load(number, sealed_end)
+            self._enter(self.tail)
+            self._read_records(self.tail, sealed_end)
         self._check_end(self.tail)
         report(len(self._numbers), len(self._numbers))
         return self
@@ -142,9 +143,10 @@ class Scan:
             return None
         return header if header.cluster_id in (0, meta.cluster_id) else None
 
-    def _load(self, number: int) -> Segment:
+    def _load(self, number: int, sealed_end: int | None) -> Segment:
+        """Read a segment. Reading beyond `sealed_end` would cost a copy of the rest, to cut that part off."""
         path, identity = segment_path(self._directory, number), layout.identity_of(self._meta.store_id, number)
-        data = read_file(self._disk, path) or b""
+        data = read_file(self._disk, path, None if sealed_end is None else max(sealed_end, DATA_START)) or b""
         found = layout.decode_header(data[: layout.HEADER_BYTES])
         header = self._own(found, number)
         if found is None:
@@ -198,7 +200,7 @@ class Scan:
             self._follow_chain(segment, data)
         self.durable = max(self.durable, durable)
         self.checksums[segment.number] = BlockChecksums(DATA_START)
-        self.checksums[segment.number].add(data[DATA_START : self.end])
+        self.checksums[segment.number].add(memoryview(data)[DATA_START : self.end])
 
     def _durable_end(self, segment: Segment, data: bytes) -> int:
         """Return the highest offset that the checkpoint, or a record beyond the chain, declares durable."""
