@@ -17,7 +17,7 @@ from zraft.system.connections import Connections
 CHECK_SECONDS = 1.0  # between connection checks
 LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
 REOPEN_SECONDS = 60.0  # reconnect after this downtime; libzmq stops retrying after a protocol error
-AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, to detect rotated credentials
+AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, which a node accepts once it has a new access list
 
 
 class Dealer:
@@ -126,7 +126,7 @@ class Dealer:
         return last_error
 
     def _has_to_reopen(self, now: float) -> bool:
-        """Return whether to reconnect, because libzmq may have stopped retrying or credentials may have changed."""
+        """Return whether to reconnect, because libzmq may have stopped retrying after a failed handshake."""
         if self.last_error() and self._handshakes is not None and self._handshakes.is_done:
             return True
         is_authenticated_client = self._security is not None and self._is_client
@@ -164,8 +164,6 @@ class Dealer:
         self._worked_at = time.monotonic()
         if address:
             self._watch(not last_error, last_error)
-            if last_error and self._security is not None:
-                self._security.apply(self.socket)  # the credentials may have been rotated
             self.socket.setsockopt(zmq.IPV6, address.startswith("tcp://["))
             self.socket.connect(address)
             self._address = address
