@@ -83,14 +83,16 @@ class Raft(RaftState):
     def tick_ms(self) -> int:
         """The interval at which `tick` should be called.
 
-        A follower with a live leader ticks less often, because its election timeout is not about to expire.
+        A follower with a live leader ticks less often, because its election timeout is not about to expire. The
+        last tick falls on the deadline: rounded up to a tick, the timeouts of two followers often coincide, which
+        splits the vote.
         """
         heartbeat_ms = self.settings.heartbeat_ms
         if self.leader is not None:
             return self.leader.preferred_quorum.tick_ms(self.now_ms)
         heard_ms = None if self.leader_id is None else self.last_leader_contact_ms
         is_heard = heard_ms is not None and self.now_ms - heard_ms < 3 * heartbeat_ms // 2
-        return heartbeat_ms if is_heard else max(1, heartbeat_ms // 2)
+        return heartbeat_ms if is_heard else max(1, min(heartbeat_ms // 2, self.election_deadline_ms - self.now_ms))
 
     def tick(self, now_ms: int) -> None:
         """Advance the monotonic clock to `now_ms`, and handle timeouts.

@@ -91,3 +91,12 @@ def test_replies_from_nonmembers_and_messages_from_self_are_ignored(cluster):
     cluster.deliver(Packet("stranger", "n1", VoteResponse(9, False, False)))
     cluster.deliver(Packet("n1", "n1", RequestVote(9, 9, 9, False, True)))
     assert cluster["n1"].raft.current_term == 1 and not cluster.network
+
+
+def test_a_follower_campaigns_exactly_at_its_deadline(cluster):
+    """Rounded up to a tick, the random timeouts of two followers would often coincide and split the vote."""
+    raft = cluster["n2"].raft
+    deadline_ms = raft.election_deadline_ms = raft.now_ms + 207
+    while raft.role is RaftRole.FOLLOWER:
+        raft.tick(raft.now_ms + raft.tick_ms)
+    assert raft.now_ms == deadline_ms
