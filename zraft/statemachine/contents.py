@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from sortedcontainers import SortedList
-
 from zraft.protocol.levels import LEVEL_1
+from zraft.statemachine.key_order import KeyOrder
 from zraft.statemachine.leases import Leases
 from zraft.statemachine.prefix_quotas import PrefixQuotas
 from zraft.statemachine.range_bounds import RangeBounds
@@ -35,7 +34,7 @@ class Contents:
         self.used_bytes = self.quota_bytes = self.excess_bytes = 0
         # Not a SortedDict: overwriting an existing key is the common case and must be as fast as in a plain dict.
         self.records: dict[bytes, bytes] = {}  # see `zraft.statemachine.record`
-        self.order: SortedList[bytes] = SortedList()
+        self.order = KeyOrder()
         self.leases = Leases()
         self.bounds = RangeBounds()
         self.prefix_quotas = PrefixQuotas(self.records, self.order)

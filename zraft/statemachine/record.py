@@ -95,6 +95,17 @@ def is_record_of(key: bytes, record: bytes) -> bool:
     return record[:DIGEST_BYTES] == digest_of(key, record[DIGEST_BYTES:begin], record[begin:])
 
 
+def are_records_of(keys: Sequence[bytes], records: Sequence[bytes]) -> bool:
+    """`is_record_of` for each pair, inlined to load snapshots faster. Each record must be as long as its fields."""
+    for key, record in zip(keys, records, strict=True):
+        begin = LEASED_FIELDS_BYTES if record[_LEASED_BYTE] & _LEASED_BIT else FIELDS_BYTES
+        hasher = begin_digest()
+        hasher.update(record[DIGEST_BYTES:begin] + key + record[begin:])
+        if not record.startswith(hasher.digest()):
+            return False
+    return True
+
+
 def _value_begin(record: bytes) -> int:
     return LEASED_FIELDS_BYTES if record[_LEASED_BYTE] & _LEASED_BIT else FIELDS_BYTES
 

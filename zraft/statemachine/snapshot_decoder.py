@@ -34,6 +34,7 @@ from zraft.statemachine.record import (
     FIELDS_BYTES,
     LEASED,
     LEASED_FIELDS_BYTES,
+    are_records_of,
     fields_of,
     is_record_of,
     lease_of,
@@ -215,7 +216,7 @@ class StateDecoder:
         # `map` keeps these per-key loops in C.
         if not all(map(lt, keys, keys[1:])) or (self._last_key is not None and keys[0] <= self._last_key):
             raise SnapshotError("keys are not in ascending order")
-        _, key_bytes, created, modified, versions = zip(*map(fields_of, records), strict=True)
+        digests, key_bytes, created, modified, versions = zip(*map(fields_of, records), strict=True)
         if min(created) < 1 or min(versions) < 1:
             raise SnapshotError("revisions and versions must be positive integers")
         if not all(map(le, created, modified)) or not all(map(le, versions, modified)):
@@ -225,9 +226,9 @@ class StateDecoder:
         if max(key_bytes) >= LEASED and self._format == LEVEL_2_FORMAT:
             self._attach_leased(keys, records)
             key_bytes = tuple([size & ~LEASED for size in key_bytes])
-        if key_bytes != tuple(map(len, keys)) or not all(map(is_record_of, keys, records)):
+        if key_bytes != tuple(map(len, keys)) or not are_records_of(keys, records):
             raise SnapshotError("a record does not match its key or its digest")
-        self._store.load(keys, records)
+        self._store.load(keys, records, sum(digests))
         self._last_key = keys[-1]
 
     @property

@@ -21,7 +21,7 @@ from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of, runs_of_sets
 from zraft.statemachine.leases import LEASE_BYTES
-from zraft.statemachine.record import mod_revision_of, stored_digest, usage_of_all
+from zraft.statemachine.record import mod_revision_of, usage_of_all
 from zraft.statemachine.write_set import Step, WriteSet, look_up
 
 _SUM_MASK = (1 << 64) - 1
@@ -206,12 +206,12 @@ class Store(Contents):
         """Stop preserving records for the view returned by `freeze`."""
         self._frozen = None
 
-    def load(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+    def load(self, keys: Sequence[bytes], records: Sequence[bytes], digest_sum: int) -> None:
         """Add records from a snapshot without changing the revision. Keys must arrive in ascending order."""
         self.records.update(zip(keys, records, strict=True))
         self.order.update(keys)
         self.used_bytes += usage_of_all(keys, records)
-        self._digest_sum += sum(map(stored_digest, records))
+        self._digest_sum += digest_sum
 
     def discard(self, limit: int) -> int:
         """Free about `limit` keys, leases and changes of a discarded store, and return the number freed."""

@@ -1,0 +1,49 @@
+"""The sorted index of all keys."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+
+from sortedcontainers import SortedList
+
+MIN_RUN_KEYS = 16
+"""Fewer keys are added one by one, which keeps the positional index that a run would invalidate."""
+
+
+class KeyOrder(SortedList[bytes]):
+    """A SortedList that adds a *run*, many keys with no existing key between them, as one slice.
+
+    Each chunk of a snapshot is a run, and so are most batches of an import or of a queue's producer. SortedList would
+    add their keys one by one, which takes a third of the time of a restart. It has no public method for this.
+    """
+
+    _lists: list[list[bytes]]
+    _maxes: list[bytes]
+    _index: list[int]
+    _len: int
+    _load: int
+
+    def update(self, iterable: Iterable[bytes]) -> None:
+        keys = sorted(iterable)
+        if len(keys) < MIN_RUN_KEYS:
+            for key in keys:
+                self.add(key)
+        elif not self._maxes or not self._add_run(keys):
+            super().update(keys)
+
+    def _add_run(self, keys: list[bytes]) -> bool:
+        """Add sorted keys and return True, unless they are not a run."""
+        number = min(bisect_left(self._maxes, keys[0]), len(self._maxes) - 1)
+        block = self._lists[number]
+        at = bisect_left(block, keys[0])
+        if at < len(block) and block[at] < keys[-1]:
+            return False
+        block[at:at] = keys
+        size, count = len(block), len(block) // self._load  # SortedList keeps its blocks within twice the load factor
+        blocks = [block[size * at // count : size * (at + 1) // count] for at in range(count)] if count > 1 else [block]
+        self._lists[number : number + 1] = blocks
+        self._maxes[number : number + 1] = [each[-1] for each in blocks]
+        self._len += len(keys)
+        self._index.clear()
+        return True
