@@ -586,11 +586,12 @@ class Watch(NamedTuple):
     """frontend -> consensus -> applier: respond to these watch requests on a change or a timeout.
 
     Only a leader forwards them. An empty `watches` means that leadership was lost, and redirects waiting clients to
-    `leader`. Responses and loss are as for Propose.
+    `leader`. Responses and loss are as for Propose, except that streams also get PARTIAL responses.
     """
 
     watches: tuple[RequestRow, ...]
     leader: str = ""
+    are_streams: bool = False
 
 
 class CancelReads(NamedTuple):

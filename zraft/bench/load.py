@@ -14,7 +14,6 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from math import inf
 from random import Random
 from struct import Struct
 from typing import Any, NamedTuple
@@ -22,7 +21,7 @@ from typing import Any, NamedTuple
 from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import WatchReader, select
 from zraft.errors import ZraftError
 from zraft.node.profiling.histogram import Histogram
 
@@ -155,22 +154,19 @@ class Load:
             return
         _, revision = response
         for _ in range(self.plan.watches):
-            self._watch(WatchPosition(KEY_PREFIX, True, revision))
+            self._watch(revision)
 
-    def _watch(self, position: WatchPosition) -> None:
-        def on_changes(changes: Any, error: ZraftError | None) -> None:
-            now = self._clock()
-            if error is not None:
-                if now < self._end:
-                    self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
-                return
-            position.take(changes)
-            self._watch(position)
-            while (change := position.next()) is not None:
+    def _watch(self, since: int) -> None:
+        def on_news() -> None:
+            now, error = self._clock(), reader.subscription.error
+            while (change := reader.next()) is not None:
                 if change.value is not None:
                     self._record("watch", _DUE.unpack_from(change.value)[0], now)
+            if error is not None and now < self._end:
+                self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
 
-        self._core.submit(position.next_request(), inf, on_changes)
+        reader = WatchReader(select(KEY_PREFIX, prefix=True), since, on_news)
+        self._core.streams.add(reader.subscription)
 
     def turn(self, now: float) -> float:
         """Send the requests that are due, and return the deadline for the next call."""

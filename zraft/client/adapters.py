@@ -12,6 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
 from zraft.client.contention import Turns
+from zraft.client.core.position import Selection
 from zraft.client.leases import GuardedKey
 from zraft.client.operations import Step, Steps
 from zraft.client.requests import Data, Request
@@ -19,7 +20,6 @@ from zraft.client.sync import Client, Lease, Watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.waiting import TASKS, THREADS
-from zraft.client.watch import WatchPosition
 from zraft.errors import ZraftError
 
 P = ParamSpec("P")
@@ -89,8 +89,8 @@ class AsyncAdapter(_Adapter[AsyncClient]):
     async def send(self, step: Step, timeout: float | None = None) -> Any:
         return await self.run(_single(step), timeout)
 
-    def watch_from(self, position: WatchPosition) -> AsyncWatch:
-        return AsyncWatch(position, self._client._running)
+    def watch_from(self, selection: Selection, since: int) -> AsyncWatch:
+        return AsyncWatch(selection, since, self._client._running)
 
 
 class BlockingAdapter(_Adapter[Client]):

@@ -16,10 +16,12 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.contention import Turns
 from zraft.client.core.core import ClientCore
+from zraft.client.core.position import Selection
+from zraft.client.core.streams import Subscription
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.event_loop import AsyncResponse, EventLoopRunner
+from zraft.client.event_loop import EventLoopRunner, Waiters
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Operations, Step, Steps, describe
 from zraft.client.requests import Data, Request
@@ -28,7 +30,7 @@ from zraft.client.survey import STATUS_SECONDS
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch, KeyValue
 from zraft.client.waiting import TASKS, slept
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import WatchReader, select
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.protocol.query_schema import WatchDetails
@@ -184,7 +186,7 @@ class AsyncClient:
         """
         start = await self.revision(timeout=timeout) if since is None else since
         details = WatchDetails(previous, keys_only, puts, deletes)
-        return AsyncWatch(WatchPosition(key, prefix, start, details), self._running)
+        return AsyncWatch(select(key, prefix, details), start, self._running)
 
     async def lease(
         self, ttl: Duration, *, on_lost: Callable[[], object] | None = None, timeout: Duration | None = None
@@ -367,24 +369,26 @@ class AsyncWatch:
     """
 
     def __init__(
-        self, position: WatchPosition, running: Callable[[asyncio.AbstractEventLoop], EventLoopRunner]
+        self, selection: Selection, since: int, running: Callable[[asyncio.AbstractEventLoop], EventLoopRunner]
     ) -> None:
-        self._position = position
+        self._waiters = Waiters()
+        self._reader = WatchReader(selection, since, self._waiters.wake)
         self._running = running
         self._closed = False
-        self._response: AsyncResponse | None = self._request_changes()
+        self._runner: EventLoopRunner | None = None  # that runs the reader's subscription
+        self._subscribe(self._reader.subscription, asyncio.get_running_loop())
 
     @property
     def revision(self) -> int:
         """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
-        return self._position.revision
+        return self._reader.revision
 
     def __aiter__(self) -> AsyncWatch:
         return self
 
     async def __anext__(self) -> Change:
         try:
-            change = await self.next(None)
+            change = await self._next(self._reader.next, None)
         except Closed:
             if not self._closed:
                 raise
@@ -405,7 +409,7 @@ class AsyncWatch:
             Compacted: The next changes are no longer in the history, or the cluster was replaced.
             Closed: The watch or its client is closed.
         """
-        return await self._next(self._position.next, timeout)
+        return await self._next(self._reader.next, timeout)
 
     async def next_batch(self, timeout: Duration | None) -> ChangeBatch | None:
         """Wait for the next batch of changes. The changes of one revision are never split across batches.
@@ -422,54 +426,50 @@ class AsyncWatch:
             Compacted: The next changes are no longer in the history, or the cluster was replaced.
             Closed: The watch or its client is closed.
         """
-        return await self._next(self._position.next_batch, timeout)
+        return await self._next(self._reader.next_batch, timeout)
 
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, also if it is waiting in another task."""
-        response = self._response
-        if response is not None and response.result is None:
-            loop, request = asyncio.get_running_loop(), self._position.next_request(at_once=True)
-            self._running(loop).race(response, request, loop.time() + PROGRESS_SECONDS)
+        loop, subscription = asyncio.get_running_loop(), self._reader.subscription
+        self._act(lambda core: core.streams.request_progress(subscription, loop.time() + PROGRESS_SECONDS))
 
     async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
-        loop, position = asyncio.get_running_loop(), self._position
+        loop = asyncio.get_running_loop()
         deadline = None if timeout is None else loop.time() + to_seconds(timeout, "timeout", minimum=-inf)
+        has_waited = False
         while not self._closed:
             taken = take()
             if taken is not None:
                 return taken
-            response = self._response
-            if response is None or response.loop is not loop:  # after an error or a fork
-                response = self._response = self._request_changes()
-            await response.wait(deadline)
-            if response.result is None:
+            subscription = self._reader.subscription
+            if subscription.has_ended or self._runner is None or self._runner.loop is not loop:  # as after a fork
+                await asyncio.sleep(0)  # a watch that keeps failing must let other tasks run
+                if subscription is self._reader.subscription and not self._closed:
+                    subscription.raise_once()
+                    self._subscribe(self._reader.renew(), loop)
+            elif has_waited and deadline is not None and loop.time() >= deadline:
                 return None
-            if self._closed or self._response is not response:  # another task ran first
-                continue
-            self._response = None
-            batch, error = response.result
-            if error is None:
-                position.take(batch)
-            elif not position.recovers_from(error):
-                try:
-                    raise error
-                finally:
-                    del response, error  # breaks a reference cycle, which would keep the caller's variables alive
-            self._response = self._request_changes()  # prefetch while the caller handles these changes
+            else:
+                await self._waiters.wait(loop, deadline)
+                has_waited = True
         raise Closed("this watch is closed")
 
     async def close(self) -> None:
         """Stop the watch, ending any loop that iterates over it. The call is idempotent."""
         self._closed = True
-        response = self._response
-        if response is not None and response.loop is asyncio.get_running_loop():
-            response.complete(None, Closed("this watch is closed"))
+        self._act(lambda core: core.streams.remove(self._reader.subscription))
 
-    def _request_changes(self) -> AsyncResponse:
-        request, loop = self._position.next_request(), asyncio.get_running_loop()
+    def _act(self, action: Callable[[ClientCore], object]) -> None:
+        """Call `action(core)` if the subscription is running in this event loop."""
+        runner = self._runner
+        is_here = runner is not None and runner.loop is asyncio.get_running_loop() and runner.works()
+        if runner is not None and is_here and not self._reader.subscription.has_ended:
+            runner.act(action)
+
+    def _subscribe(self, subscription: Subscription, loop: asyncio.AbstractEventLoop) -> None:
+        self._reader.subscription = subscription
         try:
-            return self._running(loop).begin(request)
+            self._runner = self._running(loop)
         except ZraftError as error:
-            response = AsyncResponse(loop)
-            response.complete(None, error)
-            return response
+            return subscription.end(error)
+        self._runner.act(lambda core: core.streams.add(subscription))

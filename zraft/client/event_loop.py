@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from math import inf
 from typing import Any
 
 import zmq
 
 from zraft.client.core.core import CLOSE_SECONDS, ClientCore
-from zraft.client.core.link import Call
 from zraft.client.leases import KeptLease
 from zraft.client.requests import Request
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
@@ -43,53 +41,37 @@ class _Batch:
                 self.future.set_result(self._values)
 
 
-class AsyncResponse:
-    """The response to a request that was sent without waiting. A timeout or a canceled wait does not lose it.
+class Waiters:
+    """The tasks that wait for news of a watch.
 
-    A plain future would need `asyncio.wait` for that, which nearly doubles a watch's CPU time per change.
+    An `asyncio.Event` would need `asyncio.wait_for`, which nearly doubles a watch's CPU time per change.
     """
 
-    __slots__ = ("_call", "_core", "_waiters", "loop", "result")
+    __slots__ = ("_futures",)
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.loop = loop
-        self.result: Response | None = None
-        self._core: ClientCore
-        self._call: Call | None = None
-        self._waiters: list[asyncio.Future[None]] = []
+    def __init__(self) -> None:
+        self._futures: list[asyncio.Future[None]] = []
 
-    def submit(self, core: ClientCore, request: Request) -> None:
-        self._core, call = core, core.submit(request, inf, self.complete)
-        self._call = None if call.done else call
+    def wake(self) -> None:
+        for future in self._futures:
+            _wake(future)
 
-    def complete(self, value: Any, error: ZraftError | None) -> None:
-        """Set the result unless there is one, and cancel the request if it is still pending."""
-        if self.result is None:
-            self.result = value, error
-            if self._call is not None:
-                self._core.cancel(self._call)
-                self._call = None
-            for waiter in self._waiters:
-                _wake(waiter)
-
-    async def wait(self, deadline: float | None) -> None:
-        """Wait for the result or the loop time `deadline`. Other tasks always get a turn."""
-        if self.result is not None:
-            return await asyncio.sleep(0)
-        waiter = self.loop.create_future()
-        timer = None if deadline is None else self.loop.call_at(deadline, _wake, waiter)
-        self._waiters.append(waiter)
+    async def wait(self, loop: asyncio.AbstractEventLoop, deadline: float | None) -> None:
+        """Wait for `wake` or the loop time `deadline`. Other tasks always get a turn."""
+        future = loop.create_future()
+        timer = None if deadline is None else loop.call_at(deadline, _wake, future)
+        self._futures.append(future)
         try:
-            await waiter
+            await future
         finally:
-            self._waiters.remove(waiter)
+            self._futures.remove(future)
             if timer is not None:
                 timer.cancel()
 
 
-def _wake(waiter: asyncio.Future[None]) -> None:
-    if not waiter.done():
-        waiter.set_result(None)
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 class EventLoopRunner:
@@ -148,21 +130,9 @@ class EventLoopRunner:
             del batch.future  # as in `ask`
             raise
 
-    def begin(self, request: Request) -> AsyncResponse:
-        """Send a request without waiting."""
-        response = AsyncResponse(self.loop)
-        response.submit(self._core, request)
-        self._pump_soon()
-        return response
-
-    def race(self, response: AsyncResponse, request: Request, deadline: float) -> None:
-        """Send an equivalent request, and complete `response` with its value if that arrives first."""
-
-        def on_done(value: Any, error: ZraftError | None) -> None:
-            if error is None:
-                response.complete(value, None)
-
-        self._core.submit(request, deadline, on_done)
+    def act(self, action: Callable[[ClientCore], object]) -> None:
+        """Call `action(core)`, and send the requests that it makes."""
+        action(self._core)
         self._pump_soon()
 
     def keep(self, lease: KeptLease) -> None:

@@ -50,6 +50,11 @@ class Origin:
     def __init__(self, cluster_id: int | None = 0) -> None:
         self.cluster_id = cluster_id
 
+    @classmethod
+    def of(cls, since: int) -> Origin:
+        """Return the origin of a revision that a caller has passed. Revision 0 is the same in every cluster."""
+        return cls(None if since else 0)
+
 
 class Request(NamedTuple):
     """A request, and how to convert its response.
@@ -101,7 +106,7 @@ def rejection(request: Request, code: int, value: Any) -> ZraftError | None:
     if code == ResultCode.BAD_COMMAND:
         return invalid(request.name, value)
     if code == ResultCode.FORGOTTEN:
-        return Compacted(value) if request.kind == RequestKind.WATCH else RevisionCompacted(value)
+        return Compacted(value) if request.kind.is_watch else RevisionCompacted(value)
     if code == ResultCode.FUTURE:
         return FutureRevision(value)
     if code == ResultCode.KEY_UNKNOWN:

@@ -15,6 +15,8 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.contention import Turns
+from zraft.client.core.position import Selection
+from zraft.client.core.streams import Subscription
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
@@ -22,11 +24,11 @@ from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Operations, Step, Steps, describe
 from zraft.client.requests import Data, Request
 from zraft.client.survey import STATUS_SECONDS
-from zraft.client.thread import FOREVER_SECONDS, ClientThread, PendingResponse, run_in_thread
+from zraft.client.thread import FOREVER_SECONDS, ClientThread, News, run_in_thread
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish, slept
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import WatchReader, select
 from zraft.client.writes import Fence
 from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.protocol.query_schema import WatchDetails
@@ -180,7 +182,7 @@ class Client:
         """
         start = self.revision(timeout=timeout) if since is None else since
         details = WatchDetails(previous, keys_only, puts, deletes)
-        return Watch(WatchPosition(key, prefix, start, details), self._serving)
+        return Watch(select(key, prefix, details), start, self._serving)
 
     def lease(
         self, ttl: Duration, *, on_lost: Callable[[], object] | None = None, timeout: Duration | None = None
@@ -365,24 +367,27 @@ class Watch:
         for change in client.watch("config/", prefix=True):
             print(change.key, change.value)  # the value is None after a deletion
 
-    A watch survives lost connections, elections and restarts, and waits while the cluster is unavailable. Only one
-    thread may read it at a time. To stop it, drop all references to it or call `close` from any thread.
+    A watch survives lost connections, elections and restarts, and waits while the cluster is unavailable. It receives
+    up to 4 MiB of changes in the background. Only one thread may read it at a time. To stop it, drop all references to
+    it or call `close` from any thread.
 
     Raises:
         Compacted: The next changes are no longer in the history, or the cluster was replaced.
         Closed: The client is closed.
     """
 
-    def __init__(self, position: WatchPosition, serving: Callable[[], ClientThread]) -> None:
-        self._position = position
+    def __init__(self, selection: Selection, since: int, serving: Callable[[], ClientThread]) -> None:
+        self._news = News()
+        self._reader = WatchReader(selection, since, self._news.announce)
         self._serving = serving
         self._closed = False
-        self._response: PendingResponse | None = self._request_changes()
+        self._thread: ClientThread | None = None  # that runs the reader's subscription
+        self._subscribe(self._reader.subscription)
 
     @property
     def revision(self) -> int:
         """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
-        return self._position.revision
+        return self._reader.revision
 
     def __iter__(self) -> Watch:
         return self
@@ -411,7 +416,7 @@ class Watch:
             Compacted: The next changes are no longer in the history, or the cluster was replaced.
             Closed: The watch or its client is closed.
         """
-        return self._next(self._position.next, timeout)
+        return self._next(self._reader.next, timeout)
 
     def next_batch(self, timeout: Duration) -> ChangeBatch | None:
         """Wait for the next batch of changes. The changes of one revision are never split across batches.
@@ -428,50 +433,56 @@ class Watch:
             Compacted: The next changes are no longer in the history, or the cluster was replaced.
             Closed: The watch or its client is closed.
         """
-        return self._next(self._position.next_batch, timeout)
+        return self._next(self._reader.next_batch, timeout)
 
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
-        # In this order: if the position advances in between, `response` has arrived and nothing is requested.
-        response = self._response
-        request = self._position.next_request(at_once=True)
-        if response is not None:
-            response.race(request, time.monotonic() + LIVENESS_CHECK_SECONDS)
+        subscription, deadline = self._reader.subscription, time.monotonic() + LIVENESS_CHECK_SECONDS
+        if (thread := self._running_thread()) is not None:
+            thread.act(lambda core: core.streams.request_progress(subscription, deadline))
 
     def _next(self, take: Callable[[], T | None], timeout: Duration) -> T | None:
-        position = self._position
         deadline = time.monotonic() + to_seconds(timeout, "timeout", minimum=-inf)
+        news = None
         while not self._closed:
+            subscription = self._reader.subscription
+            has_ended = subscription.has_ended or self._running_thread() is None  # before its last changes are taken
             taken = take()
             if taken is not None:
                 return taken
-            response = self._response
-            if response is None or response.is_lost():
-                response = self._response = self._request_changes()
-            left = deadline - time.monotonic()
-            if response.wait(min(left, LIVENESS_CHECK_SECONDS)):
-                self._response = None  # if an exception interrupts this, the next call repeats the request
-                try:
-                    position.take(response.take())
-                except ZraftError as error:
-                    if not position.recovers_from(error):
-                        raise
-                self._response = self._request_changes()  # prefetch while the caller handles these changes
-            elif left <= 0:
+            if has_ended:
+                subscription.raise_once()
+                self._subscribe(self._reader.renew())
+            elif news is None or news.is_done:
+                news = self._news.expect()
+            elif not news.wait(min(left := deadline - time.monotonic(), LIVENESS_CHECK_SECONDS)) and left <= 0:
                 return None
         raise Closed("this watch is closed")
 
     def close(self) -> None:
         """Stop the watch, ending any loop that iterates over it. The call is thread-safe and idempotent."""
         self._closed = True
-        if self._response is not None:
-            self._response.give_up()
+        self._news.announce()
+        self._unsubscribe()
 
-    def _request_changes(self) -> PendingResponse:
-        request = self._position.next_request()
+    def _running_thread(self) -> ClientThread | None:
+        """Return the thread of the subscription, unless it no longer serves this caller, as after a fork."""
+        thread = self._thread
+        return thread if thread is not None and thread.serving() is thread else None
+
+    def _subscribe(self, subscription: Subscription) -> None:
+        self._unsubscribe()
+        self._thread, self._reader.subscription = None, subscription
         try:
-            return self._serving().begin(request)
+            thread = self._serving()
+            thread.act(lambda core: core.streams.add(subscription))
         except ZraftError as error:
-            response = PendingResponse()
-            response(None, error)
-            return response
+            return subscription.end(error)
+        self._thread = thread  # last, so that the next call subscribes again if an exception interrupts this one
+        if self._closed:  # by another thread, which has missed this subscription
+            self._unsubscribe()
+
+    def _unsubscribe(self) -> None:
+        subscription = self._reader.subscription
+        if not subscription.has_ended and (thread := self._running_thread()) is not None:
+            thread.act(lambda core: core.streams.remove(subscription))

@@ -58,10 +58,9 @@ def _is_patched() -> bool:
 class PendingResponse:
     """A future for the response to one request. The client's thread completes it, and one caller waits for it."""
 
-    __slots__ = ("_arrived", "_call", "_error", "_thread", "_value", "is_done")
+    __slots__ = ("_arrived", "_call", "_error", "_value", "is_done")
 
-    def __init__(self, thread: ClientThread | None = None) -> None:
-        self._thread = thread
+    def __init__(self) -> None:
         self._arrived = native.allocate_lock()
         self._arrived.acquire()
         self._call: Call | None = None
@@ -103,28 +102,6 @@ class PendingResponse:
         finally:
             self._error = None  # breaks a reference cycle, which would keep the caller's variables alive
 
-    def is_lost(self) -> bool:
-        """Return whether the response can never arrive because its thread no longer serves this caller, as after a
-        fork.
-        """
-        return not self.is_done and self._thread is not None and self._thread.serving() is not self._thread
-
-    def give_up(self) -> None:
-        """Cancel the request, and wake the caller that waits for the response."""
-        if self._thread is not None:
-            self._thread.act(self.withdraw)
-
-    def race(self, request: Request, deadline: float) -> None:
-        """Send an equivalent request, and use its response if that arrives first."""
-
-        def on_done(core: ClientCore, value: Any, error: ZraftError | None) -> None:
-            if error is None and not self.is_done and self._call is not None:
-                core.cancel(self._call)
-                self(value, None)
-
-        if self._thread is not None and not self.is_done and not self.is_lost():
-            self._thread.act(lambda core: core.submit(request, deadline, partial(on_done, core)))
-
     def submit(self, request: Request, deadline: float, endpoint: str | None, core: ClientCore) -> None:
         """Hand the request to the core. Only the client's thread calls this."""
         self._call = core.submit(request, deadline, self, endpoint)
@@ -136,6 +113,23 @@ class PendingResponse:
                 core.cancel(self._call)
                 self._call = None
             self(None, Closed("the request was canceled"))
+
+
+class News:
+    """Wakes the thread that reads a watch. It calls `expect`, checks once more for news, and then waits."""
+
+    def __init__(self) -> None:
+        self._expected = PendingResponse()
+
+    def expect(self) -> PendingResponse:
+        expected = self._expected = PendingResponse()
+        return expected
+
+    def announce(self) -> None:
+        expected = self._expected
+        if not expected.is_done:
+            with suppress(RuntimeError):  # another thread has just done the same
+                expected(None, None)
 
 
 class Wakeup:
@@ -273,11 +267,6 @@ class ClientThread:
             return [_result(response, request, deadline) for response, request in responses]
         finally:
             self._actions.extend([response.withdraw for response, _ in responses if not response.is_done])
-
-    def begin(self, request: Request) -> PendingResponse:
-        response = PendingResponse(self)
-        self.act(partial(response.submit, request, inf, None))
-        return response
 
     def survey(self, deadline: float, all_members: bool) -> list[dict[str, Any]]:
         """Ask the nodes for their status. See `StatusSurvey`."""

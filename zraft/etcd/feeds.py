@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from zraft import Change
 from zraft.client.aio import AsyncWatch
+from zraft.client.core import position
 from zraft.client.values import ChangeBatch
-from zraft.client.watch import StreamPosition
 from zraft.etcd.errors import ClusterReplaced, Compacted
 from zraft.etcd.load import MANY_KEYS, compute
 from zraft.etcd.ranges import key_value
@@ -197,7 +197,9 @@ class Feeds:
     async def _open(self, feed: _Feed) -> AsyncWatch:
         start, end, previous, puts, deletes = feed.selection
         details = WatchDetails(previous, puts=puts, deletes=deletes, established=feed.starts_established)
-        return self.store.adapter.watch_from(StreamPosition(Keys(start, end), False, feed.revision, details))
+        return self.store.adapter.watch_from(
+            position.Selection(start, end, details, outlives_compaction=True), feed.revision
+        )
 
     async def _follow(self, feed: _Feed) -> None:
         ask = self.store.ask_until_available

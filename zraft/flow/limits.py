@@ -71,6 +71,11 @@ MAX_APPLYING_RUNS = 16  # runs of entries that are delivered to the applier but 
 
 MAX_LONG_READS = 8  # in progress; it bounds their memory, because queued reads hold only their query
 
+# ---- watches: changes wait in the history ------------------------------------------------------------------------
+
+STREAM_RESPONSES, STREAM_BYTES = 32, 256 * KIB  # the credit of one STREAM request; its last response may exceed it
+MAX_BUFFERED_WATCH_BYTES = 4 * MIB  # that a client receives for one watch before the program reads it
+
 # ---- responses: a read waits and runs again, and any other response is replaced by UNKNOWN -----------------------
 
 MIN_UNSENT_BYTES, MAX_UNSENT_BYTES = 64 * MIB, 256 * MIB  # of all connections together, depending on the node's memory

@@ -79,6 +79,7 @@ class RequestKind(IntEnum):
     COMMAND = 15, Role.WRITE, Effect.WRITE, LimitClass.DATA, _RAFT  # as WRITE, but it may need feature level 2
     READ_HERE = 16, Role.READ, Effect.READ, LimitClass.DATA, ("applier",)  # from this node's state, which may be stale
     BACKUP_SAVED = 17, Role.ADMIN, Effect.ADMIN, LimitClass.NONE, (), "a reset of the backup age"
+    STREAM = 18, Role.READ, Effect.WATCH, LimitClass.WATCH, _RAFT  # as WATCH, after any number of PARTIAL responses
 
     def __new__(cls, number: int, *row: object) -> RequestKind:
         kind = int.__new__(cls, number)
@@ -90,7 +91,7 @@ class RequestKind(IntEnum):
     ) -> None:
         self.role, self.effect, self.limit, self.receivers, self.audit = role, effect, limit, receivers, audit
         self.has_effect = effect in (Effect.WRITE, Effect.ADMIN)
-        self.is_write = effect is Effect.WRITE
+        self.is_write, self.is_watch = effect is Effect.WRITE, effect is Effect.WATCH
         self.uses_keys = effect in (Effect.READ, Effect.WATCH, Effect.WRITE)
 
 

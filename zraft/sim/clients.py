@@ -5,7 +5,6 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from functools import partial
-from math import inf
 from random import Random
 from typing import Any, NamedTuple
 
@@ -15,7 +14,7 @@ from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
 from zraft.client.requests import Request
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import WatchReader, select
 from zraft.errors import Compacted, OutcomeUnknown
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
@@ -59,18 +58,16 @@ class SimWatch:
     def _begin(self) -> None:
         self.delivered = 0
         self._is_outdated = False
-        self._position = WatchPosition(b"", True, 0, self._details)
-        self._request_changes()
+        self._reader = WatchReader(select(b"", True, self._details), 0, self._on_news)
+        self._core.streams.add(self._reader.subscription)
 
     def move(self, shared: Shared) -> None:
         """Switch to a new cluster. The old watch must fail with Compacted, after which a new one starts."""
         self._shared = shared
         self._is_outdated = True
 
-    def _request_changes(self) -> None:
-        self._core.submit(self._position.next_request(), inf, self._on_batch)
-
-    def _on_batch(self, batch: Any, error: Exception | None) -> None:
+    def _on_news(self) -> None:
+        reader, error = self._reader, self._reader.subscription.error
         if self._is_outdated:
             if not isinstance(error, Compacted):
                 raise Violation(
@@ -78,20 +75,18 @@ class SimWatch:
                 )
             self._begin()
             return
-        if error is not None:  # runs are too short to trigger history compaction
+        if reader.subscription.has_ended:  # runs are too short to trigger history compaction
             raise Violation(WATCH_INVARIANT, f"{self._name} after {self.delivered} changes: {error}")
-        self._position.take(batch)
         changes = self._shared.invariants.reference.changes
-        while (change := self._position.next()) is not None:
+        while (change := reader.next()) is not None:
             wanted = changes[self.delivered] if self.delivered < len(changes) else KeyChange(0, b"", None, None)
             before = wanted.previous if change.previous is None else change.previous.value  # it is optional
             if KeyChange(change.revision, change.key, change.value, before) != wanted:
                 raise Violation(WATCH_INVARIANT, f"{self._name} received {change}; expected {wanted}")
             self.delivered += 1
-        if self.delivered < len(changes) and changes[self.delivered].revision <= self._position.revision:
-            advanced = f"{self._name} advanced to revision {self._position.revision}"
+        if self.delivered < len(changes) and changes[self.delivered].revision <= reader.revision:
+            advanced = f"{self._name} advanced to revision {reader.revision}"
             raise Violation(WATCH_INVARIANT, f"{advanced} but missed {changes[self.delivered]}")
-        self._request_changes()
 
 
 class SimClient:

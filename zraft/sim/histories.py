@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from zraft.actors.consensus.restore_guard import MIN_PATIENCE_MS
 from zraft.client import leases, requests, txn
-from zraft.client.watch import WatchPosition
 from zraft.diagnosis.survivors import best_survivor
 from zraft.errors import Compacted
 from zraft.messages import VACANT, EntryKind
@@ -241,7 +240,7 @@ class Histories:
                 )
         if position:
             with suppress(Compacted):
-                site.call(newcomer, WatchPosition(b"", True, position).next_request())
+                site.call(newcomer, requests.watch(position, b"", None, requests.Origin.of(position)))
                 raise Violation(NEW_NUMBERS, f"a watch resumes at revision {position} of the previous history")
         site.network.heal()
 

@@ -7,8 +7,8 @@ from zraft.protocol.kinds import KINDS
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
- CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = map(KINDS.get, range(1, 18))  # fmt: skip
-OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ResponseStatus
+ CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED, STREAM) = map(KINDS.get, range(1, 19))  # fmt: skip
+OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN, PARTIAL, *_ = ResponseStatus
 REASONS = (
     "not_leader",
     "busy",

@@ -133,6 +133,8 @@ class FakeNode:
             return request_id, ResponseStatus.OK, json.dumps(self.members).encode()
         if kind == RequestKind.TERM:
             return request_id, ResponseStatus.OK, pack_term_report(TermReport(self.store.cluster_id, 1, 1))
+        if kind == RequestKind.STREAM:  # a stream may end with its first response
+            item = request_id, kind, body = request_id, RequestKind.WATCH, body
         self.items.append(item)
         answer = self.intercept(item)
         if answer is self.DROP:

@@ -9,7 +9,7 @@ import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts
 from zraft.client.values import Change, ChangeBatch
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import WatchReader, select
 from zraft.protocol.kinds import RequestKind
 from zraft.txn import between, delete, put
 
@@ -71,13 +71,13 @@ def test_the_changes_of_a_revision_are_delivered_together(client):
 
 
 def test_the_revision_moves_with_the_last_change_of_a_transaction():
-    position = WatchPosition("", True, 5)
+    reader = WatchReader(select("", True), 5, lambda: None)
     changes = [Change(b"%d" % number, b"", revision, 1, 1) for number, revision in enumerate((7, 7, 7, 9))]
-    position.take(ChangeBatch(changes, 12))
-    assert position.revision == 5
+    reader.subscription.deliver(ChangeBatch(changes, 12), 1)
+    assert reader.revision == 5
     revisions = []
-    while position.next() is not None:
-        revisions.append(position.revision)
+    while reader.next() is not None:
+        revisions.append(reader.revision)
     assert revisions == [5, 5, 7, 12]
 
 
@@ -129,6 +129,14 @@ def hold_watches(node):
     node.intercept = lambda item: FakeNode.DROP if item[1] == RequestKind.WATCH else None
 
 
+def respond(client, batch):
+    """Complete the client's only watch request."""
+    core = client._runner._core
+    [call] = [call for call in core._calls.live if call.request.kind.is_watch]
+    core.cancel(call)
+    call.on_done(batch, None)
+
+
 def watch_requests(node):
     return sum(kind == RequestKind.WATCH for _, kind, _ in node.items)
 
@@ -155,7 +163,7 @@ async def test_an_async_watch_keeps_a_change_that_arrives_as_its_reader_is_cance
         await client.set("a", "1")
         change = Change(b"a", b"1", 2, 2, 1)
         reader.cancel()
-        watch._response.complete(ChangeBatch([change], 2), None)
+        respond(client, ChangeBatch([change], 2))
         with pytest.raises(asyncio.CancelledError):
             await reader
         assert await watch.next(0) == change
@@ -193,7 +201,7 @@ async def test_an_async_watch_that_is_closed_as_a_response_arrives_sends_no_furt
         watch = await client.watch("a")
         reader = asyncio.ensure_future(watch.next(None))
         await client.set("b", "")
-        watch._response.complete(ChangeBatch([], 2), None)
+        respond(client, ChangeBatch([], 2))
         await watch.close()
         with pytest.raises(zraft.Closed):
             await reader
@@ -210,5 +218,5 @@ async def test_two_readers_of_an_async_watch_do_not_get_the_same_change(node):
         readers = asyncio.gather(watch.next(0.5), watch.next(0.5))
         await asyncio.sleep(0)
         change = Change(b"a", b"1", 2, 2, 1)
-        watch._response.complete(ChangeBatch([change], 2), None)
+        respond(client, ChangeBatch([change], 2))
         assert await readers == [change, None]

@@ -10,7 +10,8 @@ from zraft.client import requests, txn, writes
 from zraft.client.core.carry_over import REJECTION_SECONDS
 from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
 from zraft.client.core.link import SEND_RETRY_SECONDS
-from zraft.client.watch import WatchPosition
+from zraft.client.core.position import WatchPosition
+from zraft.client.watch import select
 from zraft.errors import Compacted, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
@@ -53,7 +54,7 @@ class Clusters(Script):
                     self.response(attempt, body=ok(None, 9))
 
     def begin_watching(self, since):
-        position = WatchPosition(b"k", False, since)
+        position = WatchPosition(select(b"k", False), since)
         return position, self.submit(position.next_request(), inf)
 
     def read_revision(self, revision):
@@ -257,7 +258,7 @@ def test_a_watch_fails_when_its_cluster_is_replaced(script):
     answered, outcome = script.begin_watching(0)
     _, second = script.sent()
     script.response(second, body=ok([(b"k", b"v", 5, 5, 1)], 5))
-    answered.take(outcome.value)
+    answered.take(outcome.value, 0, None)
     script.replace_cluster()
     script.notice()
     assert isinstance(pending.error, Compacted) and cluster_text(NEXT) in str(pending.error)

@@ -20,7 +20,7 @@ from tests.unit.client.forking import in_forked_child
 from tests.wording import facts
 from zraft.client.thread import GRACE_SECONDS, Wakeup
 from zraft.client.values import Change, ChangeBatch
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import WatchReader, select
 from zraft.protocol.codec import Op, encode_command
 
 pytestmark = pytest.mark.slow
@@ -288,17 +288,23 @@ def test_a_watch_interrupted_by_a_signal_loses_no_change(store, client):
     assert interrupted > 10
 
 
-def test_a_batch_interrupted_by_an_exception_is_requested_again():
-    def interrupted():
-        yield Change(b"k", b"v", 1, 1, 1)
-        raise KeyboardInterrupt
+def test_a_batch_interrupted_by_an_exception_is_taken_again():
+    class Interrupted(list):
+        def __iter__(self):
+            self.__class__ = Whole
+            yield self[0]
+            raise KeyboardInterrupt
 
-    position = WatchPosition("k", False, 0)
-    question = position.next_request()
+    class Whole(list):
+        pass
+
+    changes = [Change(b"k", b"v", 1, 1, 1), Change(b"l", b"v", 1, 1, 1)]
+    reader = WatchReader(select("", True), 0, lambda: None)
+    reader.subscription.deliver(ChangeBatch(Interrupted(changes), 1), 1)
     with pytest.raises(KeyboardInterrupt):
-        position.take(ChangeBatch(interrupted(), 1))
-    assert position.next() is None
-    assert position.next_request() == question
+        reader.next()
+    assert reader.revision == 0
+    assert [reader.next() for _ in range(3)] == [*changes, None]
 
 
 @interrupted_by_signals

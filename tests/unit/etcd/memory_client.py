@@ -3,11 +3,12 @@
 import asyncio
 import functools
 import inspect
-import math
 import time
+from types import SimpleNamespace
 
 from zraft import AsyncClient
-from zraft.client.event_loop import AsyncResponse
+from zraft.client.core.link import Call
+from zraft.client.core.streams import Streams
 from zraft.client.operations import At, Survey
 from zraft.client.requests import Request, rejection
 from zraft.errors import ZraftError
@@ -37,6 +38,7 @@ class MemoryClient(AsyncClient):
         self.session = decode_result(self.apply(encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
         self.number = 0
         self.report = {}  # overrides fields of the node's status
+        self.streams = Streams(self.submit, self.cancel, SimpleNamespace(watch_error=lambda origin: None))
 
     def apply(self, command):
         return self.machine.apply(self.machine.last_applied + 1, now_ms(), command)
@@ -65,36 +67,38 @@ class MemoryClient(AsyncClient):
                 self.apply(encode_command(self.session, self.number, self.number - 1, step.op, *step.arguments))
             )
         else:
-            assert step.kind in (RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH)
+            assert step.kind in (RequestKind.READ, RequestKind.READ_HERE) or step.kind.is_watch
             result = decode_result(self.machine.query(step.body, now_ms()))
         if result[0] == 0:
             return step.convert(result)
         raise rejection(step, *result[:2])
 
-    def _running(self, *_):
-        """Stand in for the connection that watches use."""
-        return self
+    def _running(self, loop):
+        """Stand in for the runner and the core that watches use."""
+        return SimpleNamespace(loop=loop, works=lambda: True, act=lambda action: action(self))
 
-    def begin(self, question):
-        response = AsyncResponse(asyncio.get_running_loop())
-        self.race(response, question)
-        return response
-
-    def race(self, response, question, deadline=math.inf):
+    def submit(self, request, deadline, on_done):
         """Respond to a read immediately, and a watch when it has changes."""
+        call = Call(request, deadline, on_done, False)
 
-        async def answer():
-            while response.result is None:
+        async def respond():
+            while not call.done:
+                batch = error = None
                 try:
-                    batch = await self._execute(question)
-                except ZraftError as error:
-                    return response.complete(None, error) if question.kind == RequestKind.WATCH else None
-                if batch.changes or question.kind == RequestKind.READ:
-                    return response.complete(batch, None)
+                    batch = await self._execute(request)
+                except ZraftError as raised:
+                    error = raised
+                if not call.done and (error or batch.changes or request.kind == RequestKind.READ):
+                    call.done = True
+                    return on_done(batch, error)
                 await asyncio.sleep(0.02)
                 self.machine.skip(self.machine.last_applied + 1, now_ms())  # lets leases expire
 
-        asyncio.ensure_future(answer())
+        asyncio.ensure_future(respond())
+        return call
+
+    def cancel(self, call):
+        call.done = True
 
 
 def api_of(client):

@@ -85,7 +85,7 @@ class VirtualNode:
     def _serve(self, frame):
         self.frames += 1
         for request_id, kind, body in singles(unpack_requests(frame)):
-            if kind == RequestKind.WATCH:
+            if kind in (RequestKind.WATCH, RequestKind.STREAM):
                 since = decode_query(body)[1][0]
                 self._watches.append((request_id, body, since, self._scheduler.now_us + IDLE_WATCH_US))
             elif kind != RequestKind.CLUSTER:

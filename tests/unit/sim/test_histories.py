@@ -7,7 +7,6 @@ import pytest
 
 from tests.sampling import sampled
 from zraft.client import leases, requests
-from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
 from zraft.messages import VACANT
 from zraft.node.offline import backups
@@ -296,7 +295,7 @@ def test_an_advanced_revision_is_replicated_and_survives_restarts_and_restores(s
         scene.call("client", requests.advance_revision(revision))
     assert scene.write() == 5_001
     with pytest.raises(Compacted):
-        scene.call("client", WatchPosition(b"", True, before).next_request())
+        scene.call("client", requests.watch(before, b"", None, requests.Origin.of(before)))
     scene.call("client", requests.advance_revision(5_001))
     for name in ALL:
         scene.machines[name].crash(power=True)

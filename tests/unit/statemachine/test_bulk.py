@@ -5,9 +5,10 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from zraft.actors.applier.watches import Watches
+from zraft.client.core.position import WatchPosition
 from zraft.client.requests import rejection
 from zraft.client.values import ChangeBatch
-from zraft.client.watch import WatchPosition
+from zraft.client.watch import select
 from zraft.errors import Compacted
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batch
@@ -41,10 +42,10 @@ def poll(position, machine):
     result = decode_result(machine.query(request.body))
     error = rejection(request, result[0], result[-1])
     if error is None:
-        position.take(request.convert(result))
-    elif not position.recovers_from(error):
-        raise error
-    return position.next_batch()
+        return position.take(request.convert(result), position.since, position.offset)
+    if final := position.adapt_to(error):
+        raise final
+    return None
 
 
 def next_changes(position, machine):
@@ -80,7 +81,7 @@ def test_a_bulk_delete_is_one_revision_that_a_watch_delivers_whole(cause, keys, 
         user.time_ms += 5_000
         user.skip()
     assert (user.machine.key_count, user.machine.revision) == (0, before + 1)
-    changes = next_changes(WatchPosition(b"k/", True, before, PREVIOUS), user.machine)
+    changes = next_changes(WatchPosition(select(b"k/", True, PREVIOUS), before), user.machine)
     assert [change.key for change in changes] == keys
     assert all(change.previous.value == value for change in changes)
     assert user.query(Query.READ, before, 1, b"k/", b"k0")[2] == len(keys)
@@ -91,10 +92,10 @@ def test_a_watch_continues_between_fragments_on_a_node_that_loaded_a_snapshot(ke
     user = filled(keys, value)
     before = user.machine.revision
     user.transact([], [DELETE_ALL])
-    position = WatchPosition(b"k/", True, before, PREVIOUS)
+    position = WatchPosition(select(b"k/", True, PREVIOUS), before)
     assert [poll(position, user.machine) for _ in range(2)] == [None, None]
-    position.take(ChangeBatch([], before))  # the progress notification of a leader that is still catching up
-    assert (position.next(), position.revision) == (None, before)
+    progress = ChangeBatch([], before)  # the notification of a leader that is still catching up
+    assert (position.take(progress, before, position.offset), position.since) == (None, before)
     assert [change.key for change in next_changes(position, restored(chunks_of(user.machine)))] == keys
     user.do(Op.SET, b"k/next", b"")
     assert [change.key for change in next_changes(position, user.machine)] == [b"k/next"]
@@ -107,22 +108,22 @@ def test_a_revision_beyond_the_history_is_compacted_only_for_those_who_need_it(m
     _, start = user.do(Op.SET, b"other", b"1")
     _, before = user.do(Op.SET, b"other", b"2")
     watches = Watches()
-    watches.add([(1, WatchPosition(b"k/", True, before).next_request().body)])
+    watches.add([(1, WatchPosition(select(b"k/", True), before).next_request().body)])
     assert watches.respond(user.machine, 0) == []
     user.transact([], [DELETE_ALL])
     user.do(Op.SET, b"other", b"3")
     compacted = (ResultCode.FORGOTTEN, before + 1)
     assert [decode_result(body) for _, _, body in watches.respond(user.machine, 0)] == [compacted]
 
-    unrelated = next_changes(WatchPosition(b"o", True, start, PREVIOUS), user.machine)
+    unrelated = next_changes(WatchPosition(select(b"o", True, PREVIOUS), start), user.machine)
     assert [change.previous.value for change in unrelated] == [b"1", b"2"]
     assert user.query(Query.READ, start, 1_000, b"o", None)[1][0][1] == b"1"
     assert user.query(Query.READ, start, 1_000, b"", None) == compacted
     for machine in (user.machine, restored(chunks_of(user.machine))):
         with pytest.raises(Compacted):
-            next_changes(WatchPosition(b"k/", True, before, WatchDetails(previous=keeps_keys)), machine)
+            next_changes(WatchPosition(select(b"k/", True, WatchDetails(previous=keeps_keys)), before), machine)
         if keeps_keys:
-            assert len(next_changes(WatchPosition(b"k/", True, before, WatchDetails()), machine)) == len(KEYS)
+            assert len(next_changes(WatchPosition(select(b"k/", True, WatchDetails()), before), machine)) == len(KEYS)
 
 
 def test_a_failed_bulk_delete_and_one_during_a_snapshot_lose_nothing():

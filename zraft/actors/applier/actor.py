@@ -228,7 +228,7 @@ class Applier(Actor):
     def on_watch(self, sender: str, message: Watch) -> None:
         """Register watch requests. An empty message redirects all watchers to the new leader."""
         if message.watches:
-            self.responses += self.watches.add(message.watches)
+            self.responses += self.watches.add(message.watches, message.are_streams)
             self.serve_watches()
         else:
             self.responses += self.watches.dismiss(message.leader)

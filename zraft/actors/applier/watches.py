@@ -2,22 +2,28 @@
 
 A watch request is a long poll for changes to a key range after a given revision. Its response includes the revision to
 resume from. Nodes therefore keep no state between a watcher's requests, and any leader can serve the next one.
+
+A *stream* is a long poll that stays pending after a change, until it times out or has used up its credit. So the
+client grants more credit with its next request. The changes go out in PARTIAL responses, each of which names the
+revision that it continues from, so that the client notices a lost one. The final response is then empty.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from zraft.actors.applier.watch_index import WatchIndex
 from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS
 from zraft.flow.fair_queue import FairQueue
+from zraft.flow.limits import STREAM_BYTES, STREAM_RESPONSES
 from zraft.messages import RequestRow, ResponseRow
 from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.protocol.query_schema import WatchDetails
-from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus
-from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT
+from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus, pack_partial
+from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT, ChangeBatch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
 
@@ -54,17 +60,37 @@ class WatchRequest(NamedTuple):
         return self.token, encode_query(Query.CHANGES, *fields, *self.details)
 
 
+@dataclass(slots=True)
+class Stream:
+    """A stream asked for the changes after revision `asked`, and has been sent those up to `sent`."""
+
+    asked: int
+    sent: int
+    left_responses: int = STREAM_RESPONSES
+    left_bytes: int = STREAM_BYTES
+
+
+class Result(NamedTuple):
+    """The encoded result of a query. `revision` is None unless a stream can continue after it."""
+
+    body: bytes
+    revision: int | None
+
+
 class Watches:
     """Pending watch requests. Call `respond` to collect responses after applying entries, and at `next_ms`."""
 
     def __init__(self) -> None:
         self._requests: dict[int, WatchRequest] = {}  # by token
+        self._streams: dict[int, Stream] = {}  # the same, for those that are streams
         # Requests whose keys may have changed. All others have no matching change up to revision `_seen`.
         self._unchecked = FairQueue(STEP_KEYS)
         # Token -> (deadline, limit for the history's `added_bytes`), in deadline order. It is set at the first check.
         self._deadlines: dict[int, tuple[int, int]] = {}
-        self._by_key: dict[bytes, dict[int, None]] = {}  # the tokens of single-key requests
-        self._ranges: dict[tuple[bytes, bytes | None], dict[int, None]] = {}  # the tokens of range requests
+        self._waiting = WatchIndex()
+        # Identical queries share their result during one fan-out. None means that there are no changes yet.
+        self._results: dict[tuple[object, ...], Result | None] = {}
+        self._results_bytes = 0
         self._seen = 0
         self._compacted = 0
         self._ahead: list[RequestRow] = []
@@ -79,7 +105,7 @@ class Watches:
             return 0
         return next(iter(self._deadlines.values()))[0] if self._deadlines else None
 
-    def add(self, watches: Sequence[RequestRow]) -> list[ResponseRow]:
+    def add(self, watches: Sequence[RequestRow], are_streams: bool = False) -> list[ResponseRow]:
         """Register (token, query) pairs. Return error responses for the malformed ones."""
         responses: list[ResponseRow] = []
         for token, query in watches:
@@ -87,8 +113,12 @@ class Watches:
                 kind, arguments = decode_query(query)
                 if kind not in (Query.WATCH, Query.CHANGES):
                     raise CodecError("only the queries WATCH and CHANGES can wait for changes")
-                self._requests[token] = WatchRequest(token, *arguments)
+                if token in self._requests:  # a stream runs again, because a response found no room
+                    self._remove(token)
+                request = self._requests[token] = WatchRequest(token, *arguments)
                 self._unchecked.add(token)
+                if are_streams and (request.details is None or request.details.offset is None):
+                    self._streams[token] = Stream(request.since, request.since)
             except CodecError as error:
                 responses.append((token, ResponseStatus.OK, encode_result(ResultCode.BAD_COMMAND, str(error))))
         return responses
@@ -103,6 +133,7 @@ class Watches:
         if self._compacted != machine.compacted_revision:
             # Idle watchers need a newer revision now: after a leader change they could not resume from their old one.
             self._compacted = machine.compacted_revision
+            self._forget_results()
             idle = {token: (0, 0) for token in self._deadlines if self._requests[token].since <= self._seen}
             self._deadlines = {**idle, **self._deadlines, **idle}  # moves them to the front
 
@@ -114,33 +145,77 @@ class Watches:
         self.observe(machine)
         responses: list[ResponseRow] = []
         added_bytes = machine.history.added_bytes
-        bodies: dict[tuple[object, ...], bytes] = {}  # shared by identical queries; b"" means no changes yet
         left_bytes, left_changes = MAX_RESPONSE_BYTES, MAX_CHANGES
         for _ in range(MAX_REQUESTS):
             if not self._unchecked or left_bytes < 0 or left_changes < 0:
                 break
-            token, changes_before = self._unchecked.first(), left_changes
+            token = self._unchecked.first()
             request = self._requests[token]
             query = request.since, request.start, request.end, request.details
-            body = bodies.get(query)
-            if body is None:
-                batch = machine.changes_since(*query)
-                is_empty = batch is not None and not batch.changes
-                scanned = max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
-                if is_empty and request.is_single_key:  # an unchanged key needs a fast scan, or none
-                    scanned //= 16
-                left_changes -= max(scanned, len(batch.changes) if batch else 0)
-                is_idle = batch is not None and is_empty and batch.revision >= machine.revision
-                body = bodies[query] = b"" if is_idle else machine.encode_changes(batch)
-            units = CALL_UNITS + ROW_UNITS * (changes_before - left_changes) + len(body) // BYTES_PER_UNIT
-            self._unchecked.charge(token, units)
-            if body:
-                self._remove(token)
-                responses.append((token, ResponseStatus.OK, body))
-                left_bytes -= len(body)
-            else:
-                self._wait(request, now_ms + WATCH_MS, added_bytes + PROGRESS_NOTIFY_BYTES)
+            scanned = 0 if query in self._results else self._compute(machine, request, query)
+            result = self._results[query]
+            size = 0 if result is None else len(result.body)
+            left_bytes, left_changes = left_bytes - size, left_changes - scanned
+            self._unchecked.charge(token, CALL_UNITS + ROW_UNITS * scanned + size // BYTES_PER_UNIT)
+            if result is not None and not self._continues_after(token, result):
+                responses += self._finish(token, result)
+                continue
+            if result is not None:
+                responses.append(self._partial(token, result))
+                self._requests[token] = request._replace(since=self._streams[token].sent)
+            self._wait(request, now_ms + WATCH_MS, added_bytes + PROGRESS_NOTIFY_BYTES)
+        if not self._unchecked:
+            self._forget_results()
         return responses + self._respond_to_due(added_bytes, now_ms)
+
+    def _compute(self, machine: StateMachine, request: WatchRequest, query: tuple[object, ...]) -> int:
+        """Add the request's result to `_results`, and return its cost in changes."""
+        if self._results_bytes > MAX_RESPONSE_BYTES:
+            self._forget_results()
+        batch = machine.changes_since(request.since, request.start, request.end, request.details)
+        is_empty = batch is not None and not batch.changes
+        if batch is not None and is_empty and batch.revision >= machine.revision:
+            self._results[query] = None
+        else:
+            body = machine.encode_changes(batch)
+            self._results[query] = Result(body, batch.revision if type(batch) is ChangeBatch else None)
+            self._results_bytes += len(body)
+        scanned = max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
+        if is_empty and request.is_single_key:  # an unchanged key needs a fast scan, or none
+            scanned //= 16
+        return max(scanned, len(batch.changes) if batch else 0)
+
+    def _forget_results(self) -> None:
+        self._results.clear()
+        self._results_bytes = 0
+
+    def _continues_after(self, token: int, result: Result) -> bool:
+        """Return whether the request is a stream that stays pending. A client that lags sets the pace itself."""
+        stream = self._streams.get(token)
+        is_current = result.revision == self._seen
+        return stream is not None and is_current and stream.left_responses > 1 and stream.left_bytes > len(result.body)
+
+    def _partial(self, token: int, result: Result) -> ResponseRow:
+        stream = self._streams[token]
+        assert result.revision is not None
+        body, stream.sent = pack_partial(stream.sent, result.body), result.revision
+        stream.left_responses -= 1
+        stream.left_bytes -= len(body)
+        return token, ResponseStatus.PARTIAL, body
+
+    def _finish(self, token: int, result: Result) -> list[ResponseRow]:
+        """Remove a request, and return its last responses.
+
+        The final one must be a valid result of the original query, because the client may have missed all others. If a
+        stream that has begun fails, its client learns that from its next request.
+        """
+        responses: list[ResponseRow] = [(token, ResponseStatus.OK, result.body)]
+        stream = self._streams.get(token)
+        if stream is not None and stream.sent != stream.asked:
+            responses = [] if result.revision is None else [self._partial(token, result)]
+            responses.append((token, ResponseStatus.OK, encode_result(ResultCode.OK, (), stream.asked)))
+        self._remove(token)
+        return responses
 
     def take_ahead(self) -> tuple[RequestRow, ...]:
         """Remove and return the (token, query) pairs of requests that timed out waiting for a future revision.
@@ -158,36 +233,31 @@ class Watches:
         """
         for token in self._deadlines:
             self._check_again(token, self._seen if seen is None else seen)
-        self._by_key.clear()
-        self._ranges.clear()
+        self._waiting = WatchIndex()
+        self._forget_results()
 
     def dismiss(self, leader: str) -> list[ResponseRow]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
         tokens = list(self._requests)
-        for waiting in (self._requests, self._unchecked, self._deadlines, self._by_key, self._ranges):
+        for waiting in (self._requests, self._streams, self._unchecked, self._deadlines):
             waiting.clear()
+        self._waiting = WatchIndex()
+        self._forget_results()
         return [(token, ResponseStatus.NOT_LEADER, leader.encode()) for token in tokens]
 
     def _find_changed(self, machine: StateMachine) -> None:
         """Mark the requests that the latest changes may affect."""
         seen, self._seen = self._seen, machine.revision
-        if seen == self._seen or not self._deadlines:
+        if seen == self._seen:
+            return
+        self._forget_results()
+        if not self._deadlines:
             return
         if not machine.history.lists_keys_since(seen):
             self.recheck_all(seen)
             return
-        keys = machine.history.keys_since(seen)
-        groups = [self._by_key.pop(key) for key in filter(self._by_key.__contains__, keys)]
-        if self._ranges:
-            keys.sort()
-            changed = [
-                (start, end)
-                for start, end in self._ranges
-                if (at := bisect_left(keys, start)) < len(keys) and (end is None or keys[at] < end)
-            ]
-            groups += map(self._ranges.pop, changed)
         # The requests leave the index until they are checked, so further changes cost nothing per watcher.
-        for tokens in groups:
+        for tokens in self._waiting.pop_affected(machine.history.keys_since(seen)):
             for token in tokens:
                 self._check_again(token, seen)
 
@@ -207,22 +277,15 @@ class Watches:
         token = request.token
         self._unchecked.discard(token)
         self._deadlines.setdefault(token, (due_ms, due_bytes))
-        index, name = self._index_of(request)
-        index.setdefault(name, {})[token] = None
+        self._waiting.add(token, request.start, request.end)
 
     def _remove(self, token: int) -> WatchRequest:
         request = self._requests.pop(token)
         self._unchecked.discard(token)
         self._deadlines.pop(token, None)
-        index, name = self._index_of(request)
-        if (tokens := index.get(name)) is not None:
-            tokens.pop(token, None)
-            if not tokens:
-                del index[name]
+        self._streams.pop(token, None)
+        self._waiting.discard(token, request.start, request.end)
         return request
-
-    def _index_of(self, request: WatchRequest) -> tuple[dict[Any, dict[int, None]], object]:
-        return (self._by_key, request.start) if request.is_single_key else (self._ranges, (request.start, request.end))
 
     def _respond_to_due(self, added_bytes: int, now_ms: int) -> list[ResponseRow]:
         """Respond to timed-out requests that there were no matching changes up to revision `_seen`."""
@@ -232,7 +295,16 @@ class Watches:
                 break
             if token not in self._unchecked:
                 due.append(token)
-        requests = list(map(self._remove, due))
-        self._ahead += [request.as_read() for request in requests if request.since > self._seen]
-        body = encode_result(ResultCode.OK, (), self._seen)
-        return [(request.token, ResponseStatus.OK, body) for request in requests if request.since <= self._seen]
+        if not due:
+            return []
+        responses: list[ResponseRow] = []
+        progress = Result(encode_result(ResultCode.OK, (), self._seen), self._seen)
+        for token in due:
+            stream = self._streams.get(token)
+            if self._requests[token].since <= self._seen:
+                responses += self._finish(token, progress)
+            elif stream is not None and stream.sent != stream.asked:  # this node has been reset to an older state
+                responses += self._finish(token, Result(b"", None))
+            else:
+                self._ahead.append(self._remove(token).as_read())
+        return responses

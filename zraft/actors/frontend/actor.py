@@ -58,7 +58,8 @@ OVERLOADED = b"too many requests or bytes in flight"
 SWEEP_INTERVAL_MS = 500
 
 # Every request uses these, and looking them up in their enumerations would cost a tenth of the frontend's time.
-_CLUSTER, _SNAPSHOT, _OK = RequestKind.CLUSTER, RequestKind.SNAPSHOT, ResponseStatus.OK
+_CLUSTER, _SNAPSHOT = RequestKind.CLUSTER, RequestKind.SNAPSHOT
+_OK, _PARTIAL = ResponseStatus.OK, ResponseStatus.PARTIAL
 _WRITES = [kind for kind in GROUP_HANDLERS if kind.is_write]
 _READS = [kind for kind in GROUP_HANDLERS if kind.effect in (Effect.READ, Effect.NONE)]
 
@@ -293,15 +294,16 @@ class Frontend(Actor):
         for token, status, body in message.responses:
             request = pending.by_token.get(token)
             may_wait = len(body) > limits.SMALL_BYTES or token in deferred.resumed
-            if request is None or (may_wait and deferred.defer(request, len(body))):
-                continue
+            if request is None or token in deferred.waiting or (may_wait and deferred.defer(request, len(body))):
+                continue  # a stream may still be running while its request waits
             if request.kind.is_write:
                 self.writes.remove(token, now_ms if status == _OK else None)
             if access is not None:
                 status, body = access.audit_response(request.connection, request.kind, status, body, now_ms)
             self.responses.add(request.connection, request.id, status, body)
-            pending.take(token)
-            pending.times[request.kind, status].add(now_ms - request.arrived_ms)
+            if status != _PARTIAL:
+                pending.take(token)
+                pending.times[request.kind, status].add(now_ms - request.arrived_ms)
 
     def respond(self, token: int, status: int, body: bytes = b"") -> None:
         """Respond to a request if it is still pending, wherever it waits."""

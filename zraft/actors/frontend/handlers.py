@@ -64,6 +64,7 @@ GROUP_HANDLERS: dict[RequestKind, Callable[[tuple[RequestRow, ...]], BusMessage]
     RequestKind.READ_HERE: partial(ReadAt, 0),
     RequestKind.TERM: lambda group: TermRequest(tuple(token for token, _ in group)),
     RequestKind.WATCH: Watch,
+    RequestKind.STREAM: partial(Watch, are_streams=True),
 }
 
 Handler = Callable[[NodeInfo, Request], Response | BusMessage | None]

@@ -14,7 +14,7 @@ from zraft.protocol.kinds import Effect, LimitClass, RequestKind
 from zraft.protocol.status import LatencyHistogram
 from zraft.protocol.wire.clients import ResponseStatus
 
-_NOT_REJECTED = (ResponseStatus.OK, ResponseStatus.IN_TERM, ResponseStatus.UNKNOWN)
+_NOT_REJECTED = (ResponseStatus.OK, ResponseStatus.IN_TERM, ResponseStatus.PARTIAL, ResponseStatus.UNKNOWN)
 
 
 @dataclass(slots=True)

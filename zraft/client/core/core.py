@@ -38,6 +38,7 @@ from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
 from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.core.route import Random, Route, describe_timeout, last_error
 from zraft.client.core.session import ClientSession
+from zraft.client.core.streams import Streams
 from zraft.client.core.term_check import TermChecks
 from zraft.client.leases import KeptLeases
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, Request, get_value, rejection
@@ -46,11 +47,13 @@ from zraft.flow.limits import RENEWAL_RESERVE
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import Reason, classify, reason_of, with_reason
-from zraft.protocol.wire.clients import ResponseStatus, unpack_responses
+from zraft.protocol.wire.clients import ResponseStatus, split_partial, unpack_responses
 from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
 CLOSE_SECONDS = 0.2  # the timeout for closing it, which is short because an unclosed session expires anyway
+
+_MALFORMED = (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError)
 
 
 class ClientCore:
@@ -73,6 +76,7 @@ class ClientCore:
         self._log = ConnectionLog()
         self.denials = Denials(self._route, self._calls, self._outbox, self._retry)
         self.leases = KeptLeases(self.submit)
+        self.streams = Streams(self.submit, self.cancel, self._cluster)
         self._opening = False
         self._probe: Call | None = None  # see _look_for_leader
         self._last_error = ""  # the most recent failure, for error messages
@@ -263,7 +267,11 @@ class ClientCore:
             self._settle_cluster(now)
 
     def _on_response(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
-        current = link.pending.pop(request_id, None) or link.watches.pop(request_id, None)
+        current = link.pending.pop(request_id, None)
+        if current is None:
+            if status == ResponseStatus.PARTIAL:
+                return self._on_partial(link, request_id, body, now)
+            current = link.watches.pop(request_id, None)
         call = current or link.lost.pop(request_id, None)
         if call is None:
             return self._checks.on_term_report(link, request_id, status, body)  # or a ping or completed call
@@ -275,6 +283,20 @@ class ClientCore:
             self._on_ok(call, link, body, current is not None, now)
         else:
             self._on_rejection(call, link, status, body, current is not None, now)
+
+    def _on_partial(self, link: Link, request_id: int, body: bytes, now: float) -> None:
+        call = link.watches.get(request_id)
+        if call is None or call.request.kind is not RequestKind.STREAM:
+            return  # it was canceled, or its retry brings the same changes
+        since, result = split_partial(body)
+        try:
+            batch = call.request.convert(decode_result(result))
+        except _MALFORMED as error:
+            return self._calls.give_up(call, f"{link.endpoint} sent a malformed response ({error})")
+        if self._route.settled(link):
+            self._on_leader_found(link, now)
+        self._cluster.revision_cluster_id = self._cluster.cluster_id
+        self.streams.on_partial(call, since, batch)
 
     def _on_response_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
         """Handle the response to a READ_IN_TERM. `current` is false if the call has been retried as a plain READ."""
@@ -312,7 +334,7 @@ class ClientCore:
                 value = call.request.convert(result)
             else:
                 value = call.request.convert((0, body))
-        except (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError) as error:
+        except _MALFORMED as error:
             self._calls.give_up(call, f"{link.endpoint} sent a malformed response ({error})")
             return
         if call.request.returns_revision:

@@ -95,7 +95,7 @@ class RequestOutbox:
             (self.renewals if call.request.op == Op.RENEW else self.writes).append(call)
         elif call.request.op == Op.RENEW:
             self.ready.appendleft(call)
-        elif call.request.kind == RequestKind.WATCH:
+        elif call.request.kind.is_watch:
             self.watches.append(call)
         else:
             self.ready.append(call)
@@ -104,7 +104,7 @@ class RequestOutbox:
         """Put a call at the front of its queue, for a retry."""
         if call.pinned and call.link is not None:
             call.link.pinned.appendleft(call)
-        elif call.request.kind == RequestKind.WATCH:
+        elif call.request.kind.is_watch:
             self.watches.appendleft(call)
         else:
             self.ready.appendleft(call)

@@ -29,6 +29,7 @@ class ResponseStatus(IntEnum):
     IN_TERM = 6  # body: pack_condition, then the result, which is only valid if the condition holds
     OTHER_CLUSTER = 7  # body: cluster_text of this node's cluster; this attempt was for another one and had no effect
     FORBIDDEN = 8  # body: UTF-8 text; permission denied; this attempt had no effect
+    PARTIAL = 9  # body: pack_partial; the request stays pending
 
 
 def cluster_text(cluster_id: int) -> str:
@@ -136,6 +137,15 @@ def split_condition(body: bytes) -> tuple[TermCondition, bytes]:
     if (*map(type, fields),) != (int, int, tuple) or min(fields[:2]) < 1 or not set(map(type, fields[2])) <= {int}:
         raise WireError("malformed condition in an IN_TERM response")
     return TermCondition(*fields), body[end:]
+
+
+def pack_partial(since: int, result: bytes) -> bytes:
+    """Encode one of a stream's responses: the revision that it continues from, in eight bytes, then the result."""
+    return since.to_bytes(8, "big") + result
+
+
+def split_partial(body: bytes) -> tuple[int, bytes]:
+    return int.from_bytes(body[:8], "big"), body[8:]
 
 
 def pack_requests(items: Sequence[WireRequest]) -> bytes:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from zraft.actors.applier.watches import Watches
-from zraft.client.watch import WatchPosition
+from zraft.client.core.position import WatchPosition
+from zraft.client.core.streams import Streams
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.history import ChangeBatch, History
 
@@ -20,11 +21,16 @@ def _responds_too_far(original: Any, self: History, *arguments: Any) -> ChangeBa
 
 @mutant("watch-repeats", "every-change-once")
 @instead_of(WatchPosition, "take")
-def _repeats(original: Any, self: WatchPosition, batch: Any) -> None:
-    """Resumes a watch from a revision that has already been delivered."""
-    before = self._next_since
-    original(self, batch)
-    self._next_since = before + 1 if batch.revision - before > 5 else batch.revision
+def _repeats(original: Any, self: WatchPosition, result: Any, since: int, offset: int | None) -> Any:
+    """Delivers the changes again when a stream's request is retried from its first revision."""
+    return original(self, result, self.since if result.revision > self.since else since, offset)
+
+
+@mutant("stream-ignores-a-gap", "every-change-once")
+@instead_of(Streams, "on_partial")
+def _ignores_a_gap(original: Any, self: Streams, call: Any, since: int, batch: Any) -> None:
+    """Accepts a response of a stream although the previous one was lost."""
+    original(self, call, min(since, self._by_call[call].position.since), batch)
 
 
 @mutant("watch-forgets-what-a-snapshot-brought", "every-change-once")

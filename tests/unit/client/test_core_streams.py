@@ -1,0 +1,202 @@
+"""Watches stream in the background, share their requests, and notice every lost or repeated response.
+
+Safety rule: every-change-once.
+"""
+
+import pytest
+
+from tests.unit.client.scripted_cluster import NOT_LEADER, B, ok
+from tests.unit.client.test_core_watches import settled
+from zraft.client.core import streams
+from zraft.client.core.streams import POLLS_AFTER_REJECTION, POLLS_BEFORE_STREAMING
+from zraft.client.values import ChangeBatch
+from zraft.client.watch import WatchReader, select
+from zraft.errors import Compacted
+from zraft.protocol.codec import ResultCode, decode_query, encode_result
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.wire.clients import ResponseStatus, pack_partial
+
+WATCH, STREAM, READ = RequestKind.WATCH, RequestKind.STREAM, RequestKind.READ
+
+
+@pytest.fixture
+def script():
+    return settled()
+
+
+def watch(script, since, key="k", outlives_compaction=False):
+    selection = select(key, False, WatchDetails())._replace(outlives_compaction=outlives_compaction)
+    reader = WatchReader(selection, since, lambda: None)
+    script.core.streams.add(reader.subscription)
+    return reader
+
+
+def changes(*revisions, value=b"v"):
+    return ok([(b"k", value, revision, 1, 1) for revision in revisions], revisions[-1])
+
+
+def partial(script, attempt, since, *revisions):
+    script.response(attempt, ResponseStatus.PARTIAL, pack_partial(since, changes(*revisions)))
+
+
+def asked(attempt):
+    return attempt.kind, decode_query(attempt.body)[1][0]
+
+
+def read(reader):
+    return [change.revision for change in iter(reader.next, None)]
+
+
+def streaming(script):
+    """Return a watch that has read revisions up to 10, and its pending STREAM request."""
+    reader = watch(script, 10 - POLLS_BEFORE_STREAMING)
+    for revision in range(11 - POLLS_BEFORE_STREAMING, 11):
+        attempt = script.next_attempt()
+        assert asked(attempt) == (WATCH, revision - 1)
+        script.response(attempt, body=changes(revision))
+        assert read(reader) == [revision]
+    attempt = script.next_attempt()
+    assert asked(attempt) == (STREAM, 10)
+    return reader, attempt
+
+
+def test_one_request_yields_many_responses_and_the_next_continues_after_them(script):
+    reader, attempt = streaming(script)
+    partial(script, attempt, 10, 11)
+    partial(script, attempt, 11, 13, 14)
+    assert (read(reader), reader.revision, script.sent()) == ([11, 13, 14], 14, [])
+    script.response(attempt, body=ok([], 10))
+    assert (asked(script.next_attempt()), read(reader), reader.revision) == ((STREAM, 14), [], 14)
+
+
+def test_an_idle_watch_keeps_polling(script):
+    reader = watch(script, 5)
+    for revision in range(5, 15):
+        attempt = script.next_attempt()
+        assert asked(attempt) == (WATCH, revision)
+        script.response(attempt, body=ok([], revision + 1))
+    assert (reader.next_batch(), reader.next_batch()) == (ChangeBatch([], 15), None), "only the latest is kept"
+
+
+def test_a_lost_response_is_requested_again(script):
+    reader, attempt = streaming(script)
+    partial(script, attempt, 11, 12)
+    again = script.next_attempt()
+    assert (asked(again), read(reader)) == ((STREAM, 10), [])
+    partial(script, attempt, 12, 13)
+    partial(script, again, 10, 11, 12, 13)
+    assert (read(reader), script.sent()) == ([11, 12, 13], [])
+
+
+@pytest.mark.parametrize("result", ["partial", "final", "compacted"])
+def test_a_stream_that_is_retried_from_its_first_revision_repeats_nothing(script, result):
+    reader, attempt = streaming(script)
+    partial(script, attempt, 10, 11)
+    script.response(attempt, NOT_LEADER, B.encode())
+    script.response(script.next_attempt(), body=ok(None, 12))
+    retry = script.next_attempt()
+    assert (retry.endpoint, asked(retry)) == (B, (STREAM, 10))
+    if result == "partial":
+        partial(script, retry, 10, 11, 12)
+    elif result == "final":
+        script.response(retry, body=changes(11, 12))
+    else:
+        script.response(retry, body=encode_result(ResultCode.FORGOTTEN, 11))
+        script.response(script.next_attempt(), body=changes(12))
+    assert (read(reader), reader.subscription.has_ended) == ([11, 12], False)
+
+
+@pytest.mark.parametrize(
+    ("status", "text"),
+    [
+        (ResponseStatus.INVALID, b"no request of kind 18 in this version"),
+        (ResponseStatus.FORBIDDEN, b"this needs the role admin; shop has the role read"),
+    ],
+)
+def test_a_node_that_rejects_streams_is_polled_and_asked_again_later(script, status, text):
+    reader, attempt = streaming(script)
+    script.response(attempt, status, text)
+    for revision in range(10, 10 + POLLS_AFTER_REJECTION):
+        attempt = script.next_attempt()
+        assert asked(attempt) == (WATCH, revision)
+        script.response(attempt, body=changes(revision + 1))
+    assert script.next_attempt().kind == STREAM
+    assert read(reader) == list(range(11, 11 + POLLS_AFTER_REJECTION))
+
+
+def test_identical_watches_share_one_request(script):
+    readers, other = [watch(script, 5) for _ in range(100)], watch(script, 5, "other")
+    shared, _ = script.sent()
+    script.response(shared, body=changes(6))
+    assert [read(reader) for reader in readers] == [[6]] * 100 and read(other) == []
+    for reader in readers[1:]:
+        script.core.streams.remove(reader.subscription)
+    script.response(script.next_attempt(), body=changes(7))
+    assert [read(reader) for reader in readers[:2]] == [[7], []]
+    script.core.streams.remove(readers[0].subscription)
+    assert script.sent() == []
+
+
+def test_watches_from_different_revisions_merge_when_a_response_covers_them(script):
+    behind, first, second, ahead = (watch(script, since) for since in (2, 5, 7, 20))
+    script.response(script.sent()[1], body=changes(6, 8))
+    assert [read(reader) for reader in (behind, first, second, ahead)] == [[], [6, 8], [8], []]
+    script.response(script.next_attempt(), body=changes(9))
+    assert [read(reader) for reader in (behind, first, second, ahead)] == [[], [9], [9], []]
+    assert sum(call.request.kind.is_watch for call in script.core._calls.live) == 3
+
+
+def test_watches_that_outlive_a_compaction_share_nothing(script):
+    """A new one must fail if its start revision is compacted, although an established one at that revision goes on."""
+    readers = [watch(script, 5, outlives_compaction=True) for _ in range(2)]
+    first, _ = script.sent()
+    script.response(first, body=changes(6))
+    assert [read(reader) for reader in readers] == [[6], []]
+    assert readers[0].renew().selection.details.established and not readers[1].renew().selection.details.established
+
+
+def test_each_watch_of_a_failed_stream_gets_its_own_error_after_its_changes(script):
+    readers = [watch(script, 5) for _ in range(2)]
+    script.response(script.next_attempt(), body=changes(6))
+    for _ in range(2):  # the second request asks for fragments
+        script.response(script.next_attempt(), body=encode_result(ResultCode.FORGOTTEN, 9))
+    first, second = (reader.subscription.error for reader in readers)
+    assert type(first) is type(second) is Compacted and first is not second and first.since == 9
+    assert ([read(reader) for reader in readers], script.sent()) == ([[6], [6]], [])
+
+
+def test_a_watch_that_is_not_read_stops_at_its_limit_and_does_not_hold_up_the_others(script, monkeypatch):
+    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 2_500)
+    slow, fast = watch(script, 0), watch(script, 0)
+    for revision in range(1, 6):
+        script.response(script.next_attempt(), body=changes(revision, value=bytes(1_000)))
+        assert read(fast) == [revision]
+    assert (slow.subscription.has_ended, slow.subscription.error, read(slow)) == (True, None, [1, 2])
+    slow.subscription = slow.renew()
+    script.core.streams.add(slow.subscription)
+    [catching_up] = [attempt for attempt in script.sent() if asked(attempt) == (WATCH, 2)]
+    script.response(catching_up, body=changes(3, 4, 5, 6))
+    assert (read(slow), read(fast)) == ([3, 4, 5, 6], [6])
+
+
+def test_a_watch_that_was_dropped_ends_with_its_next_response(script):
+    watch(script, 5)
+    script.response(script.next_attempt(), body=ok([], 6))
+    assert script.sent() == []
+
+
+def test_a_progress_response_that_another_has_overtaken_repeats_nothing(script):
+    reader, attempt = streaming(script)
+    script.core.streams.request_progress(reader.subscription, script.now + 5)
+    progress = script.next_attempt()
+    assert asked(progress) == (READ, 10)
+    partial(script, attempt, 10, 11)
+    script.response(progress, body=ok([(b"k", b"v", 11, 1, 1)], 15))
+    assert (read(reader), reader.revision) == ([11], 15)
+
+
+def test_a_malformed_partial_response_is_not_delivered(script):
+    reader, attempt = streaming(script)
+    script.response(attempt, ResponseStatus.PARTIAL, pack_partial(10, b"\xc1"))
+    assert (asked(script.next_attempt()), read(reader)) == ((WATCH, 10), [])

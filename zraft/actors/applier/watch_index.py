@@ -1,0 +1,90 @@
+"""Finds the waiting watch requests that changed keys affect, without visiting the others."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable
+from os.path import commonprefix
+
+Range = tuple[bytes, bytes | None]
+"""(start, exclusive end or None)."""
+Tokens = dict[int, None]
+
+
+def enclosing_prefix(start: bytes, end: bytes | None) -> bytes:
+    """Return a long prefix that all keys in the range have."""
+    if end is None:
+        return b""
+    shared = commonprefix((start, end)) or b""
+    at = len(shared)
+    if at < len(start) and len(end) == at + 1 and end[at] == start[at] + 1:  # the range ends where a prefix does
+        return start[: at + 1]
+    return shared
+
+
+class WatchIndex:
+    """The tokens of requests by their key range.
+
+    Ranges are grouped by their enclosing prefix. A changed key costs one lookup for each length of those prefixes, and
+    only the groups that it falls into are compared with it.
+    """
+
+    def __init__(self) -> None:
+        self._by_key: dict[bytes, Tokens] = {}  # ranges with a single key, which are the common case
+        self._by_prefix: dict[bytes, dict[Range, Tokens]] = {}
+        self._lengths: Counter[int] = Counter()  # of the keys of `_by_prefix`
+
+    def add(self, token: int, start: bytes, end: bytes | None) -> None:
+        if end == start + b"\0":
+            self._by_key.setdefault(start, {})[token] = None
+            return
+        prefix = enclosing_prefix(start, end)
+        if prefix not in self._by_prefix:
+            self._by_prefix[prefix] = {}
+            self._lengths[len(prefix)] += 1
+        self._by_prefix[prefix].setdefault((start, end), {})[token] = None
+
+    def discard(self, token: int, start: bytes, end: bytes | None) -> None:
+        if end == start + b"\0":
+            if (tokens := self._by_key.get(start)) is not None:
+                tokens.pop(token, None)
+                if not tokens:
+                    del self._by_key[start]
+            return
+        prefix = enclosing_prefix(start, end)
+        if (tokens := self._by_prefix.get(prefix, {}).get((start, end))) is not None:
+            tokens.pop(token, None)
+            if not tokens:
+                self._pop_range(prefix, (start, end))
+
+    def pop_affected(self, keys: list[bytes]) -> list[Tokens]:
+        """Remove and return the tokens of the ranges that contain any of `keys`, which it may reorder."""
+        groups = [self._by_key.pop(key) for key in filter(self._by_key.__contains__, keys)]
+        if not self._by_prefix:
+            return groups
+        keys.sort()
+        for prefix in self._prefixes_to_check(keys):
+            affected = [
+                (start, end)
+                for start, end in self._by_prefix[prefix]
+                if (at := bisect_left(keys, start)) < len(keys) and (end is None or keys[at] < end)
+            ]
+            groups += [self._pop_range(prefix, each) for each in affected]
+        return groups
+
+    def _prefixes_to_check(self, keys: list[bytes]) -> Iterable[bytes]:
+        if len(self._by_prefix) <= len(keys):
+            return list(self._by_prefix)  # cheaper than a lookup for each key
+        prefixes = (key[:length] for length in self._lengths for key in keys)
+        return dict.fromkeys(filter(self._by_prefix.__contains__, prefixes))
+
+    def _pop_range(self, prefix: bytes, key_range: Range) -> Tokens:
+        ranges = self._by_prefix[prefix]
+        tokens = ranges.pop(key_range)
+        if not ranges:
+            del self._by_prefix[prefix]
+            self._lengths[len(prefix)] -= 1
+            if not self._lengths[len(prefix)]:
+                del self._lengths[len(prefix)]
+        return tokens

@@ -1,0 +1,106 @@
+"""The position of a stream of changes, from which its next request follows.
+
+A node reports a revision that is too large for one response as compacted, which clients of all versions understand. The
+stream then asks again for fragments, and delivers the revision once it is complete. Fragment offsets are the same on
+all nodes, so any leader can send the next one.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zraft.client.requests import Origin, Request, WatchFragment, watch
+from zraft.client.values import ChangeBatch
+from zraft.errors import Compacted, Unsupported, ZraftError
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.rejections import Reason, reason_of
+
+
+class Selection(NamedTuple):
+    """Which changes a watch receives.
+
+    Attributes:
+        details: What each change includes. Without it, the watch uses the basic query that every version supports.
+        outlives_compaction: Whether the watch, like one in etcd, is not canceled by a compaction while it keeps up. It
+            is *established* by its first response, so a start revision that is already compacted still fails.
+    """
+
+    start: bytes
+    end: bytes | None
+    details: WatchDetails | None = None
+    outlives_compaction: bool = False
+
+    def established(self, is_established: bool = True) -> Selection:
+        if self.details is None or not self.outlives_compaction:
+            return self
+        return self._replace(details=self.details._replace(established=is_established))
+
+
+def batch_after(batch: ChangeBatch, revision: int) -> ChangeBatch:
+    return ChangeBatch([change for change in batch.changes if change.revision > revision], batch.revision)
+
+
+class WatchPosition:
+    """All changes up to revision `since` have arrived. `offset` is that of the next fragment, if one is expected."""
+
+    def __init__(self, selection: Selection, since: int, origin: Origin | None = None) -> None:
+        self.selection = selection
+        self.since = since
+        self.origin = origin or Origin.of(since)
+        self.offset: int | None = None
+        self._uses_basic_query = False
+        self._can_be_established = True
+        self._fragments: list[WatchFragment] = []
+        self._compacted_since = 0  # from the error that made the stream ask for fragments
+
+    @property
+    def is_established(self) -> bool:
+        return self.selection.details is not None and self.selection.details.established
+
+    def next_request(self) -> Request:
+        details = None if self._uses_basic_query else self.selection.details
+        if details is not None and self.offset is not None:
+            details = details._replace(offset=self.offset)
+        return watch(self.since, self.selection.start, self.selection.end, self.origin, details)
+
+    def take(self, result: ChangeBatch | WatchFragment, since: int, offset: int | None) -> ChangeBatch | None:
+        """Advance by the result of a request from this revision and offset. Return the next whole revisions, if any."""
+        if offset != self.offset:
+            return None
+        if since != self.since:  # another response came first
+            if offset is not None or isinstance(result, WatchFragment) or result.revision < self.since:
+                return None
+            result = batch_after(result, self.since)
+        if isinstance(result, WatchFragment):
+            self._fragments.append(result)
+            self.since, self.offset = result.revision, result.offset
+            return None
+        if self._fragments:
+            if result.revision <= self.since:
+                return None  # a new leader has yet to apply the fragmented revision
+            earlier = [change for fragment in self._fragments for change in fragment.changes]
+            result, self._fragments = ChangeBatch(earlier + result.changes, result.revision), []
+        self.since, self.offset = result.revision, None
+        if not result.changes:
+            self._uses_basic_query = False  # the nodes may have been upgraded
+        if self.selection.outlives_compaction:
+            self.selection = self.selection.established(self._can_be_established)
+        return result
+
+    def adapt_to(self, error: ZraftError) -> ZraftError | None:
+        """Adapt the next request to this error. If no other request would succeed, return the error for the watch."""
+        if reason_of(error) is Reason.UNKNOWN_WATCH_FIELD:  # a 0.2.0 node
+            if self.is_established:
+                self._can_be_established, self.selection = False, self.selection.established(False)
+                return None
+            if self.offset == 0:
+                return Compacted(self._compacted_since)
+        if self._uses_basic_query or self.selection.details is None:
+            return error
+        if isinstance(error, Unsupported) and self.selection.details == WatchDetails():  # a 0.1.0 node
+            self._uses_basic_query = True
+            return None
+        if type(error) is Compacted and self.offset is None and error.since > self.since:
+            self.offset, self._compacted_since = 0, error.since
+            return None
+        return error

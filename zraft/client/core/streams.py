@@ -1,0 +1,261 @@
+"""Runs a client's watches in the background. Watches of the same changes share one *stream* of requests.
+
+Each request starts at the revision up to which the stream has received changes, so a watch survives lost connections
+and elections without gaps or duplicates. A new stream long-polls. Once its keys prove to be busy, it sends STREAM
+requests, each of which yields many responses (`zraft.actors.applier.watches`).
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple
+
+from zraft.client.core.cluster_check import ClusterCheck
+from zraft.client.core.link import Call, OnDone
+from zraft.client.core.position import Selection, WatchPosition, batch_after
+from zraft.client.requests import Origin, Request
+from zraft.client.values import ChangeBatch
+from zraft.errors import ZraftError
+from zraft.flow.limits import MAX_BUFFERED_WATCH_BYTES
+from zraft.protocol.kinds import RequestKind
+
+CHANGE_BYTES = 256  # the memory of a change, without its key and values
+
+POLLS_BEFORE_STREAMING = 2
+"""Many watches end at their first change, and a node would go on sending to them until their credit is used up."""
+
+POLLS_AFTER_REJECTION = 256
+"""Nodes before 0.4.0 reject STREAM, and log that. They may be upgraded while the watch runs."""
+
+
+class Delivery(NamedTuple):
+    batch: ChangeBatch
+    total_bytes: int  # of all batches of its subscription, up to and including this one
+
+
+class Subscription:
+    """The changes after revision `since` for one watch, until the subscription ends.
+
+    The core writes it and the watch reads it, possibly in another thread, so each attribute has a single writer.
+
+    Args:
+        origin: The cluster to which `since` refers.
+        reader: Returns None once nobody can read the subscription any more, like a weak reference.
+        on_news: Called by the core after each delivery, and at the end.
+
+    Attributes:
+        deliveries: The unread batches that have changes. The reader removes them.
+        read_bytes: The `total_bytes` of the last delivery that the reader has removed.
+        progress: The latest batch without changes. All changes up to its revision were delivered before it.
+        has_ended: Whether nothing more will arrive. Without an `error`, the buffer was full or the watch was closed.
+    """
+
+    def __init__(
+        self,
+        selection: Selection,
+        since: int,
+        origin: Origin,
+        reader: Callable[[], object],
+        on_news: Callable[[], None],
+    ) -> None:
+        self.selection = selection
+        self.received = since
+        self.origin = origin
+        self.deliveries: deque[Delivery] = deque()
+        self.read_bytes = 0
+        self.progress: ChangeBatch | None = None
+        self.error: ZraftError | None = None
+        self.has_ended = False
+        self.stream: _Stream | None = None
+        self._total_bytes = 0
+        self._reader = reader
+        self._on_news = on_news
+
+    def deliver(self, batch: ChangeBatch, size_bytes: int) -> bool:
+        """Buffer the next batch. Return whether there is room, and a reader, for more."""
+        self.received = batch.revision
+        if batch.changes:
+            self._total_bytes += size_bytes
+            self.deliveries.append(Delivery(batch, self._total_bytes))
+        else:
+            self.progress = batch
+        self._on_news()
+        return self._total_bytes - self.read_bytes < MAX_BUFFERED_WATCH_BYTES and self._reader() is not None
+
+    def end(self, error: ZraftError | None = None) -> None:
+        self.stream, self.error = None, error
+        self.has_ended = True
+        self._on_news()
+
+    def raise_once(self) -> None:
+        """Raise the error, if there is one that has not been raised. The reader calls this after the end."""
+        if self.error is not None:
+            try:
+                raise self.error
+            finally:
+                self.error = None  # also breaks a reference cycle, which would keep the caller's variables alive
+
+
+class _Stream:
+    """The subscriptions that have received the same changes, and the call that brings the next ones."""
+
+    call: Call | None = None
+
+    def __init__(self, position: WatchPosition) -> None:
+        self.position = position
+        self.selection = position.selection  # as it began, for finding the stream
+        self.subscriptions: dict[Subscription, None] = {}
+        self.polls_left = POLLS_BEFORE_STREAMING
+
+    def add(self, subscription: Subscription) -> None:
+        self.subscriptions[subscription] = None
+        subscription.stream, subscription.origin = self, self.position.origin
+
+
+class Streams:
+    """The streams of one client. It does no I/O, and sends requests through the core's `submit`."""
+
+    def __init__(
+        self, submit: Callable[[Request, float, OnDone], Call], cancel: Callable[[Call], None], cluster: ClusterCheck
+    ) -> None:
+        self._submit, self._cancel, self._cluster = submit, cancel, cluster
+        self._by_selection: dict[Selection, list[_Stream]] = {}
+        self._by_call: dict[Call, _Stream] = {}
+
+    def add(self, subscription: Subscription) -> None:
+        """Start delivering changes, from a stream at the same revision if there is one."""
+        selection, since, origin = subscription.selection, subscription.received, subscription.origin
+        if (error := self._cluster.watch_error(origin)) is not None:
+            return subscription.end(error)
+        streams = self._by_selection.setdefault(selection, [])
+        for stream in _shared(streams):
+            if (stream.position.since, stream.position.origin.cluster_id) == (since, origin.cluster_id):
+                return stream.add(subscription)
+        streams.append(stream := _Stream(WatchPosition(selection, since, origin)))
+        stream.add(subscription)
+        self._request(stream)
+
+    def remove(self, subscription: Subscription) -> None:
+        """End a subscription, and its stream if it was the last one."""
+        if (stream := subscription.stream) is not None:
+            del stream.subscriptions[subscription]
+            subscription.end()
+            if not stream.subscriptions:
+                self._stop(stream)
+
+    def request_progress(self, subscription: Subscription, deadline: float) -> None:
+        """Ask for the changes up to now, so that a batch arrives soon even if there are none."""
+        if (stream := subscription.stream) is not None and not subscription.deliveries:
+            position = stream.position
+            request = position.next_request()._replace(kind=RequestKind.READ)
+            self._submit(request, deadline, partial(self._on_progress, subscription, position.since, position.offset))
+
+    def on_partial(self, call: Call, since: int, batch: ChangeBatch) -> None:
+        """Handle one of the responses to a STREAM request, which has the changes after revision `since`."""
+        stream = self._by_call[call]
+        if since > stream.position.since:  # the previous response was lost
+            self._request(stream)
+        else:
+            self._take(stream, since, None, batch)
+
+    def _request(self, stream: _Stream) -> None:
+        """Send the next request, in place of any that is pending."""
+        self._withdraw(stream)
+        position = stream.position
+        request = position.next_request()
+        if stream.polls_left <= 0 and position.offset is None:
+            request = request._replace(kind=RequestKind.STREAM)
+        on_done = partial(self._on_done, stream, request.kind, position.since, position.offset)
+        call = self._submit(request, inf, on_done)
+        if not call.done:
+            stream.call, self._by_call[call] = call, stream
+
+    def _withdraw(self, stream: _Stream) -> None:
+        if stream.call is not None:
+            self._cancel(stream.call)
+            del self._by_call[stream.call]
+            stream.call = None
+
+    def _on_done(
+        self, stream: _Stream, kind: RequestKind, since: int, offset: int | None, result: Any, error: ZraftError | None
+    ) -> None:
+        position = stream.position
+        if error is None:
+            self._take(stream, since, offset, result)
+        elif kind is RequestKind.STREAM:
+            stream.polls_left = POLLS_AFTER_REJECTION  # the long poll tells whether the error concerns the watch
+        elif (since, offset) == (position.since, position.offset):  # otherwise it concerns changes that have arrived
+            was_established = position.is_established
+            if (final := position.adapt_to(error)) is not None:
+                return self._stop(stream, final)
+            if was_established and not position.is_established:  # a progress request has failed too, so repeat it
+                self._publish(stream, ChangeBatch([], since), since)
+        if stream.subscriptions:
+            self._request(stream)
+
+    def _on_progress(
+        self, subscription: Subscription, since: int, offset: int | None, result: Any, error: ZraftError | None
+    ) -> None:
+        if error is None and (stream := subscription.stream) is not None:
+            self._take(stream, since, offset, result)
+            if stream.subscriptions:
+                self._request(stream)  # the pending request would wait for changes that have just arrived
+
+    def _take(self, stream: _Stream, since: int, offset: int | None, result: Any) -> None:
+        """Deliver what is new in the result of a request from this revision and offset."""
+        before = stream.position.since
+        batch = stream.position.take(result, since, offset)
+        if batch is None:
+            return
+        stream.polls_left -= bool(batch.changes)
+        streams = self._by_selection[stream.selection]
+        if len(streams) > 1:
+            for other in _shared(streams):
+                if other is not stream and before <= other.position.since <= batch.revision:
+                    self._merge(other, stream)
+        self._publish(stream, batch, before)
+
+    def _merge(self, other: _Stream, stream: _Stream) -> None:
+        """Replace `other` with `stream`, whose latest batch has the changes that both were waiting for."""
+        for subscription in other.subscriptions:
+            stream.add(subscription)
+        other.subscriptions = {}
+        self._stop(other)
+
+    def _publish(self, stream: _Stream, batch: ChangeBatch, since: int) -> None:
+        size_bytes = _size_of(batch)
+        finished = []
+        for subscription in stream.subscriptions:
+            unseen = batch if subscription.received == since else batch_after(batch, subscription.received)
+            if not subscription.deliver(unseen, size_bytes):
+                finished.append(subscription)
+        for subscription in finished:
+            self.remove(subscription)
+
+    def _stop(self, stream: _Stream, error: ZraftError | None = None) -> None:
+        self._withdraw(stream)
+        selection = stream.selection
+        self._by_selection[selection].remove(stream)
+        if not self._by_selection[selection]:
+            del self._by_selection[selection]
+        subscriptions, stream.subscriptions = stream.subscriptions, {}
+        for subscription in subscriptions:
+            subscription.end(copy.copy(error))  # raising an exception modifies it
+
+
+def _shared(streams: list[_Stream]) -> list[_Stream]:
+    """Return the streams that other watches may join. Whether a watch is established is its own history."""
+    return [stream for stream in streams if not stream.selection.outlives_compaction]
+
+
+def _size_of(batch: ChangeBatch) -> int:
+    size_bytes = 0
+    for change in batch.changes:
+        size_bytes += CHANGE_BYTES + len(change.key) + len(change.value or b"")
+        if change.previous is not None:
+            size_bytes += CHANGE_BYTES + len(change.previous.value)
+    return size_bytes
