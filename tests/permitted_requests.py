@@ -136,6 +136,8 @@ class RawSession:
         for query, permitted in flat(WATCHES):
             if query[3] is None or query[2] < query[3]:  # an empty range would wait for its timeout
                 self.check(permitted, Kind.WATCH, *query)
+                if not permitted:  # a stream that is permitted would have several responses
+                    self.check(permitted, Kind.STREAM, *query)
 
     def check_isolation_from(self, owner):
         write = (Op.SET, b"app/k", b"v")

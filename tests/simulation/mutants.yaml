@@ -80,6 +80,7 @@ splits-a-transaction: {profile: watches, invariant: a watch delivers every chang
 statement-from-before: {profile: stale-leader, invariant: a read sees what was committed}
 store-rebound: {profile: lost-ends, invariant: an empty disk inherits no vote}
 stores-ignored: {profile: wiped-disks, invariant: a wiped node does not participate}
+stream-ignores-a-gap: {profile: streams, invariant: a watch delivers every change once}
 survives-any-damage: {profile: corrupt-logs, invariant: compacted <= snapshot <= committed}
 sync-retried: {profile: failing-syncs, invariant: only damage needs a repair}
 trims-before-publishing: {profile: recipes, invariant: every replica can load and follow the log}
@@ -91,7 +92,7 @@ vote-before-durable: {profile: lossy, invariant: durable before sent}
 vote-from-before-the-damage: {profile: lost-votes, invariant: durable data is recovered}
 watch-answers-too-far: {profile: watches, invariant: a watch delivers every change once}
 watch-forgets-what-a-snapshot-brought: {profile: snapshots, invariant: equal snapshots}
-watch-repeats: {profile: watches, invariant: a watch delivers every change once}
+watch-repeats: {profile: streams, invariant: a watch delivers every change once}
 watch-sleeps: {profile: watches, invariant: a watch delivers every change once}
 wiped-takes-part: {profile: wiped-disks, invariant: a wiped node does not participate}
 without-joint: {profile: members, invariant: a change of voters is joint}

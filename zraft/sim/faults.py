@@ -77,6 +77,7 @@ class SimFaults(DamageFaults, SlowFaults):
             "crash-in-change": self._crash_in_change,
             # Only profiles use the rest.
             "leader-in-minority": self._leader_in_minority,
+            "flap-clients": self._flap_clients,
             "change-after-transfer": self._change_after_transfer,
             "slow-leader": self._slow_leader,
             "slow-cluster": self._slow_cluster,

@@ -139,14 +139,20 @@ class LinkFaults:
         others = self._others(machine)
         if not others:
             return ""
-        other = self._rng.choice(others)
+        return self._flap_links(machine, [self._rng.choice(others)])
+
+    def _flap_clients(self, machine: SimMachine) -> str:
+        """Lose some of the frames between a node and its clients, as reconnections do (every-change-once)."""
+        return self._flap_links(machine, list(self._clients))
+
+    def _flap_links(self, machine: SimMachine, others: list[str]) -> str:
         start_us = self._scheduler.now_us
-        pairs = both_ways(machine.name, [other])
+        pairs = both_ways(machine.name, others)
         for number in range(self._rng.randint(3, 12)):
             at_us = start_us + number * 200_000
             self._scheduler.at(at_us, self._cut_pairs, pairs)
             self._scheduler.at(at_us + self._rng.randint(20_000, 180_000), self._heal_pairs, pairs)
-        return f"{machine.name} and {other}"
+        return f"{machine.name} and {' '.join(others)}"
 
     def _cut_pairs(self, pairs: Pairs) -> None:
         if self._active:

@@ -94,6 +94,7 @@ PROFILES = {
     "watches": _BUSY._replace(
         faults=("pause-node",), fault_interval_ms=1_000, watchers=1, accounts=4, burst=5, think_ms=250
     ),
+    "streams": _BUSY._replace(faults=("flap-clients", "transfer"), watchers=2, read_ratios=(0.0,)),
     "old-level": _LIGHT._replace(
         faults=("transfer",), bootstrap_level=LEVEL_1, accounts=4, plain_transfers=0.8, read_ratios=(0.0,)
     ),

@@ -4,7 +4,20 @@ from collections import Counter
 
 import pytest
 
-from tests.unit.actors.frontend_scene import BUSY, COMMAND, NOT_LEADER, OK, PING, READ, READ_HERE, UNKNOWN, WATCH, Scene
+from tests.unit.actors.frontend_scene import (
+    BUSY,
+    COMMAND,
+    NOT_LEADER,
+    OK,
+    PARTIAL,
+    PING,
+    READ,
+    READ_HERE,
+    STREAM,
+    UNKNOWN,
+    WATCH,
+    Scene,
+)
 from zraft.actors.frontend.deferred import RETRY_MS
 from zraft.flow.limits import OVERDUE_MS
 from zraft.messages import CancelReads, Responses
@@ -213,3 +226,14 @@ def test_large_results_of_writes_are_sent_up_to_the_limit_and_never_run_again():
     assert scene.served() == [crowd[-1]], "nothing is added to a long queue"
     scene.clients_read()
     assert scene.running == []
+
+
+def test_a_stream_without_room_sends_nothing_until_it_runs_again():
+    scene, crowd = Crowd(), clients(FIT + 2)
+    scene.request(crowd, STREAM)
+    last = scene.running[-1]
+    scene.respond(VALUE, PARTIAL)
+    scene.say("applier", Responses(((last[0], PARTIAL, b"next"), (last[0], OK, b"end"))))
+    assert scene.statuses(crowd[-1]) == []
+    scene.clients_read()
+    assert last in scene.running

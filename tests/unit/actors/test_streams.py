@@ -10,8 +10,7 @@ import pytest
 from tests.unit.actors.frontend_scene import OK, PARTIAL, STREAM, A
 from tests.unit.actors.frontend_scene import Scene as FrontendScene
 from tests.unit.actors.snapshot_scene import Scene, entries
-from tests.unit.actors.test_frontend_memory import FIT, VALUE, Crowd, clients
-from tests.unit.actors.test_watches import ALL, changes, one, watch
+from tests.unit.actors.watch_scene import ALL, changes, one, watch
 from zraft.actors.applier import watch_index, watches
 from zraft.actors.applier.watch_index import WatchIndex
 from zraft.flow.limits import STREAM_RESPONSES
@@ -140,17 +139,6 @@ def test_the_frontend_keeps_a_stream_until_its_final_response():
     scene.say("applier", Responses(tuple((token, *row) for row in rows)))
     assert message.are_streams and scene.answers(A) == [(7, *row) for row in rows[:3]]
     assert scene.actor.status()["client_watches"] == 0
-
-
-def test_a_stream_without_room_sends_nothing_until_it_runs_again():
-    scene, crowd = Crowd(), clients(FIT + 2)
-    scene.request(crowd, STREAM)
-    last = scene.running[-1]
-    scene.respond(VALUE, PARTIAL)
-    scene.say("applier", Responses(((last[0], PARTIAL, b"next"), (last[0], OK, b"end"))))
-    assert scene.statuses(crowd[-1]) == []
-    scene.clients_read()
-    assert last in scene.running
 
 
 # ---- matching ------------------------------------------------------------------------------------------------------

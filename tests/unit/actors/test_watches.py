@@ -9,6 +9,7 @@ from tests.unit.actors.consensus_scene import Scene as ConsensusScene
 from tests.unit.actors.frontend_scene import WATCH, A
 from tests.unit.actors.frontend_scene import Scene as FrontendScene
 from tests.unit.actors.snapshot_scene import VALUE, Scene, entries
+from tests.unit.actors.watch_scene import ALL, changes, one, watch
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import watches
 from zraft.actors.applier.reads import PAUSE_MS
@@ -19,16 +20,6 @@ from zraft.protocol.wire.peers import pack_entries
 from zraft.statemachine import history
 
 OK, NOT_LEADER, BUSY, UNKNOWN = (int(ResponseStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN"))
-ALL = (b"", None)
-
-
-def one(index):
-    """Return the range that contains only the key set by entry `index`."""
-    return b"key %06d" % index, b"key %06d\0" % index
-
-
-def watch(token, since, start, end):
-    return token, encode_query(Query.WATCH, since, start, end)
 
 
 def answers(scene):
@@ -176,10 +167,6 @@ def test_other_queries_are_rejected_as_watches(scene):
     scene.say(Watch(((1, encode_query(Query.GET, b"k")), (2, b"\xc1"), watch(3, 0, *one(4)))))
     codes = {token: decode_result(body)[0] for token, _, body in scene.responses()}
     assert codes == {1: ResultCode.BAD_COMMAND, 2: ResultCode.BAD_COMMAND, 3: ResultCode.OK}
-
-
-def changes(token, since, *fields):
-    return token, encode_query(Query.CHANGES, since, b"", None, *fields)
 
 
 def deleted(index, key):

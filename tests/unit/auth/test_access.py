@@ -37,7 +37,18 @@ def test_every_kind_of_request_has_a_role():
     """A new request kind must be assigned a role here."""
     kinds = {role: {kind.name for kind in RequestKind if kind.role == role} for role in Role}
     assert kinds == {
-        Role.READ: {"READ", "READ_IN_TERM", "READ_HERE", "TERM", "WATCH", "PING", "ENDPOINTS", "STATUS", "CLUSTER"},
+        Role.READ: {
+            "READ",
+            "READ_IN_TERM",
+            "READ_HERE",
+            "TERM",
+            "WATCH",
+            "STREAM",
+            "PING",
+            "ENDPOINTS",
+            "STATUS",
+            "CLUSTER",
+        },
         Role.WRITE: {"WRITE", "COMMAND"},
         Role.ADMIN: {"TRANSFER", "CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS", "BACKUP_SAVED"},
     }

@@ -56,7 +56,7 @@ class Node:
         result = b""
         if kind in COMMAND_KINDS:
             result = self.machine.apply(self.machine.last_applied + 1, 0, body)
-        elif kind in (*READ_KINDS, Kind.WATCH):
+        elif kind in (*READ_KINDS, Kind.WATCH, Kind.STREAM):
             result = self.machine.query(body)
         return self.access.audit_response(connection, kind, ResponseStatus.OK, result, 0)
 
@@ -81,7 +81,7 @@ def node():
 
 def test_everything_has_a_row():
     # The ones named here have tests of their own. Every raw frame starts with CLUSTER.
-    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, Kind.WATCH, Kind.CLUSTER} == set(Kind)
+    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, Kind.WATCH, Kind.STREAM, Kind.CLUSTER} == set(Kind)
     assert {*COMMANDS, Op.OPEN_SESSION, Op.CLOSE_SESSION, Op.BATCH} == set(Op)
     assert set(QUERIES) == set(Query)
     assert set(OPERATIONS) == set(Operation)

@@ -5,8 +5,7 @@ Safety rule: every-change-once.
 
 import pytest
 
-from tests.unit.client.scripted_cluster import NOT_LEADER, B, ok
-from tests.unit.client.test_core_watches import settled
+from tests.unit.client.scripted_cluster import NOT_LEADER, B, Script, ok
 from zraft.client.core import streams
 from zraft.client.core.streams import POLLS_AFTER_REJECTION, POLLS_BEFORE_STREAMING
 from zraft.client.values import ChangeBatch
@@ -22,7 +21,7 @@ WATCH, STREAM, READ = RequestKind.WATCH, RequestKind.STREAM, RequestKind.READ
 
 @pytest.fixture
 def script():
-    return settled()
+    return Script().with_session()
 
 
 def watch(script, since, key="k", outlives_compaction=False):

@@ -72,6 +72,7 @@ RULES = {
             *PURE,
             "zraft.client.core",
             "zraft.client.requests",
+            "zraft.client.values",
             "zraft.client.leases",
             "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
             "zraft.client.endpoints",
