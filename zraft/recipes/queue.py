@@ -6,6 +6,8 @@ The key layout is shared with the workers of 0.2.0, which take any item that has
   deliveries even if workers crash. N is the count from before the item was moved to this position.
 - `NAME/claims/...` belongs to the worker's lease. A delay is a claim whose lease nobody renews, so it runs on the
   cluster's clock and ends without the help of any client.
+
+Idle workers also have keys under `NAME/.idle/`, which older ones ignore (see `queue_line`).
 """
 
 from __future__ import annotations
@@ -252,6 +254,7 @@ class _Queue(Generic[ClientT, ItemT]):
         """Release all items taken through this object, so that other workers get them immediately."""
         leases = list(self._leases)
         self._idle_leases.clear()
+        self._search.line.leave()
         await self._revoke(leases)
 
     def _new_name(self, delay: float = 0.0) -> bytes:
@@ -297,10 +300,12 @@ class _Queue(Generic[ClientT, ItemT]):
         item_key, claim_key = self._search.items + name, self._search.claims + name
         while True:
             lease = await self._idle_lease()
+            place = self._search.line.key
+            departure = [] if place is None else [delete(place)]
             try:
                 result = await self._client.txn(
                     [key(claim_key).version == 0, key(item_key).version > 0],
-                    then=[put(claim_key, b"", lease=lease), _count_delivery(item_key)],
+                    then=[put(claim_key, b"", lease=lease), _count_delivery(item_key), *departure],
                 )
             except LeaseNotFound:
                 continue
@@ -310,6 +315,7 @@ class _Queue(Generic[ClientT, ItemT]):
             if not result.succeeded:
                 self._idle_leases.append(lease)
                 return None
+            self._search.line.on_claimed(place)
             guard(lease, claim_key, result.revision)
             return self._item_type(self, lease, claim_key, result.revision, result.results[1])
 

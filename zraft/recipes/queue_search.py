@@ -1,7 +1,8 @@
 """Finds an unclaimed queue item at a cost that does not grow with the number of workers on a client.
 
-The workers of one client share a search: they claim one at a time, and only one of the idle ones watches the queue.
-The search only proposes candidates. The transaction that claims an item decides who gets it.
+The workers of one client share a search: they claim one at a time, and only one of the idle ones watches the queue, or
+waits for that in the line of idle clients (`queue_line`). The search only proposes candidates. The transaction that
+claims an item decides who gets it.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from zraft.errors import Compacted
 from zraft.protocol.codec import prefix_end
 from zraft.protocol.key_layout import CLAIMS
 from zraft.recipes.adapters import awaited
+from zraft.recipes.queue_line import Line
 from zraft.recipes.waiting import Deadline
 
 T = TypeVar("T")
@@ -67,6 +69,7 @@ class Search:
         self.claims = name + CLAIMS
         self._client = awaited(client)
         self._now = self._client.waiting.now
+        self.line = Line(self._client, name, self.items, self.claims)
         self._view: _View | None = None
         self._scans = 0
         self._spread = 1  # among how many of the oldest candidates to choose; grows while other clients win
@@ -86,9 +89,11 @@ class Search:
                         if (item := await self._try_candidate(view, claim)) is not None:
                             return item
                 if deadline.expired:
+                    if not is_poll:
+                        self.line.on_timeout()
                     return None
                 if await watching.wait(("watch", self.items), self._now() + deadline.remaining):
-                    await self._watch(deadline)
+                    await self._wait(deadline, is_poll)
 
     def _usable_view(self, scans_before: int, is_poll: bool) -> _View | None:
         view = self._view
@@ -144,15 +149,30 @@ class Search:
             self._spread = max(1, self._spread // 2)
         return item
 
-    async def _watch(self, deadline: Deadline) -> None:
-        """Follow changes until the view has a candidate or needs a new scan, or the deadline passes."""
+    async def _wait(self, deadline: Deadline, is_poll: bool) -> None:
+        """Wait for a while, or until the view has a candidate or needs a new scan."""
         view = self._view
         if view is None or view.candidates or not view.is_complete:
             return
+        try:
+            if is_poll or self.line.may_watch:
+                # A watcher whose turns were dissolved must queue again, or every idle worker would end up watching.
+                await self._watch(view, min(deadline.remaining, STALL_SECONDS))
+            elif await self.line.wait(view.revision, deadline):
+                self._spread = max(self._spread, min(self.line.rivals, MAX_SPREAD))
+                if view.skipped < PAGE_ITEMS or deadline.remaining < CHECK_SECONDS:
+                    self._view = None
+                else:  # catching up is cheaper than reading all claimed and delayed items again
+                    await self._watch(view, CHECK_SECONDS)
+        except BaseException:
+            self.line.leave()
+            raise
+
+    async def _watch(self, view: _View, seconds: float) -> None:
+        """Follow changes for this long, or until the view has a candidate or needs a new scan."""
         keys = between(self.claims, prefix_end(self.items))
         watch = await self._client.watch(keys, since=view.revision, keys_only=True)
-        # A watcher whose line was dissolved must rejoin it, or every idle worker would end up watching.
-        until = self._now() + min(deadline.remaining, STALL_SECONDS)
+        until = self._now() + seconds
         try:
             while view is self._view and not view.candidates and (remaining := until - self._now()) > 0:
                 batch = await watch.next_batch(min(remaining, CHECK_SECONDS))

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from zraft.client import aio
-from zraft.recipes import queue, queue_search, waiting
+from zraft.recipes import queue, queue_line, queue_search, waiting
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 
@@ -106,8 +106,10 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     """Patch the recipes to use the clock and random generator of the running `SimLoop`."""
     clock = SimpleNamespace(monotonic=lambda: _loop().time(), time_ns=lambda: int(_loop().time() * 1_000_000) * 1_000)
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
-    chosen = SimpleNamespace(choice=lambda names: _loop().rng.choice(names))
+    chosen = SimpleNamespace(
+        choice=lambda names: _loop().rng.choice(names), uniform=lambda low, high: _loop().rng.uniform(low, high)
+    )
     return replaced(
         (queue, "time", clock), (queue, "secrets", drawn), (queue_search, "random", chosen),
-        (waiting, "monotonic", clock.monotonic), (aio, "slept", lambda: 0.0),
+        (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic), (aio, "slept", lambda: 0.0),
     )  # fmt: skip

@@ -1,0 +1,200 @@
+"""The line in which the idle clients of a queue wait, so that a new item does not wake them all.
+
+Each client has a leased key under `NAME/.idle/`, its *place*, which it deletes when it claims an item. Only the first
+two, the *lookouts*, watch the queue. The others sleep: they watch their own place and the two ahead of it, and so learn
+when they become lookouts. Deleting a place wakes its owner, who looks at the queue and lines up again.
+
+The line only saves work. Any worker may claim any item, and one that gets no place watches the queue instead. Nobody
+relies on a lookout being alive either: sleepers check now and then whether an item is unclaimed.
+"""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from math import inf
+from typing import NamedTuple
+from weakref import finalize
+
+from zraft.client import txn
+from zraft.client.adapters import AnyLease, clean_up
+from zraft.client.requests import delete_key
+from zraft.errors import Compacted, InvalidRequest, LeaseNotFound
+from zraft.protocol.codec import prefix_end
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.waiting import Deadline
+
+LOOKOUTS = 2
+"""The second costs a failed claim per item, and in return one dead or frozen lookout delays nothing."""
+
+PLACE_TTL = 30.0
+"""Long, so that renewals are rare. Finding dead clients does not depend on it."""
+
+WATCH_SECONDS = 1.0
+"""How long a client may start watching the queue before it asks the line again."""
+
+NO_PLACE_SECONDS = 60.0
+"""The same, after the cluster has rejected its place."""
+
+MIN_CHECK_SECONDS, MAX_CHECK_SECONDS = 0.75, 8.0
+"""The range of the average time between a sleeper's checks."""
+
+STUCK_SECONDS = 0.25
+"""The time between checks while the line is *stuck*: it does not advance although items are unclaimed."""
+
+
+class _Place(NamedTuple):
+    """A client's place, as read at `revision`."""
+
+    key: bytes
+    revision: int
+    ahead: int
+    behind: int
+    watched_from: bytes  # the place that is `LOOKOUTS` ahead
+    unclaimed: int  # too low while an item that an operator has deleted still has a claim, so lookouts do not use it
+
+    @property
+    def has_turn(self) -> bool:
+        return self.ahead < max(LOOKOUTS, self.unclaimed)
+
+
+class Line:
+    """One client's part in the line of the queue `name`, whose keys have the prefixes `items` and `claims`."""
+
+    def __init__(self, client: RecipeClient, name: bytes, items: bytes, claims: bytes) -> None:
+        self._client = client
+        self._now = client.waiting.now
+        self._prefix = name + b"/.idle/"
+        self._counts = [txn.range(items, limit=0), txn.range(claims, limit=0)]
+        self._lease: AnyLease | None = None
+        self._place: _Place | None = None
+        self._last_key, self._joined_at = b"", 0.0  # of the latest join, even if its outcome is unknown
+        self._watch_until = -inf
+        self._stuck_checks = 0
+        self._is_alone = self._has_timed_out = False
+        self.rivals = 0
+        """About how many clients were woken together with this one."""
+
+    @property
+    def may_watch(self) -> bool:
+        """Whether the client should watch the queue instead of calling `wait`."""
+        return self._now() < self._watch_until
+
+    @property
+    def key(self) -> bytes | None:
+        """The client's place, which the transaction that claims an item must delete."""
+        return None if (place := self._place) is None else place.key
+
+    def on_claimed(self, deleted: bytes | None) -> None:
+        """Take note of a claim, which deleted this `key`. Another thread may have joined again since."""
+        if deleted is not None and deleted == self.key:
+            self._place, self._watch_until = None, -inf
+        if self._is_alone:  # the only worker of a busy queue should not pay a write per item for its place
+            self._watch_until = self._now() + WATCH_SECONDS
+
+    def on_timeout(self) -> None:
+        """Keep the place only for a caller that waits in a loop, who would otherwise pay two writes per round."""
+        if not self._has_timed_out:
+            self._has_timed_out = True
+            self.leave()
+
+    def leave(self) -> None:
+        """Give up the place in the background, so that this neither blocks nor fails."""
+        lease, self._lease, self._place, self._is_alone = self._lease, None, None, False
+        if lease is not None and not lease.lost:
+            self._watch_until = -inf
+            lease.kept.unwanted = True
+            clean_up(lease, delete_key(self._last_key))
+
+    async def wait(self, revision: int, deadline: Deadline) -> bool:
+        """Join the line or sleep in it for a few seconds at most, and return whether to look at the queue now.
+
+        `revision` is the latest that the caller has seen. It orders the line without relying on clocks.
+        """
+        try:
+            before = self._place
+            if before is None or self._lease is None or self._lease.lost:
+                place = await self._join(revision)
+            elif before.has_turn:
+                place = await self._read(before.key)
+            else:
+                return await self._sleep(before, deadline)
+            return await self._take_turn(place)
+        except LeaseNotFound:  # it was revoked since its last renewal
+            self.leave()
+            return False
+        except InvalidRequest:  # the store is full, or the credentials do not cover the line
+            self.leave()
+            self._watch_until = self._now() + NO_PLACE_SECONDS
+            return True
+
+    async def _join(self, revision: int) -> _Place | None:
+        lease = self._lease
+        if lease is None or lease.lost:
+            lease = await self._client.lease(PLACE_TTL)
+            finalize(lease, setattr, lease.kept, "unwanted", True)
+        key = b"%s%016x-%x" % (self._prefix, revision, lease.id)
+        self._last_key, self._joined_at, self._lease, self._stuck_checks = key, self._now(), lease, 0
+        return await self._read(key, txn.put(key, b"", lease=lease))
+
+    async def _read(self, key: bytes, *writes: txn.Operation) -> _Place | None:
+        """Read the place, after these writes. Return None if it has been deleted."""
+        up_to_own = txn.range(txn.between(self._prefix, key + b"\0"), limit=LOOKOUTS + 1, descending=True)
+        result = await self._client.txn([], [*writes, up_to_own, txn.range(self._prefix, limit=0), *self._counts])
+        *_, nearest, everyone, items, claims = result.results
+        place, unclaimed = None, items.total - claims.total
+        if nearest and nearest[0].key == key:
+            ahead, behind = nearest.total - 1, everyone.total - nearest.total
+            place = _Place(key, result.revision, ahead, behind, nearest[-1].key, unclaimed)
+        self._place, self._is_alone = place, place is not None and everyone.total == 1
+        self.rivals = unclaimed if place is None else 0
+        return place
+
+    async def _take_turn(self, place: _Place | None) -> bool:
+        """Return whether to look at the queue. If so, wake others for a backlog."""
+        if place is None:
+            return True
+        if place.ahead < LOOKOUTS:
+            self._watch_until = self._now() + WATCH_SECONDS
+        if place.has_turn and place.behind and place.unclaimed > LOOKOUTS:
+            # Only for half, because the next client in line does the same before those have claimed their items.
+            await self._wake(place.key + b"\0", prefix_end(self._prefix), place.unclaimed // 2)
+        return place.has_turn
+
+    async def _sleep(self, before: _Place, deadline: Deadline) -> bool:
+        keys = txn.between(before.watched_from, before.key + b"\0")
+        watch = await self._client.watch(keys, since=before.revision, keys_only=True, puts=False)
+        try:
+            with suppress(Compacted):
+                await watch.next(min(self._check_seconds(before), deadline.remaining))
+        finally:
+            await watch.close()
+        place = await self._read(before.key)
+        if place is not None and place.unclaimed > 0 and deadline.expired:
+            return True  # `take` must not return None while an item is unclaimed
+        if place is None or place.unclaimed <= 0 or place.ahead < before.ahead:
+            self._stuck_checks = 0
+        else:
+            self._stuck_checks += 1
+            if before.unclaimed > 0:
+                # Those in front may only be slow, and waking many would slow them further. So begin with a few.
+                count = min(LOOKOUTS * 4 ** (self._stuck_checks - 1), place.ahead)
+                await self._wake(self._prefix, place.key, count)
+                place = await self._read(place.key)
+        return await self._take_turn(place)
+
+    def _check_seconds(self, place: _Place) -> float:
+        """Return the time until the next check.
+
+        Most checks come from the front of the line, so that their total grows slowly with its length, and from
+        newcomers, who are the likeliest to be alive: after a restart of all workers, every other place is dead.
+        """
+        if self._stuck_checks:
+            return STUCK_SECONDS
+        seconds = min(place.ahead * MIN_CHECK_SECONDS / LOOKOUTS, self._now() - self._joined_at)
+        return min(max(MIN_CHECK_SECONDS, seconds), MAX_CHECK_SECONDS) * random.uniform(0.5, 1.5)
+
+    async def _wake(self, start: bytes, end: bytes | None, count: int) -> None:
+        """Delete the first `count` places of a range."""
+        if places := await self._client.range(txn.between(start, end), limit=count, keys_only=True):
+            await self._client.txn([], [txn.delete(txn.between(start, places[-1].key + b"\0"))])
