@@ -43,11 +43,13 @@ if TYPE_CHECKING:
     from zraft.client.leases import LeaseId, LeaseState
     from zraft.client.requests import Data, SavedSnapshot
     from zraft.client.sync import Client, Lease, Transaction, Watch
+    from zraft.client.usage import ApplicationUsage, PrefixQuota, PrefixUsage, Usage
     from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
     from zraft.client.writes import Fence
     from zraft.local.embedded import EmbeddedNode, start_node
 
 __all__ = [
+    "ApplicationUsage",
     "AsyncClient",
     "AsyncLease",
     "AsyncTransaction",
@@ -75,12 +77,15 @@ __all__ = [
     "LockLost",
     "OutcomeUnknown",
     "PermissionDenied",
+    "PrefixQuota",
+    "PrefixUsage",
     "QuotaExceeded",
     "RevisionCompacted",
     "SavedSnapshot",
     "Transaction",
     "Unavailable",
     "Unsupported",
+    "Usage",
     "Watch",
     "ZraftError",
     "__version__",
@@ -95,6 +100,7 @@ __all__ = [
 
 # Imported on first use, so that packages such as `zraft.raft` can be imported without loading ZeroMQ.
 _LAZY = {
+    "ApplicationUsage": "zraft.client.usage",
     "AsyncClient": "zraft.client.aio",
     "AsyncLease": "zraft.client.aio",
     "AsyncTransaction": "zraft.client.aio",
@@ -111,8 +117,11 @@ _LAZY = {
     "Lease": "zraft.client.sync",
     "LeaseId": "zraft.client.leases",
     "LeaseState": "zraft.client.leases",
+    "PrefixQuota": "zraft.client.usage",
+    "PrefixUsage": "zraft.client.usage",
     "SavedSnapshot": "zraft.client.requests",
     "Transaction": "zraft.client.sync",
+    "Usage": "zraft.client.usage",
     "Watch": "zraft.client.sync",
     "start_node": "zraft.local.embedded",
 }

@@ -107,7 +107,10 @@ class LeaseExists(InvalidRequest):
 
 
 class QuotaExceeded(InvalidRequest):
-    """The write would grow the store beyond its quota, and was not applied. It can succeed once keys are deleted."""
+    """The write exceeds a quota, and was not applied. It can succeed once keys are deleted or leases have ended.
+
+    The message says which: that of the store, that of a prefix, or an application's share of the leases.
+    """
 
 
 class PermissionDenied(InvalidRequest):

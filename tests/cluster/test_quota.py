@@ -64,7 +64,7 @@ def test_a_full_store_reports_it_and_its_queue_drains(make_cluster, tmp_path):
             assert queue.take(20).give_back(delay=1)
             item = queue.take(20)
             lease = client.grant_lease(600).id
-            client.set_many({f"other/claims/{number}": bytes(4000) for number in range(600)}, lease=lease)
+            client.set_many({f"other/{number}/{lease:x}": bytes(4000) for number in range(600)}, lease=lease)
             assert item.give_back(delay=600), "with half of the reserve in use, the delay is dropped"
             assert queue.take(20).give_back()
             client.revoke_lease(lease)

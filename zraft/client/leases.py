@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from enum import Enum
+from itertools import repeat
 from math import inf
 from typing import Any, NamedTuple
 
@@ -13,7 +14,7 @@ from zraft.client.durations import Duration, to_seconds
 from zraft.client.requests import Request, command, query, watch
 from zraft.client.values import Change, ChangeBatch, KeyValue, key_value
 from zraft.errors import InvalidRequest, PermissionDenied, ZraftError
-from zraft.protocol.codec import Op, Query
+from zraft.protocol.codec import Op, Query, ResultCode
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, MAX_TTL_MS, MIN_TTL_MS
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.txn_schema import Read
@@ -33,7 +34,15 @@ REVOKE_SECONDS = 1.0
 PAGE_LEASES = 1000
 
 
-class LeaseState(NamedTuple):
+class _LeaseFields(NamedTuple):
+    id: int
+    ttl: float
+    left: float
+    revision: int
+    keys: list[bytes] | None = None
+
+
+class LeaseState(_LeaseFields):
     """The state of a lease in the cluster.
 
     Attributes:
@@ -42,13 +51,16 @@ class LeaseState(NamedTuple):
         left: The seconds until it expires.
         revision: The store's revision at the time of the response.
         keys: The keys attached to the lease, or None if they were not requested.
+        owner: From `show_lease` and `leases`: the name of the restricted client that granted the lease. It is "" if an
+            unrestricted one did, or if the caller may not know. It is not an element of the tuple.
     """
 
-    id: int
-    ttl: float
-    left: float
-    revision: int
-    keys: list[bytes] | None = None
+    owner: str = ""  # programs may unpack the five fields that were released
+
+
+def _owned_by(owner: str, state: LeaseState) -> LeaseState:
+    state.owner = owner
+    return state
 
 
 # ---- requests ----------------------------------------------------------------------------------------------------
@@ -88,20 +100,27 @@ def show(lease: int) -> Request:
     """Look up a lease; the response is a `LeaseState` with its keys."""
 
     def convert(result: tuple[Any, ...]) -> LeaseState:
-        _, ttl_ms, left_ms, keys, revision, *_ = result
-        return LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision, list(keys))
+        _, ttl_ms, left_ms, keys, revision, owner, *_ = (*result, "")  # nodes up to 0.3.0 send no owner
+        return _owned_by(owner, LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision, list(keys)))
 
     return query("show lease", convert, Query.LEASE, lease)
 
 
-def page_of_leases(after: int | None, limit: int = PAGE_LEASES) -> Request:
+def page_of_leases(after: int | None, limit: int = PAGE_LEASES, owner: str | None = None) -> Request:
     """List the leases with ids above `after`; the response is their states and whether more follow."""
 
     def convert(result: tuple[Any, ...]) -> tuple[list[LeaseState], bool]:
-        _, rows, more, revision, *_ = result
-        return [LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision) for lease, ttl_ms, left_ms in rows], more
+        _, rows, more, revision, owners, *_ = (*result, repeat(""))  # nodes up to 0.3.0 send no owners
+        states = (LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision) for lease, ttl_ms, left_ms in rows)
+        return list(map(_owned_by, owners, states)), more
 
-    return query("list leases", convert, Query.LEASES, after, limit)
+    return query("list leases", convert, Query.LEASES, after, limit, *([] if owner is None else [owner]))
+
+
+def revoke_if_live(lease: int) -> Request:
+    """Revoke a lease; the response is whether it still existed."""
+    request = command("revoke lease", Op.REVOKE, (lease,), lambda result: result[0] == ResultCode.OK)
+    return request._replace(accepted_code=ResultCode.LEASE_UNKNOWN)
 
 
 # ---- renewals ----------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from functools import update_wrapper
 from math import inf
 from typing import Any, NamedTuple, TypeVar
 
-from zraft.client import leases, requests, txn
+from zraft.client import leases, requests, txn, usage
 from zraft.client.durations import Duration
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.leases import LeaseId, LeaseState, lease_id
@@ -20,6 +20,7 @@ from zraft.client.pages import read_pages
 from zraft.client.requests import Data, Request, SavedSnapshot
 from zraft.client.survey import members_of
 from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult
+from zraft.client.usage import PrefixQuota, Usage
 from zraft.client.values import Entries, KeyValue
 from zraft.client.writes import Fence, commit, commit_each, read_or_commit
 from zraft.errors import InvalidRequest, LeaseNotFound, LockLost, Unavailable, Unsupported
@@ -487,10 +488,11 @@ class Operations:
         state: LeaseState = yield leases.show(lease_id(lease))
         return state
 
-    def leases(self, *, timeout: Duration | None = None) -> Steps[list[LeaseState]]:
-        """List all leases.
+    def leases(self, *, owner: str | None = None, timeout: Duration | None = None) -> Steps[list[LeaseState]]:
+        """List all leases. A restricted client sees only its own.
 
         Args:
+            owner: List only the leases that the restricted client of this name has granted.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -499,8 +501,59 @@ class Operations:
         found: list[LeaseState] = []
         more = True
         while more:
-            page, more = yield leases.page_of_leases(found[-1].id if found else None)
+            page, more = yield leases.page_of_leases(found[-1].id if found else None, owner=owner)
             found += page
+        return found
+
+    def revoke_leases(self, owner: str, *, limit: int | None = None, timeout: Duration | None = None) -> Steps[int]:
+        """Revoke the leases of one application, and delete their keys. This is not atomic.
+
+        Args:
+            owner: The name of its restricted credentials.
+            limit: The maximum number of leases to revoke.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The number of revoked leases.
+        """
+        if not isinstance(owner, str):  # None would select the leases of everybody
+            raise TypeError(f"revoke leases: owner must be a name, not {type(owner).__name__}")
+        revoked, after, more = 0, None, True
+        while more and revoked != limit:
+            count = leases.PAGE_LEASES if limit is None else min(leases.PAGE_LEASES, limit - revoked)
+            page, more = yield leases.page_of_leases(after, count, owner)
+            if page:
+                revoked += sum((yield [leases.revoke_if_live(state.id) for state in page]))
+                after = page[-1].id
+        return revoked
+
+    # ---- quotas --------------------------------------------------------------------------------------------------
+
+    def usage(self, prefix: Data = "", *, limit: int = 20, timeout: Duration | None = None) -> Steps[Usage]:
+        """Measure what counts against the quota, by prefix and by application. The leader scans the keys.
+
+        A restricted client sees only the keys that it may read, and its own leases.
+
+        Args:
+            prefix: Measure only the keys that begin with this.
+            limit: The maximum number of entries in `prefixes`, up to 1,000.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The totals, and their largest parts.
+        """
+        return (yield from usage.measure(prefix, limit))
+
+    def quotas(self, *, timeout: Duration | None = None) -> Steps[list[PrefixQuota]]:
+        """List the quotas of prefixes. A restricted client sees those of the prefixes that it may read.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The quotas with their usage, sorted by prefix.
+        """
+        found: list[PrefixQuota] = yield usage.list_quotas()
         return found
 
     # ---- the cluster ---------------------------------------------------------------------------------------------

@@ -11,7 +11,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from zraft.diagnosis.survivors import NO_CLUSTER_ID, describe_choice, survivors_of_lost_quorum
+from zraft.diagnosis.usage import describe_cause, describe_prefix, first_few
 from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_divergence, describe_error
+from zraft.protocol.levels import LEVEL_4
 
 CAUGHT_UP_MS = 2_000
 """A node has caught up once it gets what the leader has committed within this time."""
@@ -127,9 +129,36 @@ def quota_nearly_full(best: Report, cluster: ClusterView) -> Finding:
         return None
     consequence = ", so writes that grow it fail" if used >= quota else ""
     limiting = [report["node"] for report in cluster.responding if report.get("volume_quota_bytes") == quota]
+    cause, remedy = describe_cause(best)
     return (
-        f"the store uses {100 * used // quota}% of its quota ({used:,} of {quota:,} bytes){consequence}",
-        "delete keys, or " + (f"enlarge the volume of {', '.join(limiting)}" if limiting else "raise `quota_bytes`"),
+        f"the store uses {100 * used // quota}% of its quota ({used:,} of {quota:,} bytes){consequence}{cause}",
+        f"{remedy}, or " + (f"enlarge the volume of {', '.join(limiting)}" if limiting else "raise `quota_bytes`"),
+    )
+
+
+@check("cluster")
+def prefix_nearly_full(best: Report, _: ClusterView) -> Finding:
+    phrases = []
+    for each in best.get("prefix_quotas", ()):
+        used, quota = each["used_bytes"], each["quota_bytes"]
+        if 100 * used >= QUOTA_WARNING_PERCENT * quota:
+            share = f"{100 * used // quota}% of its quota ({used:,} of {quota:,} bytes)"
+            phrases.append(f"{describe_prefix(each['prefix'], best)} uses {share}")
+    return (first_few(phrases), "delete keys there, or run `zraft-cli quota set`") if phrases else None
+
+
+@check("cluster")
+def too_many_leases(best: Report, _: ClusterView) -> Finding:
+    """Below feature level 4, this warns before the limit applies."""
+    limit, owners = best.get("max_owned_leases"), best.get("lease_owners", {})
+    names = [name for name, count in owners.items() if limit and 100 * count >= QUOTA_WARNING_PERCENT * limit]
+    if not names:
+        return None
+    holders = first_few([f"{name} holds {owners[name]:,} leases" for name in names], ", ")
+    when = "" if best.get("feature_level", LEVEL_4) >= LEVEL_4 else " after `finalize-upgrade`"
+    return (
+        f"{holders}, and one application may hold {limit:,}{when}",
+        f"if they have leaked, run `zraft-cli lease revoke --owner {names[0]}`; otherwise let keys share leases",
     )
 
 

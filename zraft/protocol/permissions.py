@@ -97,6 +97,15 @@ def split_header(data: bytes, level: int = HIGHEST_LEVEL) -> tuple[Permissions |
     return permissions, data[end:]
 
 
+def outermost(prefixes: Iterable[bytes]) -> list[bytes]:
+    """Return the prefixes in order, without those that another one covers."""
+    kept: list[bytes] = []
+    for prefix in sorted(prefixes):
+        if not kept or not prefix.startswith(kept[-1]):
+            kept.append(prefix)
+    return kept
+
+
 def is_owner(name: object) -> bool:
     """Whether `name` is valid as the owner of a session or lease."""
     return type(name) is str and 0 < len(name) <= MAX_NAME_LENGTH

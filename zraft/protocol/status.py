@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, TypedDict
 
+from zraft.protocol.quotas import UsageStatus
+
 
 class LatencyHistogram(TypedDict):
     counts: list[int]  # per bucket of `bus.latencies.BOUNDS_MS`, then the overflow bucket; not cumulative
@@ -86,7 +88,7 @@ class ConsensusStatus(TypedDict, total=False):
     round_trips: dict[str, LatencyHistogram]  # by peer
 
 
-class ApplierStatus(TypedDict, total=False):
+class ApplierStatus(UsageStatus, total=False):
     last_applied: int
     revision: int
     state_hash: str
@@ -98,6 +100,7 @@ class ApplierStatus(TypedDict, total=False):
     locks: int
     store_bytes: int  # the usage that counts against the quota
     quota_bytes: int | None  # the cluster's quota; None if it is not enforced
+    quota_rejections: int  # of the writes that this node has responded to
     loading: bool  # a snapshot is being loaded
     taking_snapshot: int | None  # the index of the snapshot in progress
 
@@ -212,6 +215,7 @@ class NodeStatus(
     dropped: int  # only in responses to clients: the sum of `drop_counters`
     client_role: str | None  # only in responses to clients: the role of the requesting client
     old_keys: list[OldKeyUse]  # only in responses to clients with the role admin, because it names other applications
+    applications: dict[str, list[str]]  # only in responses to clients: the prefixes that restricted clients may write
     disk_busy: bool  # only for metrics: log_writer did not respond in time
 
 

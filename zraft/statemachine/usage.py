@@ -5,18 +5,17 @@ A restricted client learns only about the keys that it may read, and about its o
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator
 from heapq import heappush, heappushpop, nlargest
 
 from zraft.flow.costs import ROW_UNITS
 from zraft.protocol.codec import ResultCode, encode_result, prefix_end
-from zraft.protocol.permissions import Permissions
+from zraft.protocol.permissions import Permissions, outermost
 from zraft.protocol.quotas import UsageStatus, prefix_text
 from zraft.statemachine.leases import LEASE_BYTES
 from zraft.statemachine.pinned_view import PinnedView
 from zraft.statemachine.quota import max_owned_leases
-from zraft.statemachine.record import usage_of_all
+from zraft.statemachine.record import usage_of, usage_of_all
 from zraft.statemachine.store import Store
 from zraft.statemachine.work import Work
 
@@ -33,38 +32,35 @@ class _Groups:
     def __init__(self, prefix: bytes, limit: int) -> None:
         self._start, self._limit = len(prefix) + 1, limit  # a leading slash is not a segment of its own
         self._largest: list[tuple[int, int, bytes]] = []  # a heap of (bytes, keys, prefix)
-        self._current = 0, 0, b""
+        self._group, self._group_start = b"", (0, 0)  # the open group, and the totals before it
         self.keys = self.used_bytes = 0
 
     def add(self, keys: list[bytes], records: list[bytes]) -> int:
         """Add a chunk, and return its cost."""
+        count, used_bytes = self.keys, self.used_bytes
         self.keys += len(keys)
         self.used_bytes += usage_of_all(keys, records)
-        at, units = 0, len(keys)
-        while self._limit and at < len(keys):
-            slash = keys[at].find(b"/", self._start)
-            end = at + 1
-            if slash >= 0:
-                group = keys[at][: slash + 1]
-                end = bisect_left(keys, group[:-1] + b"0", at)  # "0" follows "/"
-                self._extend(group, end - at, usage_of_all(keys[at:end], records[at:end]))
-                units += 2 * ROW_UNITS
-            at, units = end, units + 1
-        return units
+        if not self._limit or not keys or (self._group and keys[-1].startswith(self._group)):
+            return len(keys)
+        for key, record in zip(keys, records, strict=True):
+            group = key[: key.find(b"/", self._start) + 1]  # empty without a slash
+            if group != self._group:
+                self._close(count, used_bytes)
+                self._group, self._group_start = group, (count, used_bytes)
+            count += 1
+            used_bytes += usage_of(key, record)
+        return ROW_UNITS * len(keys)
 
-    def _extend(self, group: bytes, keys: int, used_bytes: int) -> None:
-        if group != self._current[2]:
-            self._close()
-        self._current = self._current[0] + used_bytes, self._current[1] + keys, group
-
-    def _close(self) -> None:
-        if self._current[1]:
-            (heappush if len(self._largest) < self._limit else heappushpop)(self._largest, self._current)
-        self._current = 0, 0, b""
+    def _close(self, count: int, used_bytes: int) -> None:
+        """End the open group at these totals."""
+        if self._group:
+            count_before, bytes_before = self._group_start
+            push = heappush if len(self._largest) < self._limit else heappushpop
+            push(self._largest, (used_bytes - bytes_before, count - count_before, self._group))
 
     def rows(self) -> list[tuple[bytes, int, int]]:
         """Return (prefix, keys, bytes) of the largest groups, largest first."""
-        self._close()
+        self._close(self.keys, self.used_bytes)
         rows = [(group, keys, used_bytes) for used_bytes, keys, group in self._largest]
         return sorted(rows, key=lambda row: (-row[2], row[0]))
 
@@ -73,7 +69,7 @@ def measure_usage(store: Store, step: int, permissions: Permissions | None, pref
     """Execute a USAGE query: [OK, keys, bytes, groups, [[owner, leases, bytes], ...], revision]."""
     revision, groups, owners = store.revision, _Groups(prefix, limit), _owners(store, permissions)
     view = PinnedView(store, revision, prefix, prefix_end(prefix))
-    scanned = [prefix] if prefix or permissions is None else _outermost(permissions.read.prefixes)
+    scanned = [prefix] if prefix or permissions is None else outermost(permissions.read.prefixes)
 
     def scan() -> Work[None]:
         for start in scanned:
@@ -82,14 +78,6 @@ def measure_usage(store: Store, step: int, permissions: Permissions | None, pref
 
     yield from view.run(scan(), step)
     return encode_result(ResultCode.OK, groups.keys, groups.used_bytes, groups.rows(), owners, revision)
-
-
-def _outermost(prefixes: tuple[bytes, ...]) -> list[bytes]:
-    kept: list[bytes] = []
-    for prefix in sorted(prefixes):
-        if not kept or not prefix.startswith(kept[-1]):
-            kept.append(prefix)
-    return kept
 
 
 def _owners(store: Store, permissions: Permissions | None) -> list[tuple[str, int, int]]:

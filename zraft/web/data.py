@@ -71,7 +71,9 @@ async def _write_if_unchanged(request: web.Request, key: bytes, revision: int, w
 async def get_leases(request: web.Request) -> web.Response:
     after = _integer(request.query, "cursor") if "cursor" in request.query else None
     (leases, more), stale = await _read(request, lambda reader: reader.leases(after))
-    rows = [{"id": str(lease.id), "ttl": lease.ttl, "left": lease.left} for lease in leases]
+    rows = [
+        {"id": str(lease.id), "ttl": lease.ttl, "left": lease.left, "owner": lease.owner or None} for lease in leases
+    ]
     return web.json_response({"rows": rows, "next": rows[-1]["id"] if more else None, "stale": stale})
 
 
@@ -89,6 +91,28 @@ async def get_locks(request: web.Request) -> web.Response:
     rows = [_lock(lock) for lock in locks[:PAGE_ROWS] if lock.total]  # it may have been released since it was listed
     cursor = _encode(locks[PAGE_ROWS].name + b"/") if len(locks) > PAGE_ROWS else None
     return web.json_response({"rows": rows, "next": cursor, "stale": stale})
+
+
+@routes.get("/api/usage")
+async def get_usage(request: web.Request) -> web.Response:
+    prefix, _ = _page_bounds(request)
+    client = request.app[CLIENT]
+    usage = await client.usage(prefix, limit=PAGE_ROWS)
+    quotas = [
+        each for each in await client.quotas() if each.prefix.startswith(prefix) or prefix.startswith(each.prefix)
+    ]
+    quotas.sort(key=lambda each: each.used_bytes / each.quota_bytes, reverse=True)
+    return web.json_response(
+        {
+            "keys": usage.keys,
+            "key_bytes": usage.key_bytes,
+            "lease_bytes": usage.lease_bytes,
+            "rows": [{**each._asdict(), "prefix": _encode(each.prefix)} for each in usage.prefixes],
+            "applications": [each._asdict() for each in usage.applications[:PAGE_ROWS]],
+            "quotas": [{**each._asdict(), "prefix": _encode(each.prefix)} for each in quotas[:PAGE_ROWS]],
+            "next": None,
+        }
+    )
 
 
 async def _read(request: web.Request, action: Callable[[DataReader], Awaitable[T]]) -> tuple[T, bool]:

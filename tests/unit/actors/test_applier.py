@@ -157,6 +157,13 @@ def test_status_describes_the_applied_state(scene):
     }
     fields |= {"leases": 0, "locks": 0, "loading": False, "taking_snapshot": None}
     fields |= {"store_bytes": 258, "quota_bytes": None}
+    fields |= {
+        "lease_bytes": 0,
+        "prefix_quotas": [],
+        "lease_owners": {},
+        "max_owned_leases": None,
+        "quota_rejections": 0,
+    }
     assert (to, response) == ("consensus", StatusResponse(3, fields))
 
 

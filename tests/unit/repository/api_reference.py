@@ -31,7 +31,7 @@ ALIASES = {
 WITHOUT_CONSTRUCTOR = {
     "Acquisition", "Attribute", "Change", "ChangeBatch", "Comparison", "Entries", "Fence", "Item", "Keys", "KeyValue",
     "Leaders", "Lease", "LeaseState", "Operation", "SavedSnapshot", "Transaction", "TxnResult", "Watch",
-    "EmbeddedNode",
+    "EmbeddedNode", "ApplicationUsage", "PrefixQuota", "PrefixUsage", "Usage",
 }  # fmt: skip
 """Classes that users receive but do not instantiate."""
 

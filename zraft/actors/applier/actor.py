@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from zraft.actors.applier.hash_samples import HashSamples
+from zraft.actors.applier.quota_log import QuotaLog
 from zraft.actors.applier.reads import PAUSE_MS, Reads
 from zraft.actors.applier.snapshot_loader import SnapshotLoader
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
@@ -85,6 +86,7 @@ class Applier(Actor):
         self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.responses)
+        self.quota_log = QuotaLog()
         self.outstanding = 0  # Recover and RestoreSnapshot requests
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
@@ -203,6 +205,8 @@ class Applier(Actor):
         self.responses += [(token, _OK, results[at - index]) for at, token in message.tokens if at >= index]
         if entries:
             self.term = Entry._make(entries[-1]).term
+        if machine.over_quota:
+            self.quota_log.take(machine.over_quota, bool(message.tokens), self.context.now_ms())
         self.taker.on_applied(machine, len(message.entries))
         self.unannounced_runs += 1
         if self.watches:
@@ -314,6 +318,8 @@ class Applier(Actor):
             "locks": machine.lock_count,
             "store_bytes": machine.store_bytes,
             "quota_bytes": machine.quota_bytes,
+            "quota_rejections": self.quota_log.rejections,
+            **machine.usage,
             "loading": self.loader.loading is not None,
             "taking_snapshot": None if taking is None else taking.index,
         }

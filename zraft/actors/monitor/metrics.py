@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from zraft.bus.latencies import BOUNDS_MS
 from zraft.diagnosis import CHECKS, diagnose_self
+from zraft.protocol.quotas import PrefixQuotaStatus, prefix_bytes
 from zraft.protocol.status import ActorStatus, LatencyHistogram, MemberStatus, NodeStatus, drop_counters
 from zraft.system.platforms import IS_UNIX
 
@@ -42,6 +43,13 @@ def if_known(value_of: Callable[[NodeStatus], int | None]) -> Sampler:
 
 def per_actor(value_of: Callable[[ActorStatus], float]) -> Sampler:
     return lambda status: [({"actor": name}, value_of(actor)) for name, actor in status["actors"].items()]
+
+
+def per_prefix(value_of: Callable[[PrefixQuotaStatus], int]) -> Sampler:
+    def label(quota: PrefixQuotaStatus) -> str:  # it must be valid UTF-8, and differ for different prefixes
+        return prefix_bytes(quota["prefix"]).replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+
+    return lambda status: [({"prefix": label(quota)}, value_of(quota)) for quota in status["prefix_quotas"]]
 
 
 def peers(status: NodeStatus) -> list[MemberStatus]:
@@ -148,6 +156,18 @@ METRICS = (
            single(lambda status: status["store_bytes"])),
     Metric("zraft_quota_bytes", "gauge", "The cluster's storage quota, or 0 if it is not enforced.",
            single(lambda status: status["quota_bytes"] or 0)),
+    Metric("zraft_quota_rejections_total", "counter", "Writes and grants that this node rejected for any quota.",
+           single(lambda status: status["quota_rejections"])),
+    Metric("zraft_prefix_bytes", "gauge", "Usage of each of the 32 fullest prefixes that have a quota.",
+           per_prefix(lambda quota: quota["used_bytes"])),
+    Metric("zraft_prefix_quota_bytes", "gauge", "The quota of each of these prefixes.",
+           per_prefix(lambda quota: quota["quota_bytes"])),
+    Metric("zraft_lease_bytes", "gauge", "The part of zraft_store_bytes that leases take, without their keys.",
+           single(lambda status: status["lease_bytes"])),
+    Metric("zraft_owned_leases", "gauge", "Leases of each of the 32 applications that hold the most.",
+           lambda status: [({"owner": owner}, count) for owner, count in status["lease_owners"].items()]),
+    Metric("zraft_max_owned_leases", "gauge", "How many leases one application may hold at feature level 4.",
+           if_known(lambda status: status["max_owned_leases"])),
     Metric("zraft_revision", "gauge", "The current revision of the store.", single(lambda status: status["revision"])),
     Metric("zraft_state_index", "gauge", "The log index of zraft_state_hash.", hash_samples(lambda index, _: index)),
     Metric("zraft_state_hash", "gauge", "48 bits of the state hash, equal on all nodes at the same zraft_state_index.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,7 +13,12 @@ from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.diagnosis import ClusterView, Report, diagnose, notices, why_not_stop
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
 from zraft.diagnosis.survivors import best_survivor, survivors_of_lost_quorum
-from zraft.errors import OutcomeUnknown, Unavailable
+from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
+from zraft.protocol.permissions import quoted
+from zraft.protocol.query_schema import MAX_USAGE_GROUPS
+
+if TYPE_CHECKING:
+    from zraft.client.sync import Client
 
 POLL_SECONDS = 0.1
 
@@ -79,6 +85,19 @@ def _check_stop(session: CliSession, node: str) -> None:
     click.get_current_context().exit(ExitStatus.FAILED if reason else ExitStatus.DONE)
 
 
+def _largest_users(client: Client, store_bytes: int) -> list[str]:
+    """Say who fills the store. That takes a scan of the keys, so it is not part of a node's status."""
+    try:
+        usage = client.usage(limit=MAX_USAGE_GROUPS)
+    except ZraftError:  # an older node, or a timeout: the problem is reported regardless
+        return []
+    largest = [
+        (f"the application {each.name}", each.key_bytes + each.lease_bytes) for each in usage.applications if each.name
+    ][:1]
+    largest += [(f"the prefix {quoted(each.prefix)}", each.key_bytes) for each in usage.prefixes[:1]]
+    return [f"{what} takes {100 * size // store_bytes}% of the used space" for what, size in largest]
+
+
 def _check_health(session: CliSession) -> None:
     with session.connect() as client:
         reports, committed = _survey(lambda: session.status_of(client), MAX_LAG_MS / 1000)
@@ -89,6 +108,8 @@ def _check_health(session: CliSession) -> None:
             outage = ""
         except (Unavailable, OutcomeUnknown) as error:
             outage = str(error)
+        is_full = not outage and any(problem.name == "quota_nearly_full" for problem in diagnose(reports))
+        notes = _largest_users(client, ClusterView(reports).best["store_bytes"]) if is_full else []
     if not session.endpoint:
         cluster = ClusterView(reports)
         reports = [report for report in reports if not cluster.is_former(report)]
@@ -97,16 +118,17 @@ def _check_health(session: CliSession) -> None:
     messages = [str(problem) for problem in problems if str(problem) != outage]
     well = [] if outage or messages else [f"all is well: {', '.join(report['node'] for report in reports)}"]
     survivors = survivors_of_lost_quorum(ClusterView(reports))
+    notes += notices(reports)
     result = {
         "serves": not outage,
         "healthy": bool(well),
         "troubles": messages,
         "problems": [problem._asdict() for problem in problems],
-        "notices": notices(reports),
+        "notices": notes,
         "leader": (leader_in(reports) or {}).get("node"),
         "best_survivor": best_survivor(survivors)["node"] if survivors else None,
     }
-    session.print(result, "\n".join(messages + well + [f"note: {text}" for text in notices(reports)]) or None)
+    session.print(result, "\n".join(messages + well + [f"note: {text}" for text in notes]) or None)
     if outage:
         raise Failure(f"the cluster is unavailable: {outage}", ExitStatus.UNAVAILABLE)
     click.get_current_context().exit(ExitStatus.FAILED if messages else ExitStatus.DONE)

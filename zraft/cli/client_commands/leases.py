@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 import click
 
 from zraft.cli.shared import output
-from zraft.cli.shared.program import TTL
+from zraft.cli.shared.program import TTL, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionGroup
 
 if TYPE_CHECKING:
     from zraft.client.leases import LeaseState
+
+REVOKED_AT_ONCE = 2000
 
 _lease_argument = click.argument("lease", metavar="ID", type=int)
 
@@ -48,13 +50,35 @@ def renew_command(session: CliSession, lease: int) -> None:
 
 
 @lease_group.command("revoke")
-@_lease_argument
+@click.argument("lease", metavar="[ID]", type=int, required=False)
+@click.option("--owner", metavar="NAME", help="Revoke all leases of this application instead.")
 @click.pass_obj
-def revoke_command(session: CliSession, lease: int) -> None:
-    """Revoke a lease and delete its keys."""
+def revoke_command(session: CliSession, lease: int | None, owner: str | None) -> None:
+    """Revoke a lease and delete its keys.
+
+    With --owner, the application loses its locks, queue claims and keys with a TTL. Stop it first, or it may grant new
+    leases. Exits with status 1 if it has none.
+    """
+    if (lease is None) == (owner is None):
+        raise click.UsageError("specify either an ID or --owner")
+    if owner is not None:
+        _revoke_all(session, owner)
+        return
+    assert lease is not None
     with session.connect() as client:
         revision = client.revoke_lease(lease)
     session.print({"id": lease, "revision": revision}, f"ended, and its keys were deleted by revision {revision}")
+
+
+def _revoke_all(session: CliSession, owner: str) -> None:
+    total, count = 0, REVOKED_AT_ONCE
+    with session.connect() as client:
+        while count == REVOKED_AT_ONCE:  # in parts, each with its own timeout
+            count = client.revoke_leases(owner, limit=REVOKED_AT_ONCE)
+            total += count
+    if not total:
+        raise Failure(f"{owner} owns no leases: `zraft-cli usage` lists the owners", ExitStatus.FAILED)
+    session.print({"owner": owner, "revoked": total}, f"revoked {total:,} {'lease' if total == 1 else 'leases'}")
 
 
 @lease_group.command("show")
@@ -64,20 +88,26 @@ def show_command(session: CliSession, lease: int) -> None:
     """Print a lease's remaining time and its keys."""
     with session.connect() as client:
         state = client.show_lease(lease)
-    session.print(_as_json(state), f"ends in {state.left:.1f} s unless it is renewed (for {state.ttl:g} s)")
+    text = f"ends in {state.left:.1f} s unless it is renewed (for {state.ttl:g} s)"
+    session.print(_with_owner(state), f"{text}; owned by {state.owner}" if state.owner else text)
     if not session.as_json:
         for key in state.keys or ():
             output.print_bytes(key)
 
 
 @lease_group.command("list")
+@click.option("--owner", metavar="NAME", help="List only the leases of this application.")
 @click.pass_obj
-def list_command(session: CliSession) -> None:
-    """List all leases with their TTL and remaining time."""
+def list_command(session: CliSession, owner: str | None) -> None:
+    """List all leases with their TTL, remaining time and owner. Only restricted credentials own leases."""
     with session.connect() as client:
-        states = client.leases()
-    rows = [(str(state.id), f"{state.ttl:g}", f"{state.left:.1f}") for state in states]
-    session.print_table([_as_json(state) for state in states], ("ID", "TTL", "LEFT"), rows)
+        states = client.leases(owner=owner)
+    rows = [(str(state.id), f"{state.ttl:g}", f"{state.left:.1f}", output.shown(state.owner)) for state in states]
+    session.print_table([_with_owner(state) for state in states], ("ID", "TTL", "LEFT", "OWNER"), rows)
+
+
+def _with_owner(state: LeaseState) -> dict[str, object]:
+    return {**_as_json(state), "owner": state.owner or None}
 
 
 def _as_json(state: LeaseState) -> dict[str, object]:

@@ -92,7 +92,7 @@ def finalize_upgrade_command(session: CliSession) -> None:
             reports = client.status(all_members=True)
             _require_finalized(reports, level)
             for problem in diagnose(reports):
-                if problem.name in ("quota_nearly_full", "volume_too_small"):
+                if problem.name in ("quota_nearly_full", "too_many_leases", "volume_too_small"):
                     output.echo(f"warning: {problem}", err=True)
     session.print({"feature_level": level}, f"the cluster is at feature level {level}")
 

@@ -7,6 +7,6 @@ export function linkTo(tab, prefix = "") {
 
 /** Return the tab and the escaped prefix of the current address. */
 export function currentRoute() {
-  const [, tab = "keys", query] = location.hash.match(/^#\/data\/(keys|leases|locks)(\?.*)?$/) ?? [];
+  const [, tab = "keys", query] = location.hash.match(/^#\/data\/(keys|leases|locks|usage)(\?.*)?$/) ?? [];
   return { tab, prefix: new URLSearchParams(query).get("prefix") ?? "" };
 }

@@ -14,10 +14,10 @@ const ICONS = {
   lock: "M3 7h10v7h-10zM5 7v-2a3 3 0 0 1 6 0v2",
 };
 
-const icon = (name) =>
+export const icon = (name) =>
   h(`svg.icon-${name}`, { viewBox: "0 0 16 16", "aria-hidden": true }, h("path", { d: ICONS[name] }));
-const nameOf = (key) => h("bdi.mono", { dir: "ltr" }, label(key));
-const table = (headings, ...bodies) => h("table.table", h("thead", h("tr", headings)), bodies);
+export const nameOf = (key) => h("bdi.mono", { dir: "ltr" }, label(key));
+export const table = (headings, ...bodies) => h("table.table", h("thead", h("tr", headings)), bodies);
 const leaseButton = (id, open) => h("button.data-link.mono", { onclick: () => showLease(id, open) }, id);
 
 /** Format a number of keys: "1 key", "2 keys". */
@@ -57,16 +57,23 @@ export function keyTable(rows, open, prefix) {
   );
 }
 
-/** Render leases with their remaining time. */
+/** Render leases with their owner and remaining time. */
 export function leaseTable(rows, open) {
-  const cells = ({ id, ttl, left }) => [
+  const cells = ({ id, ttl, left, owner }) => [
     h("td", leaseButton(id, open)),
+    h("td.optional", h("bdi", owner ?? "–")),
     h("td.optional", h("progress", { max: ttl, value: left, "aria-label": "Remaining time" })),
     h("td.number", seconds(left)),
     h("td.number", seconds(ttl)),
   ];
   return table(
-    [h("th", "Lease"), h("th.optional", "Remaining"), h("th.number", "Expires in"), h("th.number", "TTL")],
+    [
+      h("th", "Lease"),
+      h("th.optional", "Owner"),
+      h("th.optional", "Remaining"),
+      h("th.number", "Expires in"),
+      h("th.number", "TTL"),
+    ],
     h("tbody", rows.map((row) => h("tr", { key: row.id }, cells(row)))),
   );
 }

@@ -6,6 +6,7 @@ import { encode, unescaped } from "./bytes.js";
 import { createKey, editKey, isReadOnly } from "./editor.js";
 import { currentRoute, linkTo } from "./route.js";
 import { breadcrumbs, keyCount, keyTable, leaseTable, lockTable } from "./tables.js";
+import { usageTables } from "./usage.js";
 
 const POLL_MS = 2000;
 const TABS = {
@@ -21,6 +22,12 @@ const TABS = {
     table: lockTable,
     example: "zraft-cli lock backup -- sleep 60",
     note: "Includes elections. A semaphore's limit is not stored, so its other holders appear as waiters.",
+  },
+  usage: {
+    title: "Usage",
+    render: usageTables,
+    note: "What counts against the quota. Restricted credentials show only their own share.",
+    pauseMs: 30_000, // the leader scans every key
   },
 };
 
@@ -74,6 +81,7 @@ class DataBrowser {
   }
 
   async load(query) {
+    if (query === this.rendered && performance.now() < this.pausedUntil) return;
     try {
       const prefix = unescaped(query.prefix);
       const page = await get(`/api/${query.tab}`, { prefix: encode(prefix), cursor: query.cursors.at(-1) });
@@ -84,19 +92,21 @@ class DataBrowser {
   }
 
   render(query, prefix, page) {
-    const { title, table, note } = TABS[query.tab];
+    const { title, table, render, note, pauseMs = 0 } = TABS[query.tab];
     const hadFocus = this.list.contains(document.activeElement);
     const stale = "Stale: no quorum responded. This is one node's copy, which may lack recent writes.";
     const heading = note
       ? [h("h2", title), h("span.muted", note)]
       : [h("div.grow", breadcrumbs(prefix)), h("span.muted", keyCount(page.total))];
-    const content = page.rows.length ? table(page.rows, (key) => editKey(key, this.refresh), prefix) : empty(query);
+    const open = (key) => editKey(key, this.refresh);
+    const content = render?.(page) ?? (page.rows.length ? table(page.rows, open, prefix) : empty(query));
     patch(this.notice, page.stale && h("p.notice.warn", stale));
     patch(this.list, h("header", heading, this.pager(query, page.next)), content);
     // The focused row disappears when a folder is opened or a key is deleted.
     if (hadFocus && !this.list.contains(document.activeElement)) this.list.focus({ preventScroll: true });
     if (query !== this.rendered) scrollTo(0, 0);
     this.rendered = query;
+    this.pausedUntil = performance.now() + pauseMs;
   }
 
   renderError(error) {

@@ -1,0 +1,37 @@
+"""Phrases for the checks of the quotas, which say whose data is the cause."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from zraft.diagnosis.view import Report
+from zraft.protocol.permissions import quoted
+from zraft.protocol.quotas import prefix_bytes
+
+MAX_NAMED = 3
+
+
+def describe_prefix(prefix: str, report: Report) -> str:
+    """Name a prefix, and the applications that may write under it."""
+    writers = [
+        name
+        for name, own in report.get("applications", {}).items()
+        if any(each.startswith(prefix) or prefix.startswith(each) for each in own)
+    ]
+    return f"the prefix {quoted(prefix_bytes(prefix))}" + (f" of {first_few(writers, ', ')}" if writers else "")
+
+
+def describe_cause(report: Report) -> tuple[str, str]:
+    """Return a phrase about what fills the store, and how to make room."""
+    if 2 * report.get("lease_bytes", 0) <= report["store_bytes"]:
+        return "", "delete keys (`zraft-cli usage` shows the largest prefixes)"
+    cause = f"; most of it is {report['leases']:,} leases"
+    owner, leases = max(report["lease_owners"].items(), key=lambda item: item[1], default=("", 0))
+    if 4 * leases < report["leases"]:  # most are spread widely, or belong to unrestricted clients
+        return cause, "revoke unused leases (see `zraft-cli lease list`)"
+    return f"{cause}, of which {owner} holds {leases:,}", f"run `zraft-cli lease revoke --owner {owner}`"
+
+
+def first_few(phrases: Sequence[str], separator: str = "; ") -> str:
+    more = [f"and {len(phrases) - MAX_NAMED} more"] if len(phrases) > MAX_NAMED else []
+    return separator.join([*phrases[:MAX_NAMED], *more])
