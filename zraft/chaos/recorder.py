@@ -51,9 +51,9 @@ class Recorder:
 
 
 def _as_result(op: str, response: object) -> Value | bool:
-    """Convert a response to the history format: None for a set, text for a get, and otherwise a boolean."""
+    """Convert a response to the history format: None for a set, text for a get or increment, or else a boolean."""
     if op == "set" or response is None:
         return None
     if isinstance(response, bytes):
         return response.decode()
-    return bool(response)
+    return str(response) if op == "increment" else bool(response)

@@ -2,13 +2,14 @@
 
     {"client":3,"op":"cas","key":"a","args":["1","2"],"result":true,"call":12.5,"ret":12.9,"outcome":"ok"}
 
-| op     | args            | result                                                        |
-| ------ | --------------- | ------------------------------------------------------------- |
-| get    |                 | the value; null: the key was absent                           |
-| set    | value           | ignored                                                       |
-| delete |                 | true: the key was there                                       |
-| cas    | expected, new   | true: swapped; an expected null means that the key is absent  |
-| append | suffix          | the new whole value; null: unknown. Absent counts as empty    |
+| op        | args            | result                                                        |
+| --------- | --------------- | ------------------------------------------------------------- |
+| get       |                 | the value; null: the key was absent                           |
+| set       | value           | ignored                                                       |
+| delete    |                 | true: the key was there                                       |
+| cas       | expected, new   | true: swapped; an expected null means that the key is absent  |
+| append    | suffix          | the new whole value; null: unknown. Absent counts as empty    |
+| increment | amount          | the new value, a decimal string. Absent counts as 0           |
 
 The outcome `ok` means that the operation took effect once between `call` and `ret` and returned `result`. With
 `unknown` it may have taken effect at any time after `call`, or never. With `fail` it definitely had no effect.
@@ -18,6 +19,7 @@ Other fields are ignored.
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -27,8 +29,17 @@ from zraft.errors import ZraftError
 
 Value = str | int | None
 
-ARGUMENTS = {"get": (), "set": ("value",), "delete": (), "cas": ("expected", "new"), "append": ("suffix",)}
+ARGUMENTS = {
+    "get": (),
+    "set": ("value",),
+    "delete": (),
+    "cas": ("expected", "new"),
+    "append": ("suffix",),
+    "increment": ("amount",),
+}
 OUTCOMES = ("ok", "unknown", "fail")
+DECIMAL = re.compile("0|-?[1-9][0-9]{0,18}")
+"""The values to which an increment applies."""
 
 
 class HistoryError(ZraftError):
@@ -139,6 +150,8 @@ def _arguments(op: str, args: object) -> tuple[Value, ...]:
     for name, argument in zip(expected, args, strict=True):
         if op == "append" and not isinstance(argument, str):
             raise ValueError(f"{name} of {op} must be a string, not {argument!r}")
+        if op == "increment" and type(argument) is not int:
+            raise ValueError(f"{name} of {op} must be an integer, not {argument!r}")
         if not _is_value(argument) or (argument is None and name != "expected"):
             raise ValueError(f"{name} of {op} must be a string or an integer, not {argument!r}")
     return tuple(args)
@@ -153,6 +166,9 @@ def _result(op: str, result: object) -> Any:
     elif op == "append":
         if result is not None and not isinstance(result, str):
             raise ValueError(f"result of append must be a string or null, not {result!r}")
+    elif op == "increment":
+        if not isinstance(result, str) or not DECIMAL.fullmatch(result):
+            raise ValueError(f"result of increment must be an integer in a string, not {result!r}")
     elif not _is_value(result):
         raise ValueError(f"result of {op} must be a string, an integer or null, not {result!r}")
     return result

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from zraft.chaos.checker.history import RecordedOperation, Value
+from zraft.chaos.checker.history import DECIMAL, RecordedOperation, Value
 
 ILLEGAL: Final[Any] = object()
 """Returned by `Move.step` if the operation could not have produced its result from the given value."""
@@ -29,11 +29,12 @@ class Move:
         wants_presence: The move is legal whenever the key exists.
         takes_anything: The move accepts any old value and includes it in the new one.
         appends: The move extends the value.
+        counts: The move is an increment without a result, so a chain of them can lead from any value to a wanted one.
     """
 
     __slots__ = (
-        "appends", "bit", "effect", "hides", "observes", "operation", "optional", "overwrites", "rejects", "step",
-        "takes_anything", "wants", "wants_presence",
+        "appends", "bit", "counts", "effect", "hides", "observes", "operation", "optional", "overwrites", "rejects",
+        "step", "takes_anything", "wants", "wants_presence",
     )  # fmt: skip
 
     def __init__(self, operation: RecordedOperation, step: Callable[[Value], Any], *effect: Value) -> None:
@@ -42,7 +43,7 @@ class Move:
         self.effect = (operation.op, *effect)
         self.bit = 0
         self.optional = operation.outcome == "unknown"
-        self.observes = self.overwrites = self.hides = self.appends = False
+        self.observes = self.overwrites = self.hides = self.appends = self.counts = False
         self.wants: tuple[Value, ...] = ()
         self.rejects: tuple[Value, ...] = ()
         self.wants_presence = self.takes_anything = False
@@ -65,25 +66,27 @@ class _Labels:
 
     def __init__(self, operations: Iterable[RecordedOperation]) -> None:
         self._observed: set[Value] = set()
-        self._has_appends = False
+        self._has_appends = self._has_increments = False
         for operation in operations:
             if operation.op == "cas":
                 self._observed.add(operation.args[0])
             elif operation.op == "append":
                 self._has_appends = True
+            elif operation.op == "increment":
+                self._has_increments = True
             if operation.op in ("get", "append") and operation.outcome == "ok":
                 self._observed.add(operation.result)
         self._labels: dict[Value, Value] = {}
 
     def label(self, value: Value) -> Value:
-        """Return `value` if some operation can observe it, directly or after appends, and `UNOBSERVED` otherwise."""
+        """Return `value` if some operation can observe it, now or after other moves, or else `UNOBSERVED`."""
         label = self._labels.get(value)
         if label is None and value is not None:
             label = self._labels[value] = value if self._is_observed(value) else UNOBSERVED
         return label
 
     def _is_observed(self, value: Value) -> bool:
-        if value in self._observed:
+        if value in self._observed or self._has_increments:
             return True
         return (
             self._has_appends
@@ -155,10 +158,30 @@ def _append(operation: RecordedOperation, label: _Label) -> Move:
     return move
 
 
+def _increment(operation: RecordedOperation, _: _Label) -> Move:
+    amount = int(operation.args[0] or 0)
+    total = operation.result if operation.outcome == "ok" else None
+
+    def step(value: Value) -> Any:
+        if value is not None and not (isinstance(value, str) and DECIMAL.fullmatch(value)):
+            return ILLEGAL
+        new = str(int(value or 0) + amount)
+        return new if total in (None, new) else ILLEGAL
+
+    move = Move(operation, step, amount)
+    if total is None:
+        move.counts = True
+    else:
+        before = str(int(total) - amount)
+        move.wants = (before, None) if before == "0" else (before,)
+    return move
+
+
 _MAKERS: dict[str, Callable[[RecordedOperation, _Label], Move]] = {
     "get": _get,
     "set": _set,
     "delete": _delete,
     "cas": _cas,
     "append": _append,
+    "increment": _increment,
 }

@@ -110,7 +110,7 @@ class Wanted:
         for move in moves:
             self._values.update(move.wants)
             self._unwanted.update(move.rejects)
-            self._anything |= move.takes_anything and not move.optional
+            self._anything |= move.counts or (move.takes_anything and not move.optional)
             self._presence |= move.wants_presence
             self._appends |= move.appends
 

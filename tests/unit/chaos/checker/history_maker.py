@@ -26,7 +26,7 @@ def make_history(
         new = f"v{number if values == 0 else draw.randrange(values)}"
         kind = draw.choice(kinds)
         old = draw.choice([None, f"v{draw.randrange(values or number + 1)}"])
-        args = {"set": (new,), "cas": (old, new), "append": (new,)}.get(kind, ())
+        args = {"set": (new,), "cas": (old, new), "append": (new,), "increment": (1,)}.get(kind, ())
         planned.append((effect, client, kind, f"k{draw.randrange(keys)}", args, call, call + took, lost))
         free_at[max([client, *free_at]) + 1 if lost else client] = call + took
     state = {}
@@ -52,5 +52,8 @@ def execute(kind, args, value):
         return value is not None, None
     if kind == "cas":
         return value == args[0], args[1] if value == args[0] else value
+    if kind == "increment":
+        total = str(int(value or 0) + args[0])
+        return total, total
     whole = f"{value or ''}{args[0]}"
     return whole, whole

@@ -79,6 +79,8 @@ def test_empty_args_may_be_omitted():
         (changed(args=["1", None]), "new of cas ... string ... integer ... None"),
         (changed(args=[True, "2"]), "expected of cas ... string ... integer"),
         (changed(args=["1", 2.5]), "new of cas must be"),
+        (changed(op="increment", args=["1"], result="1"), "amount of increment ... integer ... '1'"),
+        (changed(op="increment", args=[1], result=1), "result of increment ... string ... 1"),
         (changed(op="append", args=[5]), "suffix of append ... string ... 5"),
         (changed(op="set", args=[None]), "value of set must be"),
         (changed(op="get", args=["x"]), "args of get ... 0"),

@@ -62,6 +62,12 @@ YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
         (NO, [ok(0, 9, "cas", None, "a", result=True), ok(0, 9, "cas", None, "b", result=True)]),
         (NO, [ok(0, 1, "cas", None, "a", result=False)]),
         (YES, [ok(0, 9, "cas", None, "a", result=False), ok(1, 2, "set", "x")]),
+        (YES, [ok(0, 9, "increment", 1, result="3"), ok(0, 9, "increment", 2, result="2")]),
+        (NO, [ok(0, 9, "increment", 1, result="1"), ok(0, 9, "increment", 1, result="1")]),
+        (NO, [ok(0, 1, "increment", 1, result="1"), ok(2, 3, "get", result="2")]),
+        (NO, [ok(0, 1, "set", "x"), ok(2, 3, "increment", 1, result="1")]),
+        (YES, [unknown(0, "set", "5"), *[unknown(0, "increment", n) for n in (1, 2)], ok(1, 2, "get", result="8")]),
+        (NO, [unknown(0, "increment", 1), ok(1, 2, "increment", 1, result="3")]),
         (YES, [ok(0, 9, "append", "b", result="ab"), ok(0, 9, "append", "a", result="a")]),
         (NO, [ok(0, 1, "append", "b", result="b"), ok(2, 3, "append", "a", result="a")]),
         (YES, [ok(0, 9, "append", "b"), ok(0, 9, "append", "a"), ok(10, 11, "get", result="ba")]),
@@ -239,6 +245,7 @@ def test_batch_sizes_do_not_affect_the_verdict(width, batch_steps, monkeypatch):
             {"clients": 16, "operations": 3000, "keys": 8, "kinds": ("get", "set", "delete", "cas")}, id="all"
         ),
         pytest.param({"clients": 10, "operations": 1500, "keys": 1, "kinds": ("get", "append")}, id="appends"),
+        pytest.param({"clients": 10, "operations": 1500, "keys": 1, "kinds": ("get", "increment")}, id="increments"),
     ],
 )
 def test_long_histories_with_unique_values_are_checked_in_time(shape):
