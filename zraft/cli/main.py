@@ -27,6 +27,7 @@ COMMANDS = {
     "get": "key_values:get_command",
     "health": "health:health_command",
     "import": "bulk:import_command",
+    "increment": "key_values:increment_command",
     "inspect": "inspection:inspect_command",
     "keys": "auth:keys_alias",
     "leader": "status:leader_group",

@@ -80,6 +80,11 @@ class FakeClient:
         self.data[key] = new
         return True
 
+    def increment(self, key, amount):
+        self._fail()
+        self.data[key] = b"%d" % (int(self.data.get(key, 0)) + amount)
+        return int(self.data[key])
+
     def range(self, prefix, *, limit=None, keys_only=False, revision=0):
         self._fail()
         found = [KeyValue(key, self.data[key], 5, 6, 2) for key in sorted(self.data) if key.startswith(prefix)]

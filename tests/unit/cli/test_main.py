@@ -42,6 +42,13 @@ def test_a_negative_result_exits_with_1_and_one_line(client, line, words):
     assert (client.data, client.transfers) == ({b"k": b"2"}, [])
 
 
+def test_increment_prints_the_new_value(client):
+    assert run("increment", "n").stdout == "1\n"
+    assert run("increment", "n", "--by", "-5", "-o", "json").stdout == '{"value": -4}\n'
+    assert [run("increment", "n", "--by", amount).exit_code for amount in ("1.5", str(2**63))] == [2, 2]
+    assert client.data == {b"n": b"-4"}
+
+
 def test_non_utf8_arguments_are_stored_unchanged(client):
     assert run("set", "k\udcff", "v\udcfe").exit_code == 0
     assert client.data == {b"k\xff": b"v\xfe"}
@@ -183,7 +190,13 @@ def test_leader_transfer_times_out(client):
 )
 def test_write_errors_map_to_exit_statuses(client, error, status, words):
     client.error = error
-    for command in (("set", "k", "v"), ("delete", "k"), ("cas", "k", "1", "2"), ("leader", "transfer")):
+    for command in (
+        ("set", "k", "v"),
+        ("delete", "k"),
+        ("cas", "k", "1", "2"),
+        ("increment", "k"),
+        ("leader", "transfer"),
+    ):
         assert outcome(run(*command)) == (status, "", words)
 
 
