@@ -1,7 +1,8 @@
 """Memory per key and restart time, by the number of keys. A key and its value have 272 bytes.
 
 Each store is filled once, and then restarted once per round: all three nodes are killed, and the time runs from their
-start until a linearizable read returns the last key. It includes an election, and the page cache is warm.
+start until a linearizable read returns the last key. It includes an election, and the page cache is warm. CPU
+time is the sum over the nodes until then.
 
 Memory is the leader's growth over an empty store. RSS includes etcd's memory-mapped database, which the kernel can
 reclaim; anonymous memory does not.
@@ -11,9 +12,11 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack
+from pathlib import Path
 
 import click
-from machine import resident_bytes
+from checkouts import against_option, baselines, cache_bytecode, others
+from machine import cpu_seconds, resident_bytes
 from peers import eventually
 from peers.etcd import Etcd
 from peers.zraft import Zraft
@@ -35,6 +38,7 @@ STORES = {"zraft": Zraft, "etcd": Etcd}
 SETTLE_SECONDS = 1.0
 COLUMNS = (
     Column("restart, s", "restart_seconds", decimals=2),
+    Column("CPU, s", "cpu_seconds", decimals=2),
     Column("RSS after fill, bytes/key", "filled_rss"),
     Column("of which anonymous", "filled_anonymous"),
     Column("RSS after restart, bytes/key", "restarted_rss"),
@@ -58,7 +62,8 @@ class Filled:
         store, began = self.store, time.monotonic()
         store.relaunch()
         eventually(f"{store.name} returns the last key", lambda: store.has(key_of(store.keys - 1)))
-        sample = {"restart_seconds": time.monotonic() - began, **self._filled, **self._memory("restarted")}
+        sample = {"restart_seconds": time.monotonic() - began, "cpu_seconds": cpu_seconds(store.pids())}
+        sample |= self._filled | self._memory("restarted")
         store.kill()
         return sample
 
@@ -71,12 +76,14 @@ class Filled:
 @rounds_option
 @list_option("--keys", click.IntRange(1), (100_000, 1_000_000))
 @subset_option("--stores", *STORES)
-def main(rounds: int, keys: list[int], stores: list[str]) -> None:
-    results = Results(("keys", "store"), COLUMNS)
+@against_option
+def main(rounds: int, keys: list[int], stores: list[str], against: Path | None) -> None:
+    cache_bytecode()
+    results = Results(("keys", "store"), COLUMNS, baselines(against))
     for count in keys:
         with ExitStack() as cleanup:
             subjects = []
-            for store in [STORES[name]() for name in stores]:
+            for store in [STORES[name]() for name in stores] + others(against):
                 cleanup.enter_context(running(store))
                 subjects.append(Filled(store, count))
             for subject in interleaved(subjects, rounds):

@@ -7,6 +7,7 @@ import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 QUIET_CORES = 0.25
 TICKS = os.sysconf("SC_CLK_TCK")
@@ -20,6 +21,22 @@ def cpu_seconds(pids: Iterable[int]) -> float:
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
             total += int(fields[11]) + int(fields[12])
     return total / TICKS
+
+
+class Activity(NamedTuple):
+    cpu_seconds: float
+    wakeups: float
+
+
+def thread_activity(pid: int) -> dict[str, Activity]:
+    """Return the totals of each thread, by name and id. Unlike `cpu_seconds`, they are not rounded to clock ticks."""
+    threads = {}
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):  # the thread has exited
+            status = dict(line.split(":", 1) for line in (task / "status").read_text().splitlines())
+            seconds = int((task / "schedstat").read_text().split()[0]) / 1e9
+            threads[f"{status['Name'].strip()} {task.name}"] = Activity(seconds, int(status["voluntary_ctxt_switches"]))
+    return threads
 
 
 def resident_bytes(pid: int) -> dict[str, int]:

@@ -20,6 +20,7 @@ class Zraft(Peer):
     name = "zraft"
     election_timeout_ms = (150, 300)
     heartbeat_ms = 50
+    cluster_class = Cluster
 
     def __init__(self) -> None:
         super().__init__()
@@ -27,7 +28,7 @@ class Zraft(Peer):
 
     def launch(self) -> None:
         timeouts = {"election_timeout_ms": list(self.election_timeout_ms), "heartbeat_ms": self.heartbeat_ms}
-        self.cluster = Cluster(3, self.directory, chaos=False, **timeouts)
+        self.cluster = self.cluster_class(3, self.directory, chaos=False, **timeouts)
         self._cleanup.callback(self.cluster.close)
         self.cluster.start()
 
