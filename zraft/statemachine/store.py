@@ -85,10 +85,12 @@ class Store(Contents):
         if self.bounds.cached:
             self.bounds.on_changed(list(changed))
         removed: Sequence[bytes] = ()
-        if writes.created_keys or writes.has_deleted:
+        if writes.has_deleted:
             changed = {key: record for key, record in changed.items() if record is not None}
             removed = [key for key, record in writes.records.items() if record is None and key in records]
             self._reorder([key for key in writes.created_keys if key in changed], removed)
+        elif writes.created_keys:
+            self._reorder(writes.created_keys, ())
         if writes.has_leased:
             self._move_between_leases(writes.records)
         for key in removed:
