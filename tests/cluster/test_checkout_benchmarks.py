@@ -1,0 +1,26 @@
+"""Smoke tests of the benchmarks that compare two checkouts. This checkout stands for both."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
+@pytest.mark.skipif(not (ROOT / ".venv").exists(), reason="the checkout has no .venv")
+@pytest.mark.parametrize(
+    ("script", "options", "row"),
+    [("idle.py", "--seconds 0.5 --threads", "| other |"), ("cli_get.py", "", "| bin/ | other |")],
+)
+def test_prints_a_row_for_the_other_checkout_and_removes_its_data(tmp_path, script, options, row):
+    arguments = ["--rounds", "1", "--stores", "zraft", "--against", ROOT, *options.split()]
+    environment = {**os.environ, "ZRAFT_BENCHMARKS_DIR": str(tmp_path), "TMPDIR": str(tmp_path)}
+    command = [sys.executable, ROOT / "benchmarks" / script, *arguments]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    assert row in done.stdout
+    assert list(tmp_path.iterdir()) == []
