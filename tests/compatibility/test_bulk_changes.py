@@ -50,3 +50,13 @@ def test_compaction_is_reported_by_a_node_that_has_no_fragments(releases):
             with pytest.raises(Compacted) as caught:
                 client.watch("k", since=revisions[0]).next(20)
     assert caught.value.since == revisions[-2]
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.3.0"])
+def test_a_busy_watch_polls_a_node_that_has_no_streams(releases, version):
+    with Cluster(releases[version], nodes=1) as cluster:
+        cluster.start()
+        with cluster.client(timeout=20) as client:
+            watch = client.watch("k")
+            for _ in range(10):
+                assert client.set("k", "") == watch.next(20).revision

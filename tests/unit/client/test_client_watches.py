@@ -1,6 +1,7 @@
 """Watches against a real state machine, which responds immediately instead of long-polling."""
 
 import asyncio
+import gc
 import pickle
 
 import pytest
@@ -8,8 +9,10 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts
+from zraft.client.core import streams
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchReader, select
+from zraft.local.cluster import eventually
 from zraft.protocol.kinds import RequestKind
 from zraft.txn import between, delete, put
 
@@ -220,3 +223,50 @@ async def test_two_readers_of_an_async_watch_do_not_get_the_same_change(node):
         change = Change(b"a", b"1", 2, 2, 1)
         respond(client, ChangeBatch([change], 2))
         assert await readers == [change, None]
+
+
+def test_a_watch_whose_buffer_was_full_continues_from_the_history(client, monkeypatch):
+    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    watch = client.watch("a")
+    revisions = [client.set("a", "")]
+    eventually("the buffer is full", lambda: watch._reader.subscription.has_ended, 10)
+    revisions += [client.set("a", "") for _ in range(3)]
+    assert [change.revision for change in take(watch, 4)] == revisions
+    assert watch.next(0) is None
+
+
+async def test_an_async_watch_whose_buffer_was_full_continues_from_the_history(node, monkeypatch):
+    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        watch = await client.watch("a")
+        revisions = [await client.set("a", "") for _ in range(4)]
+        assert watch._reader.subscription.has_ended
+        assert [(await watch.next(10)).revision for _ in range(4)] == revisions
+        assert await watch.next(0) is None
+
+
+@pytest.mark.parametrize("ending", ["closed", "dropped"])
+def test_a_watch_that_has_ended_leaves_no_stream(client, ending):
+    watch = client.watch("a")
+    assert watch.next_batch(10) is not None
+    if ending == "closed":
+        watch.close()
+    else:
+        del watch
+    eventually("the stream ends", lambda: not client._thread._core.streams._by_selection, 10)
+
+
+async def test_a_task_that_only_its_watch_refers_to_is_not_collected(node):
+    async def follow():
+        async for change in await client.watch("a", since=1):
+            seen.set_result(change.value)
+
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        seen = asyncio.get_running_loop().create_future()
+        asyncio.ensure_future(follow())
+        await client.set("b", "")
+        gc.collect()
+        await client.set("a", "1")
+        assert await asyncio.wait_for(seen, 10) == b"1"
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
