@@ -254,8 +254,8 @@ class _Queue(Generic[ClientT, ItemT]):
         """Release all items taken through this object, so that other workers get them immediately."""
         leases = list(self._leases)
         self._idle_leases.clear()
-        self._search.line.leave()
         await self._revoke(leases)
+        await self._search.line.leave()
 
     def _new_name(self, delay: float = 0.0) -> bytes:
         """Names sort by due time, so that a scan reaches delayed items last."""

@@ -17,9 +17,10 @@ from typing import NamedTuple
 from weakref import finalize
 
 from zraft.client import txn
-from zraft.client.adapters import AnyLease, clean_up
+from zraft.client.adapters import AnyLease, clean_up, revoke
+from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.requests import delete_key
-from zraft.errors import Compacted, InvalidRequest, LeaseNotFound
+from zraft.errors import Compacted, InvalidRequest, LeaseNotFound, ZraftError
 from zraft.protocol.codec import prefix_end
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.waiting import Deadline
@@ -92,19 +93,30 @@ class Line:
         if self._is_alone:  # the only worker of a busy queue should not pay a write per item for its place
             self._watch_until = self._now() + WATCH_SECONDS
 
-    def on_timeout(self) -> None:
-        """Keep the place only for a caller that waits in a loop, who would otherwise pay two writes per round."""
+    async def on_timeout(self) -> None:
+        """Keep the place only for a caller that waits in a loop, who would otherwise pay three writes per round."""
         if not self._has_timed_out:
             self._has_timed_out = True
-            self.leave()
+            await self.leave()
 
-    def leave(self) -> None:
-        """Give up the place in the background, so that this neither blocks nor fails."""
-        lease, self._lease, self._place, self._is_alone = self._lease, None, None, False
-        if lease is not None and not lease.lost:
-            self._watch_until = -inf
+    async def leave(self) -> None:
+        if (lease := self._forget()) is not None:
+            with suppress(ZraftError):  # it is no longer renewed, so it will expire
+                await revoke(lease, REVOKE_SECONDS)
+
+    def abandon(self) -> None:
+        """Leave in the background, which delays neither a cancellation nor the error of an outage."""
+        if (lease := self._forget()) is not None:
             lease.kept.unwanted = True
             clean_up(lease, delete_key(self._last_key))
+
+    def _forget(self) -> AnyLease | None:
+        """Forget the place, and return its lease if that is still ours."""
+        lease, self._lease, self._place, self._is_alone = self._lease, None, None, False
+        if lease is None or lease.lost:
+            return None
+        self._watch_until = -inf
+        return lease
 
     async def wait(self, revision: int, deadline: Deadline) -> bool:
         """Join the line or sleep in it for a few seconds at most, and return whether to look at the queue now.
@@ -121,10 +133,10 @@ class Line:
                 return await self._sleep(before, deadline)
             return await self._take_turn(place)
         except LeaseNotFound:  # it was revoked since its last renewal
-            self.leave()
+            self.abandon()
             return False
         except InvalidRequest:  # the store is full, or the credentials do not cover the line
-            self.leave()
+            await self.leave()
             self._watch_until = self._now() + NO_PLACE_SECONDS
             return True
 

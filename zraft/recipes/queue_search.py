@@ -90,7 +90,7 @@ class Search:
                             return item
                 if deadline.expired:
                     if not is_poll:
-                        self.line.on_timeout()
+                        await self.line.on_timeout()
                     return None
                 if await watching.wait(("watch", self.items), self._now() + deadline.remaining):
                     await self._wait(deadline, is_poll)
@@ -165,7 +165,7 @@ class Search:
                 else:  # catching up is cheaper than reading all claimed and delayed items again
                     await self._watch(view, CHECK_SECONDS)
         except BaseException:
-            self.line.leave()
+            self.line.abandon()
             raise
 
     async def _watch(self, view: _View, seconds: float) -> None:

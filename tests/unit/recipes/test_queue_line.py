@@ -160,13 +160,11 @@ async def test_canceled_workers_leave_the_line(node):
 async def test_no_place_remains_after_a_single_timeout_or_close(node):
     fleet = Fleet(node)
     assert await fleet.queue.take(1) is None
-    await asyncio.sleep(0.1)
     assert await fleet.places() == 0
     assert await fleet.queue.take(1) is None
     assert await fleet.places() == 1
     await fleet.queue.close()
-    await asyncio.sleep(0.1)
-    assert await node.client.range("") == []
+    assert await node.client.range("") == await node.client.leases() == []
 
 
 @in_virtual_time
@@ -194,7 +192,7 @@ async def test_workers_without_a_place_still_get_items_from_a_full_store(node):
         await fleet.queue.put("", delay=1000)
     node.store.machine.set_quota(1)
     await fleet.start(3)
-    assert await fleet.places() == 0
+    assert (await fleet.places(), node.store.machine.lease_count) == (0, 3)  # the delays
     fleet.calls.clear()
     for claim in await node.client.range("jobs/claims/"):
         await node.client.delete(claim.key)
