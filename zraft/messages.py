@@ -267,6 +267,21 @@ class RepairApproved(NamedTuple):
     store_id: int
 
 
+class TunnelPacket(NamedTuple):
+    """frontend <-> a peer's frontend: frames of clients that cannot reach the leader (`flow.tunnel`).
+
+    A packet without data only acknowledges, or keeps the tunnel open. Lost data is sent again.
+    """
+
+    opener_id: int
+    acceptor_id: int  # 0 from the opener: open this tunnel; 0 from the acceptor: it does not exist
+    from_opener: bool
+    number: int  # of the packets with data that precede this one
+    received: int  # how many of the other end's have arrived without a gap
+    has_gap: bool  # the next one is missing
+    data: bytes
+
+
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
 
 
@@ -620,6 +635,20 @@ class Endpoints(NamedTuple):
     cluster_id: int  # 0: not committed yet
 
 
+class LeaderChanged(NamedTuple):
+    """consensus -> frontend: where to forward requests. Sent when that changes and when the frontend starts."""
+
+    leader: str  # "" if this node has no live leader, or is not a member
+    accepts_tunnels: bool  # False if the leader's version is too old
+
+
+class Tunneled(NamedTuple):
+    """frontend <-> transport: an encoded TunnelPacket for or from a peer. The tunnel treats a loss as packet loss."""
+
+    peer: str
+    body: bytes
+
+
 class ClientRights(NamedTuple):
     name: str
     role: int
@@ -910,7 +939,7 @@ class HandedOver(NamedTuple):
 PeerMessage = (
     RequestVote | VoteResponse | AppendEntries | AppendResponse | Heartbeat | HeartbeatResponse | TimeoutNow
     | InstallSnapshot | InstallSnapshotResponse | Removed | WhoAreYou | IAm | StallNotice | QuotaNotice | CommitNotice
-    | SpeedNotice | MoveNotice | RepairRequest | RepairApproved
+    | SpeedNotice | MoveNotice | RepairRequest | RepairApproved | TunnelPacket
 )  # fmt: skip
 PEER_MESSAGES = get_args(PeerMessage)  # the position of each is its tag on the wire
 
@@ -928,6 +957,6 @@ BusMessage = (
     | KillActor | StopHost | HostStopped | HostDied | StopRequest | HandOver | HandedOver | AccessListUpdate
     | StallRequest | StallHost | Probe | ProbeResponse | HostBusy | Stalled | Credit | LinkedPeers | Timestamps
     | CancelReads | MeasureVolume | VolumeMeasured | CpuSample | Damaged | LogDamaged | NeedSnapshot | MarkDamaged
-    | ReplaceStore | StoreChanged | ReloadRequest | Reconfigure
+    | ReplaceStore | StoreChanged | ReloadRequest | Reconfigure | LeaderChanged | Tunneled
 )  # fmt: skip
 BUS_MESSAGES = get_args(BusMessage)

@@ -7,11 +7,23 @@ from typing import TYPE_CHECKING
 
 from zraft.bus.actor import Actor, Context
 from zraft.flow.parts import LEVEL_WITH_PARTS, Part, PartReceiver, PartSender, needs_parts
-from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, InboundFrame, NodeFound, Outbound, WhoAreYou
+from zraft.messages import (
+    VACANT,
+    FindNode,
+    IAm,
+    Identity,
+    Inbound,
+    InboundFrame,
+    NodeFound,
+    Outbound,
+    Tunneled,
+    WhoAreYou,
+)
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.status import TransportStatus
 from zraft.protocol.wire.peers import (
+    TUNNEL_TAG,
     EntriesCache,
     PeerFrame,
     is_bulky,
@@ -77,6 +89,7 @@ class Transport(Actor):
         self.handle(Outbound, self.on_outbound)
         self.handle(Identity, self.on_identity)
         self.handle(FindNode, self.on_find_node)
+        self.handle(Tunneled, self.on_tunneled)
 
     def on_identity(self, sender: str, message: Identity) -> None:
         for peer, ids in self.identity.peers.items():
@@ -149,8 +162,26 @@ class Transport(Actor):
             if peer is not None:
                 self.frames_from[frame.sender] += 1
             bodies = self.receive_part(frame) if frame.part else frame.bodies
-            if bodies:
+            if not bodies:
+                continue
+            if bodies[0][1:2] == TUNNEL_TAG:
+                self.receive_tunneled(frame, bodies[0])
+            else:
                 self.inbound.append((frame.sender, frame.store_id, frame.receiver_store_id, bodies))
+
+    def on_tunneled(self, sender: str, message: Tunneled) -> None:
+        """Send a packet over the connection for large frames. The tunnel has its own window, so it needs no parts."""
+        if message.peer in self.identity.peers:
+            self.send_frame(message.peer, 0, True, (message.body,))
+
+    def receive_tunneled(self, frame: PeerFrame, body: bytes) -> None:
+        """Pass a packet to the frontend. Only a member may vouch for a client, so a removed node serves nothing."""
+        peer = self.identity.peers.get(frame.sender)
+        is_member = peer is not None and peer.store_id in (0, frame.store_id)
+        if is_member and self.context.has_credit("frontend"):
+            self.context.send("frontend", Tunneled(frame.sender, body))
+        else:
+            self.counts["peer_dropped_in"] += 1
 
     def receive_part(self, frame: PeerFrame) -> tuple[bytes, ...]:
         """Handle a part of a large message, or its acknowledgment. Return the message once it is complete."""

@@ -24,6 +24,15 @@ def connection_of(identity: bytes, user: str) -> bytes:
     return identity + user.encode()
 
 
+def forwarded_connection(serial: int, remote: bytes, peer: str) -> bytes:
+    """Return the ID for a connection that `peer` forwards and knows as `remote`. It keeps the client's key and address.
+
+    The identities that ZeroMQ assigns begin with 0, so this one differs from those of the node's own connections.
+    """
+    identity = b"\xff" + (serial % 2**32).to_bytes(IDENTITY_BYTES - 1, "big")
+    return identity + remote[IDENTITY_BYTES:] + f" via {peer}".encode()
+
+
 def user_id(key: str, address: str) -> bytes:
     """Return the ZAP user ID of an authenticated client. ZeroMQ attaches it to every frame from that client."""
     return f"{key}{address}".encode()

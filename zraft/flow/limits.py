@@ -28,6 +28,13 @@ SMALL_QUEUE_BYTES = 16 * KIB
 """This much unread or unsent data of a connection is not counted, so small responses never wait for large ones. It is
 as much as libzmq's own buffers for a connection."""
 
+# ---- forwarding: a frame waits in a follower's frontend, and beyond that it is rejected with BUSY ----------------
+
+MIN_TUNNEL_WINDOW, MAX_TUNNEL_WINDOW = 32 * KIB, 2 * MIB  # in flight in each direction of a tunnel
+MAX_TUNNEL_PACKETS = 16  # likewise
+MAX_TUNNEL_ITEMS = 1024  # in one packet
+MAX_FORWARDING_BYTES, MAX_FORWARDING_PER_CONNECTION = 32 * MIB, 8 * MIB
+
 # ---- admission: the request is rejected with BUSY ----------------------------------------------------------------
 
 MAX_REQUEST_BYTES = 3_200_000  # a larger one is INVALID
@@ -98,5 +105,8 @@ assert 10 * (ENTRY_UNITS + COMMAND_UNITS) <= LIGHT_COST < LIGHT_RENEWAL_COST <= 
 assert MAX_WRITE_WINDOW * LOGGED_BYTES_PER_UNIT + MAX_REQUEST_BYTES < CREDIT_BYTES < MAX_TAIL_BYTES
 # What a leader has in flight to a follower is not dropped for lack of room, on either node.
 assert MIN_PEER_ENTRY_BYTES < MAX_PEER_WINDOW < CREDIT_BYTES and MAX_PEER_MESSAGES < PEER_QUEUE_FRAMES < CREDIT_MESSAGES
+# Forwarded traffic leaves room for replication on the same connection, and one well-behaved client is not rejected.
+assert MAX_PEER_MESSAGES + 2 * MAX_TUNNEL_PACKETS < PEER_QUEUE_FRAMES
+assert MAX_IN_FLIGHT_BYTES + MAX_IN_FLIGHT * SMALL_BYTES < MAX_FORWARDING_PER_CONNECTION
 # A slow reader leaves room for the others.
 assert MAX_FRAME_BYTES < MAX_UNSENT_PER_CONNECTION <= MIN_UNSENT_BYTES // 2

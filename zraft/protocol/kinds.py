@@ -80,6 +80,7 @@ class RequestKind(IntEnum):
     READ_HERE = 16, Role.READ, Effect.READ, LimitClass.DATA, ("applier",)  # from this node's state, which may be stale
     BACKUP_SAVED = 17, Role.ADMIN, Effect.ADMIN, LimitClass.NONE, (), "a reset of the backup age"
     STREAM = 18, Role.READ, Effect.WATCH, LimitClass.WATCH, _RAFT  # as WATCH, after any number of PARTIAL responses
+    FORWARD = 19, Role.READ, Effect.NONE, LimitClass.NONE, ()  # after CLUSTER: a follower passes the frame on
 
     def __new__(cls, number: int, *row: object) -> RequestKind:
         kind = int.__new__(cls, number)
@@ -97,3 +98,9 @@ class RequestKind(IntEnum):
 
 KINDS: Mapping[int, RequestKind] = {int(kind): kind for kind in RequestKind}
 """The kinds that this version knows, by number."""
+
+LOCAL_KINDS = frozenset(
+    RequestKind[name]
+    for name in ("STATUS", "CHAOS", "PING", "COMPACT", "SNAPSHOT", "ENDPOINTS", "TERM", "READ_HERE", "BACKUP_SAVED")
+)
+"""These concern the node that receives them, so they are never forwarded. A term check relies on that for TERM."""

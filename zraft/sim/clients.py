@@ -248,6 +248,8 @@ class SimClient:
             result = value
         if outcome == "ok":
             self.acknowledged += 1
+            if self._core.is_forwarding and self.name in self._shared.cut_from_leader:
+                self._shared.counts["forwarded-calls"] += 1
             if op == "set" or (op == "cas" and result):
                 self._seen[key] = args[-1]
         now_us = self._scheduler.now_us

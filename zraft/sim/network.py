@@ -48,6 +48,7 @@ class SimNetwork:
         self._random = Random(f"network {shared.seed}").random
         self._counts = shared.counts
         self.lag_us: dict[tuple[str, str], int] = {}  # (sender, receiver) -> extra delay
+        self._cut_from_leader = shared.cut_from_leader
         self._held: dict[tuple[str, str], list[bytes]] = {}
         self._latest: dict[tuple[str, str], int] = {}  # (sender, receiver) -> arrival of the last frame
 
@@ -84,6 +85,7 @@ class SimNetwork:
 
     def heal(self) -> None:
         self.lag_us.clear()
+        self._cut_from_leader.clear()
         self._bulk_bytes_per_second = 0
         self._latest |= dict.fromkeys(self._free_us, self._scheduler.now_us)
         for queued in self._queued:
@@ -163,12 +165,16 @@ class SimNetwork:
     def send_client(self, sender: str, receiver: str, frame: bytes, is_response: bool) -> bool:
         """Send a frame from a client to a node, or back (`is_response`). Return False if there is no connection."""
         pair = (sender, receiver)
-        if pair in self.cut:
+        if pair in self.cut or (sender in self._cut_from_leader and self._leads(receiver)):
             return False
         arrival_us = max(self._latest.get(pair, 0) + 1, self._scheduler.now_us + self._draw_delay_us())
         self._latest[pair] = arrival_us
         self._scheduler.at(arrival_us, self._arrive_on_connection, sender, receiver, frame, is_response)
         return True
+
+    def _leads(self, name: str) -> bool:
+        consensus = self.machines[name].actor("consensus") if name in self.machines else None
+        return consensus is not None and consensus.raft is not None and consensus.raft.leader is not None
 
     def _arrive_on_connection(self, sender: str, receiver: str, frame: bytes, is_response: bool) -> None:
         if (sender, receiver) in self.cut:

@@ -8,7 +8,7 @@ and stays busy for the duration of its disk operations. Its outgoing messages ar
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
 from typing import Any, Protocol
@@ -98,15 +98,24 @@ class SimProcess:
         """Check reads when they enter and leave consensus."""
         if isinstance(message, Read | ReadInTerm):
             self._reads.arrive(message, len(self._shared.invariants.committed))
+            if self._shared.cut_from_leader:
+                for client, number, token in self._senders(message):
+                    if client in self._shared.cut_from_leader:
+                        self._shared.forwarded_reads.arrive(client, number, token)
             return
         self._reads.leave(message)
+        if message.condition:
+            for client, number, _ in self._senders(message):
+                self._shared.conditional_reads.leave(client, number, message.read_index)
+
+    def _senders(self, message: Read | ReadInTerm | ReadAt) -> Iterator[tuple[str, int, int]]:
+        """Yield the client, the request id and the token of each read that is still pending."""
         frontend = self.slots["frontend"].actor
-        if message.condition and isinstance(frontend, Frontend):
-            for token, _ in message.reads:
-                if token in frontend.pending.by_token:
-                    request = frontend.pending.by_token[token]
-                    number, _ = split_request_id(request.id)
-                    self._shared.conditional_reads.leave(request.connection.decode(), number, message.read_index)
+        for token, _ in message.reads:
+            if isinstance(frontend, Frontend) and (request := frontend.pending.by_token.get(token)):
+                forwarded = frontend.connections.forwarded.get(request.connection)
+                connection = request.connection if forwarded is None else forwarded.remote
+                yield connection.decode(errors="replace"), split_request_id(request.id)[0], token
 
     def deliver(self, to: str, envelope: Envelope) -> None:
         """Deliver a message to an actor, to a host, or to the main thread."""

@@ -125,6 +125,7 @@ class Options(NamedTuple):
     watchers: int = 0  # how many of the clients also watch all keys
     accounts: int = 0  # number of accounts in the bank workload; 0 disables it
     plain_transfers: float = 0.05  # share of writes to accounts that do not ask for the feature level they need
+    forwarded_clients: int = 0  # how many of the clients cannot reach a leader during the faults
     lease_holders: int = 0  # how many of the clients also hold leases
     programs: int = 0  # how many programs share a lock and a queue
     replicas: int = 0  # how many programs share a replicated object
@@ -205,6 +206,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         bootstrap_level=rng_for("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4]),
         finalizes_upgrade=rng_for("upgrade").random() < 0.4,
         watchers=rng_for("watchers").choice([0, 0, 1, 2]),
+        forwarded_clients=rng_for("forwarding").choice([0, 0, 1, 2]) if nodes > 1 else 0,
         accounts=rng_for("accounts").choice([0, 0, 2, 4]),
         lease_holders=rng_for("leases").choice([0, 0, 0, 2]),
         programs=rng_for("programs").choice([0, 0, 0, 0, 3]),

@@ -95,6 +95,10 @@ PROFILES = {
         faults=("pause-node",), fault_interval_ms=1_000, watchers=1, accounts=4, burst=5, think_ms=250
     ),
     "streams": _BUSY._replace(faults=("flap-clients", "transfer"), watchers=2, read_ratios=(0.0,)),
+    "forwarding": _BUSY._replace(
+        faults=("transfer", "kill-actor", "one-link"), fault_interval_ms=700, forwarded_clients=2, watchers=1,
+        lease_holders=1, loss=0.05, duplication=0.5, long_delay=0.1,
+    ),
     "old-level": _LIGHT._replace(
         faults=("transfer",), bootstrap_level=LEVEL_1, accounts=4, plain_transfers=0.8, read_ratios=(0.0,)
     ),

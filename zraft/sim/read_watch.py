@@ -48,6 +48,18 @@ class ConditionalReadChecker:
             check(f"{client} accepted a read", read_index, committed, "it was sent")
 
 
+class ForwardedReadChecker:
+    """Checks that no request reaches a leader twice (forwarded-once). Reads are a sample of all requests."""
+
+    def __init__(self) -> None:
+        self._tokens: dict[tuple[str, int], int] = {}  # by (client, request id)
+
+    def arrive(self, client: str, request_id: int, token: int) -> None:
+        """Record a read that a frontend sends to consensus. A read that runs again keeps its token."""
+        if self._tokens.setdefault((client, request_id), token) != token:
+            raise Violation("a forwarded request arrives once", f"request {request_id} of {client} arrived twice")
+
+
 def check(event: str, read_index: int, committed: int, when: str) -> None:
     """Raise Violation if a read does not see all committed entries."""
     if read_index < committed:

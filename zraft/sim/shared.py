@@ -9,7 +9,7 @@ from zraft.messages import Quota
 from zraft.raft import Address, Membership, Settings
 from zraft.sim.invariants import Invariants
 from zraft.sim.options import Options
-from zraft.sim.read_watch import ConditionalReadChecker
+from zraft.sim.read_watch import ConditionalReadChecker, ForwardedReadChecker
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.transcript import Trace
 
@@ -45,3 +45,6 @@ class Shared:
         self.quota = Quota(options.quota_bytes)
         self.invariants = Invariants(self.initial_membership, self.counts)
         self.conditional_reads = ConditionalReadChecker()
+        self.forwarded_reads = ForwardedReadChecker()
+        self.cut_from_leader = {f"c{number + 1}" for number in range(options.forwarded_clients)}
+        """The clients that reach every node but a leader, until the faults end."""

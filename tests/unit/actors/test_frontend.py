@@ -421,6 +421,8 @@ def test_status_counts_requests_and_dropped_frames(scene):
         "client_refused": 1,
         "client_pending": 1,
         "client_watches": 0,
+        "client_forwarded": 0,
+        "client_tunneled": 0,
         "client_surplus": 0,
         "requests": {},
         "refusals": dict.fromkeys(REASONS, 0) | {"invalid": 1},

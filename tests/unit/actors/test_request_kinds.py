@@ -38,7 +38,7 @@ def test_the_limit_classes_and_receivers_are_those_of_the_released_versions():
 
     assert names(lambda kind: kind.limit is LimitClass.CONTROL) == "CHAOS MEMBERS STATUS TRANSFER"
     assert names(lambda kind: kind.limit is LimitClass.WATCH) == "STREAM WATCH"
-    assert names(lambda kind: kind.limit is LimitClass.NONE) == "BACKUP_SAVED CLUSTER ENDPOINTS PING"
+    assert names(lambda kind: kind.limit is LimitClass.NONE) == "BACKUP_SAVED CLUSTER ENDPOINTS FORWARD PING"
     assert (
         names(lambda kind: "applier" in kind.receivers)
         == "COMMAND COMPACT READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"

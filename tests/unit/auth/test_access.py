@@ -48,6 +48,7 @@ def test_every_kind_of_request_has_a_role():
             "ENDPOINTS",
             "STATUS",
             "CLUSTER",
+            "FORWARD",
         },
         Role.WRITE: {"WRITE", "COMMAND"},
         Role.ADMIN: {"TRANSFER", "CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS", "BACKUP_SAVED"},

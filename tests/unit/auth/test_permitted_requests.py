@@ -81,7 +81,7 @@ def node():
 
 def test_everything_has_a_row():
     # The ones named here have tests of their own. Every raw frame starts with CLUSTER.
-    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, Kind.WATCH, Kind.STREAM, Kind.CLUSTER} == set(Kind)
+    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, Kind.WATCH, Kind.STREAM, Kind.CLUSTER, Kind.FORWARD} == set(Kind)
     assert {*COMMANDS, Op.OPEN_SESSION, Op.CLOSE_SESSION, Op.BATCH} == set(Op)
     assert set(QUERIES) == set(Query)
     assert set(OPERATIONS) == set(Operation)

@@ -25,6 +25,7 @@ class SentAttempt(NamedTuple):
     kind: int
     body: bytes
     cluster: int
+    is_forwarded: bool = False
 
     @property
     def command(self):
@@ -65,6 +66,7 @@ class Script:
         asked: The endpoints that received discovery requests.
         cluster_at: The cluster id that each endpoint reports. 0 means unknown, and None means no response.
         spare: The endpoints closed right after a cluster check. They are not listed in `dropped`.
+        lookouts: The requests to report leadership, which are not counted as frames or pings.
     """
 
     def __init__(self, *endpoints):
@@ -82,6 +84,7 @@ class Script:
         self.sessions = iter(range(1000, 9000))
         self.cluster_at = {}
         self.spare = []
+        self.lookouts = []
 
     def submit(self, request, timeout=5.0, endpoint=None):
         outcome = Outcome()
@@ -127,6 +130,11 @@ class Script:
             if items[0][1] == RequestKind.CLUSTER:
                 cluster = int(items[0][2], 16)
                 items = items[1:]
+            is_forwarded = items[0][1] == RequestKind.FORWARD
+            items = items[is_forwarded:]
+            if outgoing.is_lookout:
+                self.lookouts.append(SentAttempt(outgoing.endpoint, *items[0], cluster))
+                continue
             if [kind for _, kind, _ in items] == [RequestKind.ENDPOINTS]:
                 self._answer_endpoints(outgoing.endpoint, items[0][0])
                 continue
@@ -138,7 +146,7 @@ class Script:
                 if kind == RequestKind.PING:
                     self.pings += 1
                 else:
-                    attempts.append(SentAttempt(outgoing.endpoint, request_id, kind, body, cluster))
+                    attempts.append(SentAttempt(outgoing.endpoint, request_id, kind, body, cluster, is_forwarded))
         return attempts
 
     def _answer_cluster(self, endpoint, request_id):

@@ -76,6 +76,7 @@ from zraft.messages import (
     TermRequest,
     Tick,
     TransferLeadership,
+    TunnelPacket,
     VolumeMeasured,
     Watch,
     WriteSnapshot,
@@ -94,6 +95,7 @@ log = logging.getLogger(__name__)
 VOLUME_SAMPLES = 5  # the volume is measured with every fifth CpuSample, because it may be enlarged at any time
 
 _NOTICES = {StallNotice, MoveNotice, CommitNotice, QuotaNotice, SpeedNotice, RepairRequest, RepairApproved}
+_NOTICES |= {TunnelPacket}  # ignored: it reaches consensus only in a malformed frame
 _kind = itemgetter(Entry._fields.index("kind"))
 
 
@@ -447,6 +449,8 @@ class Consensus(Actor):
                     part.advance(raft)
             if raft.configs[-1] is not self.announcer.settled_config:
                 self.announcer.announce(raft)
+            if tick is not None or raft.leader_id != self.announcer.leader_id:
+                self.announcer.announce_leader(raft)
         if self.responder.rows:
             self.responder.send()
 

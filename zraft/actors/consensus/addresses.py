@@ -6,10 +6,12 @@ import logging
 from collections.abc import Mapping
 
 from zraft.bus.actor import Context
-from zraft.messages import Endpoints, Identity, MoveNotice, Peer, SaveClusterId
+from zraft.messages import Endpoints, Identity, LeaderChanged, MoveNotice, Peer, SaveClusterId
+from zraft.protocol.levels import LEVEL_4
 from zraft.raft import Address, Membership, Raft
 
 NOTICE_INTERVAL_MS = 250
+NO_LEADER = LeaderChanged("", False)
 
 log = logging.getLogger(__name__)
 
@@ -103,6 +105,8 @@ class Announcer:
         self.store_id = self.cluster_id = 0
         self.identity: Identity | None = None  # last sent to transport
         self.membership: Membership | None = None  # last sent to the frontend
+        self.leader = NO_LEADER  # last sent to the frontend
+        self.leader_id: str | None = None  # as of the last `announce_leader`
         # The latest configuration, once it is committed and the cluster ID is final. It needs no more announcements.
         self.settled_config: tuple[int, Membership] | None = None
 
@@ -128,6 +132,17 @@ class Announcer:
             self.context.send("transport", identity)
         if membership is not self.membership:
             self.update_frontend(membership)
+
+    def announce_leader(self, raft: Raft) -> None:
+        """Tell the frontend where to forward requests, if that has changed."""
+        leader_id = self.leader_id = raft.leader_id
+        is_member = raft.leader is not None or (raft.id in raft.membership.members and not raft.removed_at)
+        leader = NO_LEADER
+        if leader_id is not None and is_member and raft.has_live_leader():
+            leader = LeaderChanged(leader_id, raft.level_of(leader_id) >= LEVEL_4)
+        if leader != self.leader:
+            self.leader = leader
+            self.context.send("frontend", leader)
 
     def on_move_notice(self, raft: Raft, peer: str, store_id: int, notice: MoveNotice) -> None:
         if self.addresses.on_notice(raft.membership, peer, store_id, notice):
@@ -155,4 +170,5 @@ class Announcer:
             self.identity = None
             self.announce(raft)
         elif name == "frontend":
+            self.leader = NO_LEADER  # the next tick announces it
             self.update_frontend(raft.membership)

@@ -15,7 +15,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from zraft.actors.frontend.connections import Connections
 from zraft.actors.frontend.deferred import RETRY_MS, DeferredReads
+from zraft.actors.frontend.forwarder import Forwarder
 from zraft.actors.frontend.handlers import GROUP_HANDLERS, HANDLERS, NodeInfo
 from zraft.actors.frontend.pending import PendingRequests, Request
 from zraft.actors.frontend.responses import ResponseBuffer
@@ -31,16 +33,20 @@ from zraft.messages import (
     CancelReads,
     Endpoints,
     FaultRequest,
+    LeaderChanged,
     RequestRow,
     Responses,
     SnapshotRead,
     Stalled,
     StatusResponse,
+    Tunneled,
+    TunnelPacket,
 )
 from zraft.protocol.kinds import KINDS, Effect, LimitClass, RequestKind
 from zraft.protocol.permissions import MARKER
 from zraft.protocol.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
 from zraft.protocol.wire.clients import (
+    LEADER_ONLY,
     Response,
     ResponseStatus,
     WireRequest,
@@ -48,6 +54,7 @@ from zraft.protocol.wire.clients import (
     pack_chunk,
     unpack_requests,
 )
+from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 from zraft.protocol.wire.values import WireError
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
@@ -60,6 +67,7 @@ SWEEP_INTERVAL_MS = 500
 # Every request uses these, and looking them up in their enumerations would cost a tenth of the frontend's time.
 _CLUSTER, _SNAPSHOT = RequestKind.CLUSTER, RequestKind.SNAPSHOT
 _OK, _PARTIAL = ResponseStatus.OK, ResponseStatus.PARTIAL
+_FORWARD = RequestKind.FORWARD
 _WRITES = [kind for kind in GROUP_HANDLERS if kind.is_write]
 _READS = [kind for kind in GROUP_HANDLERS if kind.effect in (Effect.READ, Effect.NONE)]
 
@@ -97,6 +105,7 @@ class Frontend(Actor):
         others = [name for name in (*actors, "supervisor") if name != self.name]
         self.statuses = StatusGatherer(context, others, self.status)
         self.port: RouterPort = context.ports["clients"]
+        self.connections = Connections(context, self.port)
         self.pending = PendingRequests(context.incarnation)
         self.writes = WriteScheduler()
         self.write_group, self.read_group = GroupCommit(), GroupCommit()
@@ -104,8 +113,9 @@ class Frontend(Actor):
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
         self.gathered: defaultdict[RequestKind, list[RequestRow]] = defaultdict(list)  # the next group of each kind
         self.frontend_id = context.rng.getrandbits(62)
-        self.responses = ResponseBuffer(self.port, self.frontend_id, context.kill_point, buffer_bytes)
-        self.deferred = DeferredReads(self.port, self.responses, self.resume)
+        self.responses = ResponseBuffer(self.connections, self.frontend_id, context.kill_point, buffer_bytes)
+        self.deferred = DeferredReads(self.connections, self.responses, self.resume)
+        self.forwarder = Forwarder(context, node, self.port, self.responses, self.may_forward)
         self.counts: FrontendStatus = {
             "client_frames_in": 0,
             "client_dropped_in": 0,
@@ -118,6 +128,8 @@ class Frontend(Actor):
         self.handle(Stalled, self.on_stalled)
         self.handle(SnapshotRead, self.on_snapshot_read)
         self.handle(AccessListUpdate, self.on_access_list)
+        self.handle(LeaderChanged, self.on_leader_changed)
+        self.handle(Tunneled, self.on_tunneled)
 
     # --- from clients
 
@@ -135,6 +147,8 @@ class Frontend(Actor):
                 continue
             self.counts["client_frames_in"] += 1
             self.counts["client_requests"] += len(requests)
+            if len(requests) > 1 and requests[1][1] == _FORWARD and requests[0][1] == _CLUSTER:
+                requests = self.forwarder.forward(connection, requests, now_ms, requests[0][2] == self.cluster)
             if self.access is not None:
                 requests, denials = self.access.authorize(connection, requests, now_ms)
                 for request_id, status, text in denials:
@@ -238,10 +252,12 @@ class Frontend(Actor):
     def drop_abandoned(self, now_ms: int) -> None:
         """Cancel work that has not begun and that nobody waits for."""
         self.sweep_at_ms = now_ms + SWEEP_INTERVAL_MS
+        is_connected, waiting = self.connections.is_connected, self.node.awaiting_leadership
+        self.node.awaiting_leadership = {each: waiting[each] for each in filter(is_connected, waiting)}
         reads = []
-        for request in self.pending.find_abandoned(self.port.is_connected, now_ms):
+        for request in self.pending.find_abandoned(is_connected, now_ms):
             token, effect = request.token, request.kind.effect
-            is_closed = not self.port.is_connected(request.connection)
+            is_closed = not is_connected(request.connection)
             if token in self.deferred.waiting or (is_closed and token in self.writes.queued):
                 self.respond(token, ResponseStatus.BUSY)
             elif effect is Effect.READ or (is_closed and effect is Effect.WATCH):
@@ -249,6 +265,44 @@ class Frontend(Actor):
         if reads and self.context.has_credit("applier"):
             self.context.send("applier", CancelReads(tuple(reads)))
         self.writes.remove_sent_before(now_ms - limits.OVERDUE_MS)
+
+    # --- forwarding
+
+    def may_forward(self, connection: bytes) -> bool:
+        """A forwarded connection is not one of the port's, so no frame is forwarded twice."""
+        is_known = self.access is None or self.access.role_of(connection) is not None
+        return is_known and self.port.is_connected(connection) and connection not in self.port.surplus_connections
+
+    def on_leader_changed(self, sender: str, message: LeaderChanged) -> None:
+        self.forwarder.on_leader_changed(message)
+        self.node.is_leader = message.leader == self.node.name
+        while self.node.is_leader and self.node.awaiting_leadership:
+            self.responses.add(*self.node.awaiting_leadership.popitem(), ResponseStatus.OK, LEADER_ONLY)
+
+    def on_tunneled(self, sender: str, message: Tunneled) -> None:
+        try:
+            packet = unpack_peer(message.body)
+        except WireError as error:
+            log.warning("dropped a message from %s: %s", message.peer, error)
+            return
+        if type(packet) is not TunnelPacket:  # transport looks at only one byte
+            return
+        if packet.from_opener:
+            self.receive_frames("tunnel", self.connections.on_packet(message.peer, packet, self.context.now_ms()))
+        else:
+            self.forwarder.on_packet(message.peer, packet, self.context.now_ms())
+
+    def run_tunnels(self) -> None:
+        """Send the packets that are due. Without credit they count as lost, and are sent again."""
+        now_ms = self.context.now_ms()
+        if self.connections.close_silent(now_ms):
+            self.drop_abandoned(now_ms)
+        self.forwarder.sweep(now_ms)
+        self.responses.flush()
+        for peer, packet in (*self.connections.take_packets(now_ms), *self.forwarder.take_packets(now_ms)):
+            if self.context.has_credit("transport"):
+                self.context.send("transport", Tunneled(peer, pack_peer(packet, EntriesCache())))
+        self.wakeup_ms = earliest(self.wakeup_ms, self.connections.next_wakeup(), self.forwarder.next_wakeup(now_ms))
 
     # --- status
 
@@ -326,11 +380,13 @@ class Frontend(Actor):
             self.deferred.resume()
             self.wakeup_ms = earliest(self.wakeup_ms, self.context.now_ms() + RETRY_MS)
         if self.gathered:
-            self.forward()
+            self.send_gathered()
+        if self.forwarder.uplinks or self.connections.tunnels or self.connections.resets:
+            self.run_tunnels()
         if self.responses.queued:
             self.responses.flush()
 
-    def forward(self) -> None:
+    def send_gathered(self) -> None:
         """Send the gathered requests, unless they should wait for a larger group."""
         now_ms, writes = self.context.now_ms(), self.writes.released
         reads = self.pending.limits[LimitClass.DATA].count - len(self.writes.queued) - writes
@@ -349,6 +405,8 @@ class Frontend(Actor):
         """Respond with UNKNOWN to requests that the restarted actor may have lost. Sessions make the retries safe."""
         self.statuses.on_neighbour_restarted(name)
         self.fail_requests(name)
+        if name == "consensus":  # it starts without a leader, and announces only changes
+            self.on_leader_changed(name, LeaderChanged("", False))
 
     def on_stalled(self, sender: str, message: Stalled) -> None:
         """Fail the requests that depend on a stalled actor, so that their clients look for the next leader."""
@@ -372,6 +430,8 @@ class Frontend(Actor):
             "client_pending": len(self.pending.by_token) - watches,
             "client_watches": watches,
             "client_surplus": len(self.port.surplus_connections),
+            "client_forwarded": self.forwarder.count,
+            "client_tunneled": len(self.connections.forwarded),
             "requests": self.pending.report_times(),
             "refusals": {**self.pending.report_rejections(), "no_key": self.port.auth_failures},
             "backup_age_seconds": None if backup_ms is None else (self.context.now_ms() - backup_ms) // 1000,

@@ -8,15 +8,13 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from zraft.actors.frontend.connections import Connections
 from zraft.actors.frontend.pending import Request
 from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES, ResponseBuffer
 from zraft.flow import limits
 from zraft.protocol.kinds import Effect
-
-if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.ports.router import RouterPort
 
 RETRY_MS = 2  # libzmq does not report when it has sent a frame
 
@@ -43,7 +41,7 @@ class DeferredReads:
         resumed: The requests that are running again, by token.
     """
 
-    def __init__(self, port: RouterPort, responses: ResponseBuffer, run_again: Callable[[int], None]) -> None:
+    def __init__(self, port: Connections, responses: ResponseBuffer, run_again: Callable[[int], None]) -> None:
         self.waiting: dict[int, Reservation] = {}
         self.resumed: dict[int, Reservation] = {}
         self._port, self._responses, self._run_again = port, responses, run_again

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from zraft.actors.frontend.pending import Request
@@ -33,7 +33,7 @@ from zraft.messages import (
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.protocol.limits import MAX_SIGNED
-from zraft.protocol.wire.clients import Response, ResponseStatus
+from zraft.protocol.wire.clients import LEADER_ONLY, Response, ResponseStatus
 
 log = logging.getLogger("zraft.actors.frontend.actor")  # the source that released versions log
 
@@ -47,6 +47,7 @@ class NodeInfo:
         gather_status: Collects the status of all actors, and then responds to the request.
         endpoints: The members' client addresses, as JSON.
         backup_ms: When a client last reported a stored backup.
+        awaiting_leadership: The id of each connection's latest PING that waits until this node leads.
     """
 
     name: str
@@ -54,6 +55,8 @@ class NodeInfo:
     gather_status: Callable[[Request], None]
     endpoints: bytes = b"[]"
     backup_ms: int | None = None
+    is_leader: bool = False
+    awaiting_leadership: dict[bytes, int] = field(default_factory=dict)
 
 
 GROUP_HANDLERS: dict[RequestKind, Callable[[tuple[RequestRow, ...]], BusMessage]] = {
@@ -77,8 +80,18 @@ def _handles(kind: RequestKind) -> Callable[[Handler], Handler]:
 
 
 @_handles(RequestKind.PING)
-def _ping(node: NodeInfo, request: Request) -> Response:
-    return Response(ResponseStatus.OK)
+def _ping(node: NodeInfo, request: Request) -> Response | None:
+    if request.body != LEADER_ONLY:
+        return Response(ResponseStatus.OK)
+    if node.is_leader:
+        return Response(ResponseStatus.OK, LEADER_ONLY)
+    node.awaiting_leadership[request.connection] = request.id
+    return None
+
+
+@_handles(RequestKind.FORWARD)
+def _misplaced_forward(node: NodeInfo, request: Request) -> None:
+    raise InvalidRequest("FORWARD must be the second request of its frame, after CLUSTER")
 
 
 @_handles(RequestKind.ENDPOINTS)
@@ -87,8 +100,11 @@ def _endpoints(node: NodeInfo, request: Request) -> Response:
 
 
 @_handles(RequestKind.STATUS)
-def _status(node: NodeInfo, request: Request) -> None:
+def _status(node: NodeInfo, request: Request) -> Response | None:
+    if request.body == LEADER_ONLY and not node.is_leader:
+        return Response(ResponseStatus.NOT_LEADER)
     node.gather_status(request)
+    return None
 
 
 @_handles(RequestKind.MEMBERS)

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from zraft.actors.frontend.connections import Connections
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
 from zraft.protocol.wire.clients import MAX_REQUESTS_PER_FRAME, ResponseStatus, WireResponse, pack_responses
-
-if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.ports.router import RouterPort
 
 RESPONSE_FRAME_BYTES = 1024 * 1024
 
@@ -19,7 +16,7 @@ RESPONSE_FRAME_BYTES = 1024 * 1024
 class ResponseBuffer:
     """The responses that have not been sent yet, by connection. `buffer_bytes` is the memory to spare for them."""
 
-    def __init__(self, port: RouterPort, frontend_id: int, kill_point: Callable[[], None], buffer_bytes: int) -> None:
+    def __init__(self, port: Connections, frontend_id: int, kill_point: Callable[[], None], buffer_bytes: int) -> None:
         self.limit = UnsentLimit(min(max(limits.MIN_UNSENT_BYTES, buffer_bytes), limits.MAX_UNSENT_BYTES))
         self._port, self._frontend_id, self._kill_point = port, frontend_id, kill_point
         self.queued: defaultdict[bytes, list[WireResponse]] = defaultdict(list)

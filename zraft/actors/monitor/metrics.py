@@ -119,6 +119,8 @@ METRICS = (
            "Rejected requests, by reason. The reasons no_key and unknown_key count connection attempts.", refusals),
     Metric("zraft_surplus_connections", "gauge", "Client connections beyond the open file limit.",
            single(lambda status: status["client_surplus"])),
+    Metric("zraft_forwarded_requests_total", "counter", "Client requests that this node forwarded to the leader.",
+           single(lambda status: status["client_forwarded"])),
     Metric("zraft_frames_dropped_total", "counter", "Frames dropped because they were invalid or a queue was full.",
            lambda status: [({"field": name}, count) for name, count in drop_counters(status).items()]),
     Metric("zraft_watches", "gauge", "Pending watch requests on this node.",

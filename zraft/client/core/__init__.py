@@ -2,8 +2,9 @@
 
 `outbox` packs calls into frames, and `route` chooses their destination. `link` holds the state of calls and
 connections, `calls` completes calls, and `session` numbers writes. `carry_over` handles pending calls when the cluster
-is replaced.
+is replaced, and `denials` holds them while credentials are rotated. `streams` and `position` run the watches.
 
 The core also sends requests of its own: `cluster_check` identifies the cluster, `discovery` finds its members, and
-`term_check` fetches a second node's term so that a read takes a single round trip.
+`term_check` fetches a second node's term so that a read takes a single round trip. `lookout` waits for a new or a
+directly reachable leader, and `cleanup` revokes the leases of abandoned calls.
 """

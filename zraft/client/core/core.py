@@ -35,7 +35,8 @@ from zraft.client.core.cluster_check import ClusterCheck
 from zraft.client.core.denials import Denials
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
-from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
+from zraft.client.core.lookout import Lookout
+from zraft.client.core.outbox import HEADING_ID, Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.core.route import Random, Route, describe_timeout, last_error
 from zraft.client.core.session import ClientSession
 from zraft.client.core.streams import Streams
@@ -47,7 +48,7 @@ from zraft.flow.limits import RENEWAL_RESERVE
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import Reason, classify, reason_of, with_reason
-from zraft.protocol.wire.clients import ResponseStatus, split_partial, unpack_responses
+from zraft.protocol.wire.clients import LEADER_ONLY, ResponseStatus, split_partial, unpack_responses
 from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
@@ -67,7 +68,8 @@ class ClientCore:
         self.given_endpoints = endpoints
         self._route = Route(endpoints, rng)
         self._discovery = Discovery(self._route)
-        self._outbox = RequestOutbox()
+        self._outbox = RequestOutbox(self._route)
+        self._lookout = Lookout(self._route)
         self._checks = TermChecks(self._route)
         self._calls = Calls()
         self._cluster = ClusterCheck(self._route, self._calls)
@@ -91,6 +93,15 @@ class ClientCore:
     @property
     def cluster_id(self) -> int:
         return self._cluster.cluster_id
+
+    @property
+    def is_forwarding(self) -> bool:
+        """Whether the client asks the nodes to forward its requests, because it could not reach the leader."""
+        return self._route.is_forwarding
+
+    def confine(self) -> None:
+        """Use only the configured endpoints, as if no other node could be reached. The chaos tool needs this."""
+        self._route.is_confined = True
 
     def submit(self, request: Request, deadline: float, on_done: OnDone, endpoint: str | None = None) -> Call:
         """Queue a request for the leader, or for the node at `endpoint`. Return a handle for `cancel`.
@@ -164,6 +175,8 @@ class ClientCore:
             yield outbox.pack_alone(link, call, now)
         if self._cluster.is_agreed:
             yield from self._frames_for_leader(now)
+            if route.is_forwarding or route.target.ping_sent_at is not None:
+                yield from map(outbox.ask_when_leader, self._lookout.take_due(now))
 
     def _frames_for_leader(self, now: float) -> Iterator[Outgoing]:
         route, outbox = self._route, self._outbox
@@ -200,6 +213,8 @@ class ClientCore:
         self._outbox.unsend(link, outgoing.calls)
         link.send_failed_at, link.last_error = now, last_error
         self._checks.on_send_failed(link)
+        if outgoing.is_lookout and not is_cut:
+            return self._lookout.on_send_failed(link)  # no call depends on it, so it explains no error
         if any(call.pinned for call in outgoing.calls):
             link.pinned_hold_until = now + SEND_RETRY_SECONDS
         if is_cut or not outgoing.calls or (link.connected and not link.pending):
@@ -228,6 +243,7 @@ class ClientCore:
         link = self._route.links.get(endpoint)
         if link is not None:
             self._route.writable(link)
+            self._lookout.on_writable(link)
 
     # ---- the network's side: in ----------------------------------------------------------------------------------
 
@@ -274,7 +290,7 @@ class ClientCore:
             current = link.watches.pop(request_id, None)
         call = current or link.lost.pop(request_id, None)
         if call is None:
-            return self._checks.on_term_report(link, request_id, status, body)  # or a ping or completed call
+            return self._on_response_without_call(link, request_id, status, body, now)
         if current is not None:
             call.link = None
         if request_id == call.in_term_id:
@@ -297,6 +313,31 @@ class ClientCore:
             self._on_leader_found(link, now)
         self._cluster.revision_cluster_id = self._cluster.cluster_id
         self.streams.on_partial(call, since, batch)
+
+    def _on_response_without_call(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
+        if request_id == HEADING_ID:
+            self._on_not_forwarded(link, status, body)
+        elif request_id != link.lookout_id:
+            self._checks.on_term_report(link, request_id, status, body)  # or a ping or completed call
+        elif status == ResponseStatus.OK and body == LEADER_ONLY:  # an older node responds at once, without a body
+            former = self._route.target
+            self._route.leads(link)
+            if former is not link:
+                self._reroute(former)
+
+    def _on_not_forwarded(self, link: Link, status: int, body: bytes) -> None:
+        """Handle a response to FORWARD, which is sent only if something is wrong."""
+        if status == ResponseStatus.UNKNOWN:  # the leader has changed, or the tunnel to it has closed
+            self._reroute(link)
+        elif status == ResponseStatus.REFUSED:
+            link.forwarding_error = body.decode(errors="replace")
+        elif status in (ResponseStatus.INVALID, ResponseStatus.FORBIDDEN):  # for older nodes, an unknown kind
+            link.can_forward = False
+            link.forwarding_error = f"{link.endpoint} runs an older version that cannot forward requests"
+
+    def _reroute(self, link: Link) -> None:
+        """Retry the calls for the leader on `link`. Those that cannot be repeated may still get their response."""
+        self._retry(link, [call for call in link.calls() if not call.pinned and call.request.repeatable], "")
 
     def _on_response_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
         """Handle the response to a READ_IN_TERM. `current` is false if the call has been retried as a plain READ."""
@@ -396,6 +437,8 @@ class ClientCore:
         self._last_error = last_error(link.endpoint, status, text)
         if status == ResponseStatus.NOT_LEADER and self._route.is_lost(text, now):
             self._last_error += ", which this client cannot reach"
+        if status == ResponseStatus.NOT_LEADER and text and link.forwarding_error:
+            self._last_error += f", and {link.forwarding_error}"
         if status == ResponseStatus.OTHER_CLUSTER:
             self._cluster.doubt()
         if call.pinned:
@@ -411,6 +454,8 @@ class ClientCore:
 
     def _on_frontend_restart(self, link: Link, frontend_id: int) -> None:
         """Retry the calls that were sent before the node's frontend restarted, because it has lost them."""
+        if link.frontend_id is not None:
+            link.can_forward, link.forwarding_error = True, ""  # it may have been upgraded
         link.frontend_id = frontend_id
         orphans = [call for call in link.calls() if call.sent_frontend_id not in (None, frontend_id)]
         self._retry(link, orphans, "was restarted")
@@ -447,6 +492,8 @@ class ClientCore:
         if not self._calls.closed:
             wakeup = min(wakeup, self._discovery.due_at, self._cluster.due_at(is_waiting))
         wakeup = min(wakeup, self.denials.due_at, self._route.next_wakeup(is_waiting and self._cluster.is_agreed, now))
+        if self._route.target.ping_sent_at is not None and self._cluster.is_agreed:
+            wakeup = min(wakeup, self._lookout.due_at())
         return None if wakeup == inf else wakeup
 
     def _check_link(self, link: Link, now: float) -> None:

@@ -22,6 +22,7 @@ SEND_RETRY_SECONDS = 0.03
 # be down, or a large message may be in transit.
 PING_AFTER_SECONDS = 0.1
 SILENT_AFTER_PING_SECONDS = 0.3
+TRANSFER_SECONDS = 3.0  # allowed for a response of unknown size, before the calls are forwarded by another node
 
 # A node that responds to a ping while many calls wait is congested. Frequent pings from all clients would add to its
 # load, so they slow down for a while. Clients with few calls, such as lock holders, keep failing over quickly.
@@ -160,6 +161,16 @@ class Link:
         self.scan_at = 0.0
         self.is_silent = False
         """Whether the link was skipped after a missed ping, but still holds calls."""
+        self.silent_since = inf
+        """When the link was first skipped for silence since its last frame."""
+        self.leaderless_since = inf
+        """When the node began to respond that it has no leader for this client."""
+        self.lookout_id = 0
+        """The id of the latest request that the node responds to once it leads."""
+        self.can_forward = True
+        """False if the node's version is too old to forward requests."""
+        self.forwarding_error = ""
+        """Why the node cannot forward requests, if it has said so."""
         self.reached_id = 0
         """The highest request id with a response. Every earlier request has either arrived or been lost."""
 
@@ -175,6 +186,14 @@ class Link:
         self.connected = True
         self.last_error = ""
         self.is_silent = False
+        self.silent_since = inf
+
+    def may_be_transferring(self, now: float) -> bool:
+        """Return whether a large message on a slow link could still explain the silence."""
+        if not self.is_silent:
+            return False
+        size_bytes = sum(call.size_bytes for call in self.pending.values())
+        return now - self.silent_since < TRANSFER_SECONDS + size_bytes / REPEATED_BYTES_A_SECOND
 
     def begin_waiting(self, now: float) -> None:
         """Restart the silence timer, so that time without pending requests does not count."""

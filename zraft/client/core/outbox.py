@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from zraft.client.core.link import Call, Link
+from zraft.client.core.route import Route
 from zraft.client.core.session import ClientSession
 from zraft.client.core.term_check import MAX_CHECKED_READS, TermCheck
 from zraft.client.requests import OPEN_SESSION
@@ -16,7 +17,7 @@ from zraft.flow.limits import RENEWAL_RESERVE, SMALL_BYTES
 from zraft.protocol.codec import CodecError, Op, ResultCode, batch_results, decode_result, pack_batch, pack_command
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_BATCH_COMMANDS
-from zraft.protocol.wire.clients import WireRequest, cluster_text, pack_requests
+from zraft.protocol.wire.clients import LEADER_ONLY, WireRequest, cluster_text, pack_requests
 
 # Half of the frame size that a node accepts, which leaves ample room for the envelopes.
 MAX_FRAME_BODY_BYTES = 4 * 1024 * 1024
@@ -35,6 +36,9 @@ _WRITE_OVERHEAD_BYTES = 64
 # bits, the number of additional calls.
 _MORE_BITS = 10
 _MORE_MASK = (1 << _MORE_BITS) - 1
+
+HEADING_ID = 0  # of the requests that begin a frame; no call has it
+_FORWARD: WireRequest = (HEADING_ID, RequestKind.FORWARD, b"")
 
 
 def split_request_id(wire_id: int) -> tuple[int, int]:
@@ -61,6 +65,7 @@ class Outgoing(NamedTuple):
     endpoint: str
     frame: bytes
     calls: Sequence[Call]
+    is_lookout: bool = False
 
 
 class RequestOutbox:
@@ -70,10 +75,12 @@ class RequestOutbox:
     available. `watches` are sent in separate frames, and pinned calls are queued on their link. New lease
     `renewals` overtake all of them, in frames of their own so that they are not batched with expensive commands.
 
-    Every frame for the leader begins with the id of the cluster that it is meant for.
+    Every frame for the leader begins with the id of the cluster that it is meant for. While `route` is forwarding,
+    the request to forward the frame follows.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, route: Route) -> None:
+        self._route = route
         self._last_id = 0
         self.start_over(0)
 
@@ -85,7 +92,7 @@ class RequestOutbox:
         self.writes: deque[Call] = deque()
         self.renewals: deque[Call] = deque()
         self._cluster_id = cluster_id
-        self._heading: WireRequest = (0, RequestKind.CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
+        self._heading: WireRequest = (HEADING_ID, RequestKind.CLUSTER, cluster_text(cluster_id).encode())
 
     # ---- queues --------------------------------------------------------------------------------------------------
 
@@ -145,6 +152,15 @@ class RequestOutbox:
         """Build a ping. Any response, even an error, proves that the connection works."""
         return _pack_bare(endpoint, self.new_request_id(), RequestKind.PING)
 
+    def ask_when_leader(self, link: Link) -> Outgoing:
+        """Build the request of `Lookout`. It has the cluster id, so that the leader of another cluster rejects it."""
+        link.lookout_id = self.new_request_id()
+        request = (link.lookout_id << _MORE_BITS, RequestKind.PING, LEADER_ONLY)
+        return Outgoing(link.endpoint, pack_requests([self._heading, request]), (), True)
+
+    def _headings(self, link: Link) -> list[WireRequest]:
+        return [self._heading, _FORWARD] if self._route.is_forwarding and link.can_forward else [self._heading]
+
     def ask_term(self, check: TermCheck) -> Outgoing:
         return _pack_bare(check.partner.endpoint, check.request_id, RequestKind.TERM)
 
@@ -169,7 +185,7 @@ class RequestOutbox:
         for call in calls:
             if call.request.origin is not None and not call.request.origin.cluster_id:
                 call.request.origin.cluster_id = self._cluster_id
-        return _frame(link, [self._heading], calls) if calls else None
+        return _frame(link, self._headings(link), calls) if calls else None
 
     def pack_renewals(self, link: Link, room: int, now: float) -> Outgoing | None:
         """Pack up to `room` new renewals and mark them as sent to `link`. Return None if none can be sent."""
@@ -177,7 +193,7 @@ class RequestOutbox:
             return None
         numbered = map(partial(number, self.session), _taken(self.renewals))
         calls = self._send(link, numbered, min(room, self.session.room(RENEWAL_RESERVE)), link.pending, now)
-        return _frame(link, [self._heading], calls) if calls else None
+        return _frame(link, self._headings(link), calls) if calls else None
 
     def pack(self, link: Link, room: int, now: float, check: TermCheck | None) -> Outgoing | None:
         """Pack up to `room` calls for the leader and mark them as sent to `link`. Return None if none can be sent.
@@ -189,7 +205,7 @@ class RequestOutbox:
         if check is not None:
             for call in calls:
                 call.in_term_id = call.request_id
-        return _frame(link, [self._heading], calls) if calls else None
+        return _frame(link, self._headings(link), calls) if calls else None
 
     def unsend(self, link: Link, calls: Sequence[Call]) -> None:
         """Requeue the calls of a frame that ZeroMQ did not accept."""

@@ -25,6 +25,9 @@ DEAD_SECONDS = 1.0
 # A leader search that takes this long also tries the configured endpoints that are no longer members.
 LAST_RESORT_SECONDS = 1.0
 
+# A client with a single address reconnects after this long without a leader, so that a load balancer picks again.
+RECONNECT_SECONDS = 1.0
+
 MAX_PROBES = 32  # requests in flight during a search, because each follower would reject a full window in turn
 
 # The limit on known endpoints, well above any cluster size. Beyond it, the one that was silent longest is evicted.
@@ -51,6 +54,9 @@ class Route:
     The *known* endpoints are those of presumed members: at first the configured ones (`given`), later the discovered
     ones. Configured endpoints that are no longer known are a last resort for the search and for discovery, used when
     all known ones are down or the search takes too long.
+
+    Once a redirect cannot be followed, the client asks every node to forward its requests (`is_forwarding`). The
+    target may then be a follower, until `Lookout` finds a direct route.
     """
 
     def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
@@ -61,6 +67,9 @@ class Route:
         self.given = list(endpoints)
         self.is_searching = True
         """True until the target proves that it is the leader or can reach it."""
+        self.is_forwarding = False
+        self.is_confined = False
+        """Whether to ignore all endpoints but the configured ones."""
         self.all_failed = False
         """Set when a search has tried all nodes without success. The core resets it."""
         self.dropped: set[str] = set()
@@ -95,6 +104,7 @@ class Route:
         if not self.is_searching:
             return False
         self.is_searching = False
+        link.leaderless_since, link.forwarding_error = inf, ""
         self._tried.clear()
         self._tried_again.clear()
         return True
@@ -110,17 +120,31 @@ class Route:
             self.late_hint(hint)  # a response to an earlier attempt must not override the target
             return
         self._fail(link, now)
+        self._reconnect_if_stuck(link, now)
         hinted = self._find(hint)
-        if hinted is None or hinted is link or hinted.is_dead(now):
+        if hinted is None or hinted is link or hinted.is_dead(now) or hinted.endpoint in self._tried_again:
+            # Sending a large message again through another node would only congest the link that is carrying it.
+            if hint and not any(each.may_be_transferring(now) for each in self.links.values()):
+                self.is_forwarding = True
             self._try_next(now)
             return
         if hinted.endpoint in self._tried:  # it may have been elected since, or this is a redirect loop
-            if hinted.endpoint in self._tried_again:
-                self._try_next(now)
-                return
             self._tried_again.add(hinted.endpoint)
             self._pause(now)
         self._set_target(hinted)
+
+    def _reconnect_if_stuck(self, link: Link, now: float) -> None:
+        link.leaderless_since = min(link.leaderless_since, now)
+        if self.given == [link.endpoint] and now - link.leaderless_since >= RECONNECT_SECONDS and not link.pending:
+            link.leaderless_since = inf
+            self.hang_up(link)
+
+    def leads(self, link: Link) -> None:
+        """Send directly to `link` from now on, because its node has reported that it leads."""
+        self.is_forwarding = False
+        self.hold_until = 0.0
+        self._busy_since = inf
+        self._set_target(link)
 
     def late_hint(self, hint: str) -> None:
         """During a search, add the endpoint from a late redirect to the candidates."""
@@ -146,7 +170,10 @@ class Route:
     def lost(self, link: Link, now: float) -> None:
         """Skip `link` for a while, because it is down or silent."""
         link.dead_until = now + DEAD_SECONDS
+        if link.is_silent:
+            link.silent_since = min(link.silent_since, now)
         if link is self.target:
+            self.is_forwarding = self.is_forwarding and not link.may_be_transferring(now)
             self._fail(link, now)
             self._try_next(now)
 
@@ -224,7 +251,7 @@ class Route:
         self._known = dict.fromkeys(self.given)
         for link in self.links.values():
             link.dead_until = 0.0
-        self.is_searching, self._proof = True, False
+        self.is_searching, self.is_forwarding, self._proof = True, False, False
         self._busy_since = inf
         self._tried.clear()
         self._tried_again.clear()
@@ -241,7 +268,7 @@ class Route:
     def add_known(self, endpoints: Sequence[str]) -> None:
         """Add member endpoints, ignoring malformed ones."""
         for endpoint in endpoints:
-            if endpoint in self._known or not is_endpoint(endpoint):
+            if endpoint in self._known or self.is_confined or not is_endpoint(endpoint):
                 continue
             if len(self._known) >= MAX_LINKS and not self._evict_one(endpoints):
                 return
@@ -309,9 +336,14 @@ class Route:
         return next((link for link in others if not link.is_dead(now)), others[0])
 
     def _last_resort(self, now: float) -> list[Link]:
-        """Return the configured endpoints that are not members, if all members are down or the search is slow."""
+        """Return the configured endpoints that are not members, if all members are down or the search is slow.
+
+        While forwarding they are always candidates, because one may be a tunnel and the only way to the cluster.
+        """
         is_long = self.is_searching and now - self._searching_since >= LAST_RESORT_SECONDS
-        if not is_long and not all(self.links[endpoint].is_dead(now) for endpoint in self._known):
+        if not (is_long or self.is_forwarding) and not all(
+            self.links[endpoint].is_dead(now) for endpoint in self._known
+        ):
             return []
         return [self.links[endpoint] for endpoint in self.given if endpoint not in self._known]
 

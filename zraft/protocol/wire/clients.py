@@ -15,6 +15,8 @@ from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, unpac
 
 CLIENT_VERSION = 1
 MAX_REQUESTS_PER_FRAME = 1024
+LEADER_ONLY = b"leader"
+"""A PING with this body gets its response, with the same body, once the node leads. A STATUS is for the leader."""
 WATCH_MS = 5_000  # a watch request gets a response after this time even if nothing has changed
 
 

@@ -17,6 +17,7 @@ from zraft.messages import (
     InstallSnapshot,
     OutboundBody,
     PeerMessage,
+    TunnelPacket,
 )
 from zraft.protocol.levels import LEVEL_1
 from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
@@ -71,6 +72,7 @@ _PEER_TYPES = [
 _PEER_NUMBERS = [tuple(position for position, kind in enumerate(types) if kind is int) for types in _PEER_TYPES]
 _APPEND_ENTRIES = _PEER_TAGS[AppendEntries]
 _BULKY = (bytes([_APPEND_ENTRIES]), bytes([_PEER_TAGS[InstallSnapshot]]))
+TUNNEL_TAG = bytes([_PEER_TAGS[TunnelPacket]])  # the second byte of its body
 _NO_ENTRIES = pack_entries(())
 
 
@@ -150,6 +152,27 @@ def unpack_peer(body: bytes) -> PeerMessage:
         fields = (*header, entries)
     message: PeerMessage = new_tuple(PEER_MESSAGES[tag], fields)
     return message
+
+
+TunnelItem = tuple[int, bytes, bytes]
+"""(ItemKind, the connection's id on the forwarding node, data). The data of a TunnelPacket is an array of these."""
+
+
+def pack_tunnel_items(items: Sequence[TunnelItem]) -> bytes:
+    return Packer().pack(items)
+
+
+def unpack_tunnel_items(data: bytes) -> Sequence[TunnelItem]:
+    """Decode and check the data of a TunnelPacket. Raises WireError."""
+    items = unpack_value(data)
+    if type(items) is not tuple or not all(
+        type(item) is tuple and (*map(type, item),) == _ITEM_TYPES for item in items
+    ):
+        raise WireError("a tunnel packet with invalid items")
+    return items
+
+
+_ITEM_TYPES = (int, bytes, bytes)
 
 
 class PeerFrame(NamedTuple):

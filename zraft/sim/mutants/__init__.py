@@ -6,6 +6,7 @@ They are monkeypatched in for the duration of a `with` block, so production code
 from zraft.sim.mutants import (
     consensus,
     damage,
+    forwarding,
     histories,
     membership,
     recipes,
@@ -18,6 +19,6 @@ from zraft.sim.mutants import (
 from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
-    "MUTANTS", "consensus", "damage", "histories", "membership", "mutated", "recipes", "replicated", "slowness",
-    "snapshots", "transactions", "watches",
+    "MUTANTS", "consensus", "damage", "forwarding", "histories", "membership", "mutated", "recipes", "replicated",
+    "slowness", "snapshots", "transactions", "watches",
 ]  # fmt: skip

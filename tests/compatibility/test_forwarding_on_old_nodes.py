@@ -1,0 +1,16 @@
+"""A released node cannot forward. The client carries on as before, and its error says why."""
+
+import pytest
+
+import zraft
+from tests.compatibility.released import Cluster
+
+
+def test_a_client_that_reaches_only_a_released_follower_is_told_why(released_code):
+    with Cluster(released_code, nodes=2, election_timeout_ms=[1000, 2000]) as cluster:
+        cluster.start()
+        (follower,) = cluster.followers()
+        with zraft.Client(follower.endpoint, timeout=1) as client:
+            client._thread._core.confine()
+            with pytest.raises(zraft.Unavailable, match="older version that cannot forward"):
+                client.set("k", "v")

@@ -1,0 +1,243 @@
+"""A follower's frontend forwards requests to the leader's."""
+
+import logging
+from collections import Counter
+
+import pytest
+
+from tests.unit.actors import consensus_scene, frontend_scene, transport_scene
+from tests.unit.fake_bus import run_batch
+from zraft.actors.frontend.forwarder import LINGER_MS
+from zraft.flow import limits
+from zraft.flow.tunnel import TIMEOUT_MS
+from zraft.messages import (
+    AccessListUpdate,
+    CancelReads,
+    ClientRights,
+    Endpoints,
+    Heartbeat,
+    Inbound,
+    LeaderChanged,
+    Propose,
+    Read,
+    ReadAt,
+    Responses,
+    TermRequest,
+    Tunneled,
+    TunnelPacket,
+)
+from zraft.protocol.kinds import RequestKind as Kind
+from zraft.protocol.kinds import Role
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.wire.clients import LEADER_ONLY, cluster_text
+from zraft.protocol.wire.clients import ResponseStatus as Status
+from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame
+
+HEADING = (0, Kind.CLUSTER, cluster_text(7).encode()), (0, Kind.FORWARD, b"")
+A, B = (b"\0con" + name + name * 40 + b"10.0.0.9" for name in (b"a", b"b"))
+RETRY = (0, Status.UNKNOWN, b"")
+
+
+class Pair:
+    """Two frontends, which both call themselves n1. The follower knows the leader as n2, and is known to it as n3."""
+
+    def __init__(self, **options):
+        self.follower, self.leader = frontend_scene.Scene(**options), frontend_scene.Scene(**options)
+        self.leader.port.is_connected = lambda connection: False  # its own port has no clients
+        self.is_cut, self.packets = False, []
+        for scene, leader in ((self.follower, "n2"), (self.leader, "n1")):
+            scene.say("consensus", Endpoints((), 7), LeaderChanged(leader, True))
+        self.local, self.remote = [], []  # what each frontend has sent to the other actors of its node
+
+    def open(self, client=A):
+        self.ask((99, Kind.READ, b"first"), client=client)
+        assert [type(message) for message in self.local] == [Read], "nothing waits for a leader that may be dead"
+        self.local.clear()
+        return self
+
+    def carry(self, scene, sent):
+        other, peer = (self.leader, "n3") if scene is self.follower else (self.follower, "n2")
+        for _, message in sent:
+            if type(message) is not Tunneled:
+                (self.local if scene is self.follower else self.remote).append(message)
+            elif not self.is_cut:
+                self.packets += [message.body] * (scene is self.follower)
+                self.carry(other, other.say("transport", Tunneled(peer, message.body)))
+
+    def ask(self, *requests, client=A):
+        self.carry(self.follower, self.follower.ask(*HEADING, *requests, client=client))
+
+    def respond(self, body):
+        """Respond to all reads that have reached the leader."""
+        tokens = [token for message in self.remote if type(message) is Read for token, _ in message.reads]
+        self.remote.clear()
+        for token in tokens:
+            self.carry(self.leader, self.leader.say("applier", Responses(((token, Status.OK, body),))))
+
+    def wait(self, duration_ms):
+        for _ in range(duration_ms // 50):
+            for scene in (self.follower, self.leader):
+                scene.context.clock.now_ms += 50
+            for scene in (self.follower, self.leader):
+                if scene.actor.wakeup_ms is not None and scene.actor.wakeup_ms <= scene.context.now_ms():
+                    scene.wake(scene.context.now_ms())
+                    self.carry(scene, scene.context.taken())
+
+
+@pytest.fixture
+def pair():
+    return Pair().open()
+
+
+def test_the_leader_serves_a_forwarded_request_and_the_follower_the_local_ones(pair):
+    pair.ask((1, Kind.READ, b"q"), (2, Kind.TERM, b""), (3, Kind.READ_HERE, b"q"), (4, Kind.PING, b""))
+    pair.wait(50)
+    assert [type(message) for message in pair.local] == [TermRequest, ReadAt]
+    pair.respond(b"value")
+    assert pair.follower.answers(A) == [(4, Status.OK, b""), (1, Status.OK, b"value")]
+    assert (pair.follower.actor.status()["client_forwarded"], pair.leader.actor.status()["client_tunneled"]) == (1, 1)
+
+
+def test_a_request_is_forwarded_only_on_demand_and_in_its_own_cluster(pair):
+    pair.carry(pair.follower, pair.follower.ask(HEADING[0], (1, Kind.WRITE, b"c")))
+    assert [type(message) for message in pair.local] == [Propose]
+    pair.carry(
+        pair.follower, pair.follower.ask((0, Kind.CLUSTER, b"other"), HEADING[1], (2, Kind.READ, b"q"), client=A)
+    )
+    assert [status for _, status, _ in pair.follower.answers(A)] == [Status.OTHER_CLUSTER]
+    assert pair.follower.actor.status()["client_forwarded"] == 0
+
+
+def test_a_forwarded_request_is_not_forwarded_again(pair):
+    pair.leader.say("consensus", LeaderChanged("n3", True))
+    pair.ask((0, Kind.FORWARD, b""), (1, Kind.READ, b"q"))
+    assert [type(message) for message in pair.remote] == [Read] and not pair.leader.actor.forwarder.uplinks
+
+
+def test_the_client_is_told_if_the_leader_is_too_old():
+    pair = Pair()
+    pair.follower.say("consensus", LeaderChanged("n2", False))
+    pair.open()
+    ((request_id, status, text),) = pair.follower.answers(A)
+    assert (request_id, status, pair.packets) == (0, Status.REFUSED, []) and b"n2 runs an older version" in text
+
+
+def test_the_leaders_access_list_and_audit_log_apply_to_the_original_client(caplog):
+    pair = Pair(auth=True)
+    admins = {name * 40: ClientRights(name, Role.ADMIN) for name in "ab"}
+    pair.follower.say("authenticator", AccessListUpdate(admins))
+    pair.leader.say("authenticator", AccessListUpdate({**admins, "b" * 40: ClientRights("b", Role.READ)}))
+    pair.open()
+    with caplog.at_level(logging.INFO):
+        pair.ask((1, Kind.TRANSFER, b""), client=A)
+        pair.ask((1, Kind.TRANSFER, b""), client=B)
+    assert len(pair.remote) == 1 and "10.0.0.9 via n3" in caplog.text
+    assert [status for _, status, _ in pair.follower.answers(B)] == [Status.FORBIDDEN]
+
+    pair.follower.say("authenticator", AccessListUpdate({}))
+    pair.wait(1_000)
+    assert RETRY in pair.follower.answers(A) and not pair.leader.actor.connections.forwarded
+    pair.ask((2, Kind.READ, b"q"))
+    assert [status for _, status, _ in pair.follower.answers(A)] == [Status.FORBIDDEN]
+
+
+def test_clients_retry_after_a_leader_change_but_still_get_late_responses(pair):
+    pair.ask((1, Kind.READ, b"q"))
+    pair.follower.say("consensus", LeaderChanged("", False))
+    assert pair.follower.answers(A) == [RETRY]
+    pair.respond(b"late")
+    assert pair.follower.answers(A) == [(1, Status.OK, b"late")]
+    pair.wait(LINGER_MS + TIMEOUT_MS + 2_000)
+    assert (pair.follower.actor.wakeup_ms, pair.leader.actor.wakeup_ms, pair.follower.answers(A)) == (None, None, [])
+
+
+def test_a_restarted_leader_accepts_no_old_packet(pair):
+    """forwarded-once"""
+    pair.ask((1, Kind.WRITE, b"command"))
+    assert len(pair.remote) == 1
+    pair.leader = frontend_scene.Scene(incarnation=2)
+    pair.leader.context.rng.seed("another incarnation")
+    pair.leader.say("consensus", Endpoints((), 7))
+    for body in pair.packets[:]:
+        pair.carry(pair.leader, pair.leader.say("transport", Tunneled("n3", body)))
+    assert len(pair.remote) == 1 and pair.follower.answers(A) == [RETRY]
+
+
+@pytest.mark.parametrize("lost", ["client", "follower"])
+def test_the_leader_frees_what_a_lost_connection_held(pair, lost):
+    pair.ask((1, Kind.WATCH, b"q"))
+    pair.wait(500)
+    pair.follower.port.gone, pair.is_cut = ({A}, False) if lost == "client" else (set(), True)
+    pair.wait(1_500 if lost == "client" else TIMEOUT_MS + 1_000)
+    assert type(pair.remote[-1]) is CancelReads and not pair.leader.actor.connections.forwarded
+    assert pair.follower.answers(A) == [RETRY]
+
+
+@pytest.mark.slow
+def test_the_leader_holds_back_responses_for_a_slow_reader_only(pair):
+    pair.follower.port.unsent = Counter()
+    pair.ask(*[(number, Kind.READ, b"q") for number in range(1, 31)])
+    pair.wait(50)
+    pair.respond(bytes(limits.MIB))
+    pair.wait(500)
+    assert 0 < len(pair.follower.answers(A)) < 15 and not pair.remote
+    pair.ask((1, Kind.READ, b"q"), client=B)
+    pair.wait(50)
+    pair.respond(bytes(100_000))
+    assert len(pair.follower.answers(B)) == 1
+
+    pair.follower.port.unsent.clear()
+    pair.wait(200)
+    assert [type(message) for message in pair.remote][:1] == [Read], "the waiting reads run again"
+
+
+def test_a_follower_queues_a_limited_amount_for_each_client(pair):
+    pair.is_cut = True
+    for number in range(1, 11):
+        pair.ask((number, Kind.WRITE, bytes(limits.MIB)))
+    pair.ask((1, Kind.WRITE, bytes(limits.MIB)), client=B)
+    assert [response[:2] for response in pair.follower.answers(A)] == [(10, Status.BUSY)]
+    assert pair.follower.answers(B) == []
+
+
+def test_a_node_reports_when_it_leads_to_the_clients_that_are_still_connected():
+    scene = Pair().follower
+    for client in (A, B):
+        scene.ask((1, Kind.PING, LEADER_ONLY), (2, Kind.STATUS, LEADER_ONLY), client=client)
+        assert scene.answers(client) == [(2, Status.NOT_LEADER, b"")]
+    scene.port.gone.add(B)
+    scene.actor.drop_abandoned(scene.context.now_ms())
+    scene.say("consensus", LeaderChanged("n1", True))
+    scene.ask((3, Kind.PING, LEADER_ONLY), client=A)
+    assert scene.answers(A) == [(1, Status.OK, LEADER_ONLY), (3, Status.OK, LEADER_ONLY)] and not scene.answers(B)
+    scene.restarted("consensus")
+    scene.ask((4, Kind.PING, LEADER_ONLY), client=A)
+    assert not scene.answers(A)
+
+
+@pytest.mark.parametrize(("sender", "store_id", "is_member"), [("n2", 22, True), ("n2", 23, False), ("n7", 22, False)])
+def test_only_members_use_tunnels(sender, store_id, is_member):
+    scene, body = transport_scene.Scene(), pack_peer(TunnelPacket(1, 0, True, 0, 0, False, b""), EntriesCache())
+    frame = PeerFrame(transport_scene.CLUSTER, sender, store_id, "tcp://there", "n1", 0, (body,))
+    assert scene.frames(pack_peer_frame(frame)) == [("frontend", Tunneled(sender, body))] * is_member
+    run_batch(scene.actor, ("frontend", Tunneled(sender, body)))
+    assert scene.port.bulky == [True] * (sender == "n2")
+
+
+def test_consensus_announces_a_live_leader_and_its_version():
+    def announced():
+        return [each for each in scene.context.taken_for("frontend") if type(each) is LeaderChanged]
+
+    scene = consensus_scene.Scene(recovered=consensus_scene.stored(3))
+    scene.tick()
+    heartbeat = ("n2", 0, 0, (pack_peer(Heartbeat(4, 0, 1), EntriesCache()),))
+    for level in (LEVEL_3, LEVEL_4):
+        scene.say("transport", Inbound((heartbeat,), (("n2", level),)))
+        scene.tick()
+        assert announced() == [LeaderChanged("n2", level == LEVEL_4)]
+    scene.restarted("frontend")
+    scene.tick()
+    assert announced() == [LeaderChanged("n2", True)]
+    scene.raft.removed_at = 3
+    scene.tick()
+    assert announced() == [LeaderChanged("", False)]

@@ -1,0 +1,56 @@
+"""Asks the nodes to report when they lead, while the client's route to the leader is in doubt or indirect.
+
+A frozen leader keeps its connections open, and a ping takes longer to time out than the others take to elect a
+successor. A shorter timeout would mistake every slow link for a failure. So once a ping is late, the client leaves a
+request with each other node, and moves when one of them responds that it leads.
+
+A client whose requests are forwarded does the same, to return to a direct connection as soon as one works.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from zraft.client.core.link import Link
+from zraft.client.core.route import Route
+
+LATE_PING_SECONDS = 0.05  # a leader that is merely slow to commit responds sooner, which spares the connections
+ASK_EVERY_SECONDS = 1.0  # a node forgets the request if it restarts or the connection is lost
+
+
+class Lookout:
+    """Decides which links get the request, and when."""
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._ask_at = 0.0
+        self._unreached: list[Link] = []
+        self._connected: list[Link] = []
+
+    def due_at(self) -> float:
+        """Return when `take_due` must be called. Forwarding sets no timer, because an idle client needs no route."""
+        ping_sent_at = self._route.target.ping_sent_at
+        if ping_sent_at is None or not self._route.target.has_calls():
+            return inf
+        return max(self._ask_at, ping_sent_at + LATE_PING_SECONDS)
+
+    def take_due(self, now: float) -> list[Link]:
+        """Return the links to ask now."""
+        route = self._route
+        links, self._connected = self._connected, []
+        # Without traffic, the forwarded calls would not gain from another route.
+        if now >= (self._ask_at if route.is_forwarding and route.target.has_calls() else self.due_at()):
+            self._ask_at, self._unreached = now + ASK_EVERY_SECONDS, []
+            links = [link for link in route.known_links() if link is not route.target]
+            if route.is_forwarding:
+                links.append(route.target)  # if it leads itself, forwarding can end
+        return [link for link in links if route.links.get(link.endpoint) is link]
+
+    def on_send_failed(self, link: Link) -> None:
+        self._unreached.append(link)
+
+    def on_writable(self, link: Link) -> None:
+        """Ask again, because the first send to a node only starts to connect."""
+        if link in self._unreached:
+            self._unreached.remove(link)
+            self._connected.append(link)
