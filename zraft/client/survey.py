@@ -11,6 +11,7 @@ from zraft.client.core.core import ClientCore
 from zraft.client.endpoints import is_endpoint
 from zraft.diagnosis import most_authoritative
 from zraft.errors import Unavailable, ZraftError
+from zraft.protocol.wire.clients import LEADER_ONLY
 
 # A node that takes longer to respond is reported as unavailable.
 STATUS_SECONDS = 1.0
@@ -39,7 +40,8 @@ class StatusSurvey:
     """One round of status requests to the configured endpoints or, with `all_members`, to every discoverable member.
 
     `on_done` receives one dict per node, in endpoint order, with the node's status and its `endpoint`. If a node does
-    not respond, its status fields are None and `error` gives the reason.
+    not respond, its status fields are None and `error` gives the reason. A client whose requests are forwarded gets the
+    leader's status in the same way, marked as `forwarded`.
     """
 
     def __init__(
@@ -57,6 +59,11 @@ class StatusSurvey:
         self._reports: dict[str, dict[str, Any]] = dict.fromkeys(endpoints, {})
         self._missing = len(self._reports)
         self._node_at: dict[str, Any] = {}  # the node id for each endpoint discovered in a response
+        self._told_by: dict[str, Mapping[str, Any]] = {}  # the status of a configured node that lists each endpoint
+        self._leader: dict[str, Any] = {}
+        if all_members and core.is_forwarding:
+            self._missing += 1
+            core.submit(requests.status()._replace(body=LEADER_ONLY), deadline, self._on_leader_response)
         for endpoint in endpoints:
             self._ask(endpoint)
 
@@ -66,18 +73,44 @@ class StatusSurvey:
     def _on_response(self, endpoint: str, report: Any, error: ZraftError | None) -> None:
         if error is None:
             self._reports[endpoint] = {**report, "endpoint": endpoint}
-            if self._all_members:
-                self._ask_members(report)
+            if self._all_members and not self._is_foreign(endpoint):
+                self._ask_members(self._reports[endpoint])
         else:
-            nothing = dict.fromkeys(STATUS_FIELDS)
-            self._reports[endpoint] = {**nothing, "endpoint": endpoint, "error": str(error)}
+            self._reports[endpoint] = _failed(endpoint, str(error))
+        self._count_response()
+
+    def _on_leader_response(self, report: Any, error: ZraftError | None) -> None:
+        if error is None and report.get("role") == "leader":  # an older follower responds with its own status
+            self._leader = report
+        self._count_response()
+
+    def _count_response(self) -> None:
         self._missing -= 1
-        if not self._missing:
-            self._on_done(self._deduplicated())
+        if self._missing:
+            return
+        for endpoint, report in self._reports.items():
+            if self._is_foreign(endpoint):
+                why = f"belongs to another cluster, {report['cluster_id']}"
+                self._reports[endpoint] = _failed(endpoint, f"status: {endpoint} {why}")
+        for member in self._leader.get("members", ()):
+            endpoint = member["client"]
+            if member["id"] == self._leader["node"] and self._reports.get(endpoint, {}).get("error"):
+                self._reports[endpoint] = {**self._leader, "endpoint": endpoint, "forwarded": True}
+        self._on_done(self._deduplicated())
+
+    def _is_foreign(self, endpoint: str) -> bool:
+        """Return whether a member's address leads to another running cluster, as a loopback address can elsewhere."""
+        if endpoint in self._core.given_endpoints:
+            return False
+        report, source = self._reports[endpoint], self._told_by.get(endpoint, {})
+        are_running = all(each.get("leader") and int(each.get("cluster_id") or "0", 16) for each in (report, source))
+        return are_running and report["cluster_id"] != source["cluster_id"]
 
     def _ask_members(self, report: Mapping[str, Any]) -> None:
         for member in report.get("members") or ():
             endpoint = str(member.get("client"))
+            if report["endpoint"] in self._core.given_endpoints:
+                self._told_by.setdefault(endpoint, report)
             if endpoint not in self._reports and is_endpoint(endpoint):
                 self._reports[endpoint] = {}
                 self._node_at[endpoint] = member.get("id")
@@ -97,6 +130,10 @@ class StatusSurvey:
                 reports.append(report)
                 nodes.add(node)
         return reports
+
+
+def _failed(endpoint: str, error: str) -> dict[str, Any]:
+    return {**dict.fromkeys(STATUS_FIELDS), "endpoint": endpoint, "error": error}
 
 
 def members_of(reports: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:

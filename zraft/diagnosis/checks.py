@@ -171,6 +171,12 @@ def unreachable(report: Report, cluster: ClusterView) -> Finding:
     why = describe_error(report)
     if why == NO_RESPONSE and cluster.members.get(cluster.name_of(report), {}).get("admitted") is False:
         return f"is not admitted yet, and {why}", "restore the same backup there, and start it"
+    if (
+        why == NO_RESPONSE
+        and cluster.best.get("role") == "follower"
+        and cluster.best.get("leader") == cluster.name_of(report)
+    ):
+        return why, "check its log and the network; while it leads, the other nodes forward requests to it"
     return why, "start it, or check its log and the network" if why == NO_RESPONSE else ""
 
 

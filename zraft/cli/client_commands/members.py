@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from zraft.cli.client_commands.status import find_leader
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
 from zraft.cli.shared.session import CliSession, SessionGroup
@@ -264,6 +265,8 @@ def _watch(
                 seen, deadline = moved, now + timeout
             elif now >= deadline:
                 raise Failure(_why_stuck(best, timeout, peers), ExitStatus.UNAVAILABLE)
+            if best is not None and best["role"] != "leader":
+                find_leader(client)
             time.sleep(POLL_SECONDS)
     finally:
         if live and line:

@@ -13,6 +13,7 @@ import click
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
 from zraft.cli.shared.session import CliSession, SessionCommand, SessionGroup
+from zraft.client.survey import STATUS_SECONDS
 from zraft.diagnosis import ClusterView, Report, diagnose
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.protocol.levels import LEVEL_3
@@ -143,4 +144,12 @@ def _wait_for_leader(
         if time.monotonic() >= deadline:
             goal = f"{wanted} was not elected" if wanted else "no new leader was elected"
             raise Failure(f"leadership transfer timed out: {goal}", ExitStatus.UNAVAILABLE)
+        if leader is None:
+            find_leader(client)
         time.sleep(0.05)
+
+
+def find_leader(client: Client) -> None:
+    """Make the client find a route to the leader. If that is through a follower, `status` then uses it too."""
+    with suppress(Unavailable):
+        client.revision(timeout=STATUS_SECONDS)

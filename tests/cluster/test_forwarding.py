@@ -1,0 +1,46 @@
+"""One address is enough for a client, whichever node is behind it."""
+
+import subprocess
+import sys
+
+import zraft
+from zraft.testing import Cluster
+
+
+class Hidden(Cluster):
+    """Each node listens on another client address than it advertises, as seen from the far end of an SSH tunnel."""
+
+    def make_node(self, config):
+        own = config["cluster"][config["node"]]
+        return super().make_node({**config, "bind": {"client": self._address(), "peer": own["peer"]}})
+
+    def start_hidden(self):
+        for node in self.nodes.values():
+            node.start()
+        return {name: node.config["bind"]["client"] for name, node in self.nodes.items()}
+
+
+def test_one_address_serves_large_values_watches_and_a_transfer(tmp_path):
+    with Hidden(folder=tmp_path, auth=True) as cluster:
+        addresses = cluster.start_hidden()
+        with zraft.Client(addresses.values(), timeout=30, credentials=cluster.credentials) as client:
+            client.set("ready", "")
+            leader = next(each["node"] for each in client.status(timeout=30) if each["role"] == "leader")
+        via, successor = (name for name in addresses if name != leader)
+
+        with zraft.Client(addresses[via], timeout=30, credentials=cluster.credentials) as client:
+            watch = client.watch("k", since=client.revision())
+            values = [b"small", bytes(1_000_000), b"after the transfer", b"after the kill"]
+            for value in values[:2]:
+                client.set("k", value)
+                assert client.get("k") == value
+
+            options = ["-e", addresses[via], "--credentials", str(cluster.credentials), "--timeout", "30"]
+            command = [sys.executable, "-m", "zraft.cli.main", *options, "leader", "transfer", successor]
+            assert f"{successor} leads" in subprocess.run(command, capture_output=True, text=True, check=True).stdout
+            client.set("k", values[2])
+            assert client.status(timeout=30)[0]["client_forwarded"] > 0
+
+            cluster.nodes[successor].kill()
+            client.set("k", values[3])
+            assert [next(watch).value for _ in values] == values
