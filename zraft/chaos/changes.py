@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from zraft.chaos.checker.accounts import balance_error
 from zraft.chaos.verdict import CheckResult, FinalState, Holds
+from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
 from zraft.errors import ZraftError
@@ -14,9 +15,13 @@ ABSENT = FinalState(None, 0)
 
 
 class ChangeWatch:
-    """Collects the changes under `prefix` in delivery order. If the watch fails, `error` holds the reason."""
+    """Collects the changes under `prefix` in delivery order. If the watch fails, `error` holds the reason.
 
-    def __init__(self, endpoints: Sequence[str], prefix: str) -> None:
+    With `is_confined`, the client reaches no other nodes than those at `endpoints`.
+    """
+
+    def __init__(self, endpoints: Sequence[str], prefix: str, is_confined: bool = False) -> None:
+        self._is_confined = is_confined
         self.changes: list[Change] = []
         self.error = ""
         self._endpoints = endpoints
@@ -25,6 +30,8 @@ class ChangeWatch:
     async def run(self, since: int) -> None:
         """Collect the changes after revision `since` until canceled."""
         async with AsyncClient(self._endpoints) as client:
+            if self._is_confined:
+                AsyncAdapter(client).confine()
             try:
                 async for change in await client.watch(self._prefix, prefix=True, since=since):
                     self.changes.append(change)
@@ -39,6 +46,13 @@ class ChangeWatch:
         """
         last = self.changes[-1].revision if self.changes else 0
         return bool(self.error) or last >= revision or _last_of_each(self.changes) == finals
+
+    def compare(self, other: ChangeWatch) -> str:
+        """Return how this watch differs from `other`, or "" if it has delivered the same changes."""
+        if not self.error and self.changes == other.changes:
+            return ""
+        why = self.error or f"{len(self.changes):,} changes differ from the {len(other.changes):,} of a direct watch"
+        return f"through {', '.join(self._endpoints)}: {why}"
 
 
 def delivered_once(

@@ -121,6 +121,7 @@ class ChaosRun:
         self._injector = Injector(target, self._watches, schedule, self._clock)
         self._workers = self._make_workers()
         self._changes = ChangeWatch(self._endpoints, plan.prefix)
+        self._confined_changes: list[ChangeWatch] = []
         self._phase = "faults"
 
     def _clock(self) -> float:
@@ -140,14 +141,25 @@ class ChaosRun:
         ]
         return workers
 
+    async def _add_forwarding(self) -> None:
+        """Confine every third client to one node, and watch through each node, unless some are too old to forward."""
+        async with AsyncClient(self._endpoints) as client:
+            reports = await client.status(timeout=FINAL_READ_SECONDS)
+        if all("client_forwarded" in report for report in reports):
+            for worker in self._workers[1 : self._plan.clients : 3]:
+                worker.is_confined = True
+            self._confined_changes = [ChangeWatch([each], self._plan.prefix, True) for each in self._endpoints]
+
     async def run(self) -> Observations:
         """Run all phases. No fault outlasts the run, even on error. Raises ZraftError if a node rejects faults."""
         for watch in self._watches.values():
             await watch.check_accepts_faults()
         first_revision = await self._begin()
+        await self._add_forwarding()
         self._start_seconds = time.monotonic()
         seen = Observations(self._recorder, self._injector.injected)
         monitoring = _spawn([self._changes.run(first_revision), *(watch.run() for watch in self._watches.values())])
+        monitoring += _spawn(watch.run(first_revision) for watch in self._confined_changes)
         if (damager := self._injector.damager) is not None:
             seen.repairs = damager.repairs
             monitoring += _spawn([damager.run()])
@@ -251,9 +263,11 @@ class ChaosRun:
                 entries = await client.range(self._plan.prefix)
                 seen.finals = {entry.key.decode(): FinalState(entry.value.decode(), entry.version) for entry in entries}
                 seen.was_read = True
-                is_at_end = partial(self._changes.is_at, entries.revision, seen.finals)
-                await self._until(is_at_end, FINAL_READ_SECONDS, ())
-                seen.changes, seen.watch_error = self._changes.changes[:], self._changes.error
+                for watch in (self._changes, *self._confined_changes):
+                    await self._until(partial(watch.is_at, entries.revision, seen.finals), FINAL_READ_SECONDS, ())
+                errors = (watch.compare(self._changes) for watch in self._confined_changes)
+                seen.changes = self._changes.changes[:]
+                seen.watch_error = self._changes.error or next(filter(None, errors), "")
         seen.tallies = {key: seen.finals.get(key, ABSENT) for key in tallies}
         seen.counters = {key: seen.finals.get(key, ABSENT) for key in self._keys.counters}
         seen.accounts, seen.all_accounts = self._keys.accounts, self._keys.all_accounts

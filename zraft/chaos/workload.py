@@ -17,6 +17,7 @@ from zraft import txn
 from zraft.chaos.checker.accounts import draw_balances
 from zraft.chaos.checker.history import Value
 from zraft.chaos.recorder import Recorder
+from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
 from zraft.errors import OutcomeUnknown, Unavailable
 
@@ -103,6 +104,9 @@ class JsonLines:
 class ChaosWorker:
     """Runs one operation at a time until stopped, periodically replacing its client."""
 
+    is_confined = False
+    """Whether each client reaches only one node, which forwards its requests unless it leads."""
+
     def __init__(
         self, number: int, endpoints: Sequence[str], keys: WorkloadKeys, recorder: Recorder, seed: int
     ) -> None:
@@ -121,7 +125,10 @@ class ChaosWorker:
     async def run(self) -> None:
         while not self._stopping:
             self._rng.shuffle(self._endpoints)
-            async with AsyncClient(self._endpoints, TIMEOUT_SECONDS) as client:
+            endpoints = self._endpoints[:1] if self.is_confined else self._endpoints
+            async with AsyncClient(endpoints, TIMEOUT_SECONDS) as client:
+                if self.is_confined:
+                    AsyncAdapter(client).confine()
                 for _ in range(self._rng.randint(*CALLS_PER_CLIENT)):
                     if self._stopping or not await self._run_operation(client):
                         break

@@ -6,6 +6,7 @@ lazy proxies, tracing wrappers and patched methods take effect.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -81,6 +82,10 @@ class AsyncAdapter(_Adapter[AsyncClient]):
         """The id of the cluster that serves the client's requests, or 0 while it is unknown."""
         runner = self._client._runner
         return 0 if runner is None else runner._core.cluster_id
+
+    def confine(self) -> None:
+        """Use only the configured endpoints, so that a follower among them has to forward the requests."""
+        self._client._running(asyncio.get_running_loop())._core.confine()
 
     async def run(self, steps: Steps[T], timeout: float | None = None) -> T:
         """Execute an operation. `timeout` covers all its steps, and defaults to the client's."""
