@@ -136,6 +136,24 @@ def test_added_replaced_and_removed_files_take_effect(secured: Gateways, pki: Pk
     assert late.call("kv/put", key=INSIDE) == FORBIDDEN
 
 
+def test_a_watch_continues_through_a_rotation_of_its_identity(secured: Gateways, pki: Pki, folder: Path) -> None:
+    def is_loaded() -> bool:
+        wanted = directory.read_clients(folder).fingerprint()
+        return {status["access"]["fingerprint"] for status in secured.cluster.statuses().values()} == {wanted}
+
+    async def scenario(app: Caller) -> None:
+        async with app.watches() as stream:
+            assert not (await watch(stream, b"app/k")).canceled
+            directory.rotate(folder, "app")
+            directory.retire(folder, "app")
+            eventually("the old key is revoked", is_loaded)
+            await asyncio.sleep(1.2)  # the gateway reloads its directory every second
+            assert app.call("kv/put", key=INSIDE) == OK
+            assert [event.kv.key for event in (await stream.recv_message()).events] == [b"app/k"]
+
+    asyncio.run(scenario(Caller(secured, pki, "app")))
+
+
 @pytest.mark.parametrize("prefixes", [[], [b"app/"]])
 def test_a_reader_is_served_before_the_first_write(pki: Pki, prefixes: list[bytes]) -> None:
     async def scenario(reader: Caller, admin: Caller) -> None:

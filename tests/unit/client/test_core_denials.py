@@ -79,3 +79,20 @@ def test_credentials_that_cannot_change_fail_at_once(script):
     outcome = script.get()
     script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, UNKNOWN_KEY)
     assert type(outcome.error) is PermissionDenied
+
+
+def test_a_late_denial_does_not_hold_a_call_that_was_retried(script):
+    script.get()
+    first = script.next_attempt()
+    script.core.denials.reconnect(A)
+    script.next_attempt()
+    deny(script, first)
+    assert script.core.denials.endpoints() == []
+
+
+def test_a_held_call_is_sent_once_after_the_cluster_was_replaced(script):
+    script.get()
+    deny(script, script.next_attempt())
+    script.core._switch_cluster(1, script.now)
+    script.core.denials.reconnect(A)
+    assert len(script.sent()) == 1

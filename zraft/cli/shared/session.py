@@ -73,7 +73,7 @@ class CliSession(NamedTuple):
 def check_reload(session: CliSession, endpoints: Sequence[str]) -> tuple[int, str]:
     """On SIGHUP, validate the configuration file and the credentials again. Return a log level and the outcome.
 
-    A client rereads its credentials for each connection and discovers new members, so nothing has to be applied.
+    A client rereads its credentials by itself and discovers new members, so nothing has to be applied.
     """
     from zraft.client.credentials import find_credentials
 
