@@ -1,23 +1,30 @@
-"""Lock hand-over and watch fan-out: AsyncClient beside etcd's Go client, each with ten connections.
+"""What a fleet of separate clients does together: AsyncClients in one process, beside etcd's Go client.
 
-lock: one contender per connection releases the lock as soon as it has it. An operation lasts from the start of a
-release until another contender holds the lock.
+lock: ten contenders release the lock as soon as they have it. An operation lasts from the start of a release until
+another contender holds the lock.
 
-watch: all watchers watch one key. An operation lasts from the start of a put until the last watcher has received it.
+watch-10, watch-200, watch-1000: that many connections watch one key, the first with 100 watches each. An operation
+lasts from the start of a put until the last watch has received it.
+
+queue: one job at a time is put, and taken and acknowledged by one of 100 idle workers.
+
+counter: 100 clients add to one counter.
 """
 
 from __future__ import annotations
 
-import asyncio
-import time
-from contextlib import AsyncExitStack
+import json
+import sys
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
 
 import click
+from checkouts import OtherZraft, against_option, baselines, program_in
+from peers import HERE
 from peers.etcd import Etcd
 from peers.zraft import Zraft
-from python_load import VALUE, Recorder
 from rounds import (
-    CPU,
     LATENCY,
     RATE,
     Benchmark,
@@ -29,101 +36,54 @@ from rounds import (
     subset_option,
     undisturbed,
 )
-from workload import Cell, Loaded, measure
-
-from zraft import AsyncClient, AsyncWatch
-from zraft.recipes import AsyncLock
-
-CONNECTIONS = 10
-TIMEOUT_SECONDS = 30
+from workload import Cell, Loaded, measure, run_generator
 
 
-async def hand_over(clients: list[AsyncClient], cell: Cell) -> Loaded:
-    holder, released = None, 0.0
-
-    async def contend(lock: AsyncLock) -> None:
-        nonlocal holder, released
-        while not recorder.is_done():
-            async with lock:
-                if holder is not None and holder is not lock:
-                    recorder.record(released)
-                holder, released = lock, time.perf_counter()
-
-    recorder = Recorder(cell)
-    await asyncio.gather(*(contend(AsyncLock(client, "lock", ttl=60)) for client in clients))
-    return recorder.result()
+class Load(NamedTuple):
+    label: str
+    operation: str
+    connections: int
+    in_flight: int
 
 
-async def fan_out(clients: list[AsyncClient], cell: Cell) -> Loaded:
-    received: asyncio.Queue[int] = asyncio.Queue()
-
-    async def follow(watch: AsyncWatch) -> None:
-        async for change in watch:
-            received.put_nowait(change.revision)
-
-    async def publish() -> None:
-        revision = await clients[0].set("watched", VALUE)
-        for _ in range(cell.in_flight):
-            if await received.get() != revision:
-                raise RuntimeError("a watcher received the wrong revision")
-
-    watches = await asyncio.gather(
-        *(clients[number % len(clients)].watch("watched") for number in range(cell.in_flight))
-    )
-    followers = [asyncio.create_task(follow(watch)) for watch in watches]
-    try:
-        await publish()  # every watch is established before the clock starts
-        recorder = Recorder(cell)
-        for _ in recorder.timed():
-            await publish()
-        return recorder.result()
-    finally:
-        for follower in followers:
-            follower.cancel()
+LOADS = {
+    "lock": Load("lock hand-over among 10 clients", "lock", 10, 10),
+    "watch-10": Load("a put reaches 1,000 watches on 10 clients", "watch", 10, 1000),
+    "watch-200": Load("a put reaches 200 clients", "watch", 200, 200),
+    "watch-1000": Load("a put reaches 1,000 clients", "watch", 1000, 1000),
+    "queue": Load("one job at a time, with 100 idle workers", "queue", 100, 100),
+    "counter": Load("100 clients add to one counter", "counter", 100, 100),
+}
+ETCD_OPERATIONS = ("lock", "watch")
+STORES = {"zraft": Zraft, "etcd": Etcd}
 
 
-class ZraftCoordination(Zraft):
-    def load(self, cell: Cell) -> Loaded:
-        try:
-            return asyncio.run(
-                asyncio.wait_for(self._coordinate(cell), cell.warm_up_seconds + cell.duration_seconds + TIMEOUT_SECONDS)
-            )
-        except asyncio.TimeoutError:
-            raise RuntimeError(f"zraft: the {cell.operation} load timed out") from None
-
-    async def _coordinate(self, cell: Cell) -> Loaded:
-        async with AsyncExitStack() as stack:
-            clients = [await stack.enter_async_context(AsyncClient(self.cluster.endpoints)) for _ in range(CONNECTIONS)]
-            await asyncio.gather(*(client.revision() for client in clients))  # connects before the clock starts
-            return await (hand_over if cell.operation == "lock" else fan_out)(clients, cell)
-
-
-class EtcdCoordination(Etcd):
-    def load(self, cell: Cell) -> Loaded:
-        return self.run(cell.operation, cell, connections=CONNECTIONS)
-
-
-STORES = {"zraft": ZraftCoordination, "etcd": EtcdCoordination}
+def run(store: Zraft | Etcd, python: Path | str, connections: int, cell: Cell) -> Loaded:
+    """Run a load in a new process. With zraft, `python` selects the version of the client."""
+    if isinstance(store, Etcd):
+        return store.run(cell.operation, cell, connections=connections)
+    arguments = json.dumps([store.cluster.endpoints, connections, cell])
+    return run_generator([python, HERE / "fleet_load.py", arguments], cell)
 
 
 @click.command(cls=Benchmark, help=__doc__)
 @rounds_option
 @seconds_option
-@click.option("--watchers", type=click.IntRange(1), default=1000, show_default=True)
-@subset_option("--operations", "lock", "watch")
+@subset_option("--loads", *LOADS)
 @subset_option("--stores", *STORES)
-def main(rounds: int, seconds: float, watchers: int, operations: list[str], stores: list[str]) -> None:
-    loads = {
-        "lock": (f"lock hand-over, {CONNECTIONS} contenders", CONNECTIONS),
-        "watch": (f"put seen by {watchers:,} watchers", watchers),
-    }
-    results = Results(("operation", "store"), (RATE._replace(decimals=1), *LATENCY, *CPU))
-    for store in interleaved([STORES[name]() for name in stores], rounds):
+@against_option
+def main(rounds: int, seconds: float, loads: list[str], stores: list[str], against: Path | None) -> None:
+    subjects: list[tuple[Zraft | Etcd, Path | str]] = [(STORES[name](), sys.executable) for name in stores]
+    if against is not None:
+        subjects.append((OtherZraft(against), program_in(against, "python")))
+    results = Results(("load", "store"), (RATE._replace(decimals=1), *LATENCY), baselines(against))
+    for store, python in interleaved(subjects, rounds):
         with running(store):
-            for operation in operations:
-                label, count = loads[operation]
-                cell = Cell(operation, count, seconds / 5, seconds)
-                results.add((label, store.name), undisturbed(measure, store, cell))
+            for load in map(LOADS.__getitem__, loads):
+                if isinstance(store, Zraft) or load.operation in ETCD_OPERATIONS:
+                    cell = Cell(load.operation, load.in_flight, seconds / 5, seconds)
+                    generator = partial(run, store, python, load.connections)
+                    results.add((load.label, store.name), undisturbed(measure, store, cell, generator))
     click.echo(results.table())
 
 

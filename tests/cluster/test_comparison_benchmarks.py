@@ -19,7 +19,11 @@ BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
             "--seconds 1 --operations get --callers 1-thread,256-tasks",
             "| 256 tasks | zraft AsyncClient |",
         ),
-        ("coordination.py", "--seconds 1 --watchers 20", "| put seen by 20 watchers | zraft |"),
+        (
+            "coordination.py",
+            "--seconds 1 --loads lock,watch-10,queue,counter",
+            "| 100 clients add to one counter | zraft |",
+        ),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
         ("footprint.py", "--keys 100", "| 100 | zraft |"),
     ],
