@@ -32,7 +32,7 @@ def endpoint(tmp_path_factory):
         cluster.start()
         with cluster.client() as client:
             client.set("key", "value")
-        yield cluster.endpoints[0]
+        yield cluster.endpoints[0].replace("127.0.0.1", "localhost")  # a name needs more code
 
 
 def imported_by(action, after):
