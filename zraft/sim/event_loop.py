@@ -103,7 +103,10 @@ def _loop() -> SimLoop:
 
 
 def recipes_in_virtual_time() -> AbstractContextManager[None]:
-    """Patch the recipes to use the clock and random generator of the running `SimLoop`."""
+    """Patch the recipes to use the clock and random generator of the running `SimLoop`.
+
+    The places of idle queue workers get a short TTL, so that they expire during faults and before the end of a run.
+    """
     clock = SimpleNamespace(monotonic=lambda: _loop().time(), time_ns=lambda: int(_loop().time() * 1_000_000) * 1_000)
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
     chosen = SimpleNamespace(
@@ -112,4 +115,5 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     return replaced(
         (queue, "time", clock), (queue, "secrets", drawn), (queue_search, "random", chosen),
         (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic), (aio, "slept", lambda: 0.0),
+        (queue_line, "PLACE_TTL", 2.0),
     )  # fmt: skip
