@@ -115,7 +115,7 @@ class ChaosRun:
         self._endpoints = list(target.endpoints.values())
         self._start_seconds = time.monotonic()
         self._recorder = Recorder(self._clock, history)
-        self._keys = WorkloadKeys(plan.prefix, plan.keys, target.has_transactions)
+        self._keys = WorkloadKeys(plan.prefix, plan.keys, target.has_transactions, target.has_increments)
         schedule = make_schedule(plan.seed, plan.kinds, sorted(target.endpoints), actors, plan.duration_s)
         self._watches = {name: NodeMonitor(name, at, self._clock) for name, at in target.endpoints.items()}
         self._injector = Injector(target, self._watches, schedule, self._clock)

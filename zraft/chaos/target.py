@@ -12,7 +12,7 @@ from typing import Any
 
 from zraft.errors import ZraftError
 from zraft.local.cluster import Cluster
-from zraft.protocol.levels import LEVEL_1, LEVEL_2
+from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_4
 
 _INJECTED = "by an injected fault"
 """Appears in the exit message of a node that stopped, as expected, because of an injected disk fault."""
@@ -24,6 +24,7 @@ class OwnNodes:
     is_own = True
     has_transactions = True
     """Whether the run may use transactions. A cluster's first transaction permanently excludes older node versions."""
+    has_increments = True
 
     def __init__(self, cluster: Cluster) -> None:
         self._nodes = cluster.nodes
@@ -75,6 +76,7 @@ class RunningNodes:
     def __init__(self, reports: Sequence[Mapping[str, Any]], pids: Mapping[str, int]) -> None:
         self.endpoints = {report["node"]: report["endpoint"] for report in reports}
         self.has_transactions = all(report.get("feature_level", LEVEL_1) >= LEVEL_2 for report in reports)
+        self.has_increments = all(report.get("feature_level", LEVEL_1) >= LEVEL_4 for report in reports)
         self._pids = pids
         self._paused: set[str] = set()
 

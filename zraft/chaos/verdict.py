@@ -65,7 +65,7 @@ def exactly_once(
     Args:
         operations: The recorded history.
         tallies: Keys that are only ever set, so their version equals the number of sets.
-        counters: Keys whose value equals the number of successful compare-and-swap operations.
+        counters: Keys whose value equals the number of increments and successful compare-and-swap operations.
         revision: How far the store's revision advanced, or None if other clients may have written too.
     """
     wrong: list[str] = []

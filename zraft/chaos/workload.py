@@ -30,15 +30,19 @@ CALLS_PER_CLIENT = (50, 200)
 READS_PER_CLIENT = 5
 COUNTERS = 2
 ACCOUNTS = 3
-OPERATIONS = ("get", "set", "delete", "cas", "count", "tally", "transfer")
-WEIGHTS = (40, 20, 5, 15, 10, 10, 10)
+OPERATIONS = ("get", "set", "delete", "cas", "count", "increment", "tally", "transfer")
+WEIGHTS = (40, 20, 5, 15, 10, 10, 10, 10)
 
 
 class WorkloadKeys:
-    """The key names of a run, all under `prefix`. Accounts exist only if `transfers` is set."""
+    """The key names of a run, all under `prefix`. Accounts exist only if `transfers` is set.
 
-    def __init__(self, prefix: str, count: int, transfers: bool) -> None:
+    Counters grow by compare-and-swap and, if `increments` is set, also by increments.
+    """
+
+    def __init__(self, prefix: str, count: int, transfers: bool, increments: bool = False) -> None:
         self.prefix = prefix
+        self.increments = increments
         self.shared = [f"{prefix}key{number}" for number in range(1, count + 1)]
         self.counters = [f"{prefix}counter{number}" for number in range(1, COUNTERS + 1)]
         self.accounts = [f"{prefix}account{number}" for number in range(1, ACCOUNTS + 1)] if transfers else []
@@ -151,6 +155,8 @@ class ChaosWorker:
         if what == "transfer" and self._keys.accounts:
             return await self._transfer(client)
         counter = self._rng.choice(self._keys.counters)
+        if what == "increment" and self._keys.increments:
+            return await self._recorder.call(self.number, what, counter, (1,), client.increment(counter)) is not None
         if not await self._get(client, counter):
             return False
         count = self._seen[counter]

@@ -9,14 +9,15 @@ from random import Random
 from typing import Any, NamedTuple
 
 from zraft.chaos.checker.accounts import draw_balances
-from zraft.chaos.checker.history import RecordedOperation
-from zraft.client import requests
+from zraft.chaos.checker.history import RecordedOperation, Value
+from zraft.client import requests, txn
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
 from zraft.client.requests import Request
 from zraft.client.watch import WatchReader, select
 from zraft.errors import Compacted, OutcomeUnknown
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.query_schema import WatchDetails
 from zraft.sim import accounts
 from zraft.sim.accounts import ACCOUNTS
@@ -28,6 +29,8 @@ from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
 ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
+COUNTER_SHARE = 0.15  # the fraction of the others that use the counter, at feature level 4
+COUNTER = "counter"
 
 WATCH_INVARIANT = "a watch delivers every change once"
 
@@ -37,10 +40,16 @@ class PendingOperation(NamedTuple):
 
     op: str
     key: str
-    args: tuple[str | None, ...]
+    args: tuple[Value, ...]
     called_us: int
     committed: int
     calls: list[Call]
+
+
+def _increment(key: str) -> Request:
+    """Build a request that adds 1. Its result is the new value, as text."""
+    request = txn.transaction(txn.txn(then=[txn.increment(key)]), "increment")
+    return request._replace(convert=lambda result: str(request.convert(result).results[0]))
 
 
 class SimWatch:
@@ -197,10 +206,13 @@ class SimClient:
         reads, dice = rng.random() < self._reads, rng.random()
         self._written += 1
         value = f"{self.name}:{self._written}"
-        args: tuple[str | None, ...] = ()
+        args: tuple[Value, ...] = ()
         if self._options.accounts and rng.random() < ACCOUNTS_SHARE:
             key = ACCOUNTS
             op, args, request = self._draw_for_accounts(reads, dice)
+        elif self._shared.invariants.reference.level >= LEVEL_4 and rng.random() < COUNTER_SHARE:
+            key = COUNTER
+            op, args, request = ("get", (), requests.get_value(key)) if reads else ("increment", (1,), _increment(key))
         elif reads:
             op, request = "get", requests.get_value(key)
         elif dice < 0.6:
@@ -244,14 +256,14 @@ class SimClient:
             if calls[0].request_id == calls[0].in_term_id:
                 self._shared.conditional_reads.arrive(self.name, calls[0].in_term_id, committed)
             self._seen[key] = result
-        elif op in ("cas", "delete"):
+        elif op in ("cas", "delete", "increment"):
             result = value
         if outcome == "ok":
             self.acknowledged += 1
             if self._core.is_forwarding and self.name in self._shared.cut_from_leader:
                 self._shared.counts["forwarded-calls"] += 1
             if op == "set" or (op == "cas" and result):
-                self._seen[key] = args[-1]
+                self._seen[key] = str(args[-1])
         now_us = self._scheduler.now_us
         operation = RecordedOperation(
             self.name, op, key, args, result, called_us / 1_000_000, now_us / 1_000_000, outcome, len(self.history) + 1
