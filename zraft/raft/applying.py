@@ -11,6 +11,7 @@ from zraft.raft.interface import Output
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog, first_run
 
 KEEP_TAIL_BYTES = 16 * 1024 * 1024  # applied entries kept in memory for followers that lag slightly
+REPLAY_BYTES = 1024 * 1024  # per run read from disk; large, because each costs a round trip while clients wait
 REPLAY_LOG_INTERVAL_MS = 1_000
 
 
@@ -43,7 +44,7 @@ class ApplyQueue:
             if first < self._log.tail_first:
                 if not self.is_reading:
                     self.is_reading = True
-                    output.log_reads.append(ReadLog(None, first, MAX_APPLY_BYTES))
+                    output.log_reads.append(ReadLog(None, first, REPLAY_BYTES))
                 return
             # `slice` returns the same tuple that was sent to the peers, so it is encoded only once.
             self._deliver_run(first_run(self._log.slice(first, last), MAX_APPLY_BYTES), output)

@@ -187,7 +187,8 @@ def small_sizes(chunk_bytes: int, large_bytes: int = 0) -> AbstractContextManage
     sizes: tuple[tuple[Any, str, int], ...] = (
         (progress, "SNAPSHOT_CHUNK_BYTES", chunk_bytes),
         (term_check, "WORTHWHILE_READS", 2), (preferred_quorum, "MIN_BATCHING_ENTRIES", 0),
-        (state_transfer, "PIECE_BYTES", chunk_bytes), (state_transfer, "WINDOW_BYTES", window),
+        (state_transfer, "PIECE_BYTES", chunk_bytes), (state_transfer, "LOAD_BYTES", chunk_bytes),
+        (state_transfer, "WINDOW_BYTES", window),
         (scrub, "REST_MS", 1_500), (scrub, "CHECK_MS", 400),
     )  # fmt: skip
     if large_bytes:

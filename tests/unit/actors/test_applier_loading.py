@@ -20,7 +20,7 @@ from tests.unit.fake_bus import run_batch
 from tests.wording import facts
 from zraft.actors.applier import reads, snapshot_loader, snapshot_policy
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
-from zraft.actors.applier.state_transfer import PIECE_BYTES
+from zraft.actors.applier.state_transfer import LOAD_BYTES
 from zraft.errors import NodeMustStop
 from zraft.messages import (
     Applied,
@@ -246,7 +246,7 @@ def test_an_undecodable_snapshot_stops_the_node_with_an_explanation():
 def test_snapshots_are_read_in_bounded_chunks():
     scene = Scene(disk=taken(1_500))
     [ask] = scene.context.taken_for("snapshot_writer")
-    assert ask == ReadSnapshot("", 0, 0, PIECE_BYTES)
+    assert ask == ReadSnapshot("", 0, 0, LOAD_BYTES)
 
 
 def test_large_reads_and_a_snapshot_take_turns():

@@ -8,7 +8,8 @@ from zraft.messages import AppendResponse, Entry, EntryKind, Heartbeat, Heartbea
 from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 from zraft.protocol.wire.values import MAX_ARRAY
 from zraft.raft import Address, Durable, Membership, Raft, RaftRole, Settings
-from zraft.raft.log import MAX_APPLY_BYTES, RaftLog
+from zraft.raft.applying import REPLAY_BYTES
+from zraft.raft.log import RaftLog
 
 MEMBERS = Membership(7, {name: Address(f"tcp://{name}:1", f"tcp://{name}:2") for name in ("n1", "n2", "n3")})
 ENTRIES = [Entry(1, 0, EntryKind.COMMAND, b"%d" % index) for index in range(1, 11)]
@@ -19,7 +20,7 @@ def follower():
     raft = Raft("n1", MEMBERS, Durable(1, None, RaftLog([(1, 1)], 10, ENTRIES[7:]), False), Settings(), Random(1))
     raft.tick(1)
     raft.step("n2", Heartbeat(1, 10, 0))
-    assert raft.take_output().log_reads == [(None, 1, MAX_APPLY_BYTES)]
+    assert raft.take_output().log_reads == [(None, 1, REPLAY_BYTES)]
     return raft
 
 
@@ -32,7 +33,7 @@ def test_entries_read_for_a_dead_applier_are_not_delivered_to_its_successor():
     raft.on_log_read(None, 1, ENTRIES[:7])
     assert raft.take_output().apply == [], "it has not reported its position yet"
     raft.on_applier_restarted(0, 0)
-    assert raft.take_output().log_reads == [(None, 1, MAX_APPLY_BYTES)]
+    assert raft.take_output().log_reads == [(None, 1, REPLAY_BYTES)]
     raft.on_log_read(None, 1, ENTRIES[:7])
     assert [(first, len(run)) for first, run in raft.take_output().apply] == [(1, 7), (8, 3)]
 
@@ -54,7 +55,7 @@ def test_entries_read_from_disk_are_applied_in_runs_that_fit_a_message():
     raft = Raft("n1", MEMBERS, Durable(1, None, RaftLog([(1, 1)], count, small[-5:]), False), Settings(), Random(1))
     raft.tick(1)
     raft.step("n2", Heartbeat(1, count, 0))
-    assert raft.take_output().log_reads == [(None, 1, MAX_APPLY_BYTES)]
+    assert raft.take_output().log_reads == [(None, 1, REPLAY_BYTES)]
     raft.on_log_read(None, 1, small[:-5])
     runs = raft.take_output().apply
     assert max(len(run) for _, run in runs) <= MAX_ARRAY

@@ -10,6 +10,9 @@ from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, Snap
 PIECE_BYTES = 128 * 1024
 """The amount of snapshot data per bus message."""
 
+LOAD_BYTES = 1024 * 1024
+"""The amount per message while loading. The applier serves no client then, so fewer round trips matter more."""
+
 WINDOW_BYTES = 8 * PIECE_BYTES
 """The maximum amount of data sent to snapshot_writer but not yet acknowledged."""
 
@@ -76,7 +79,7 @@ class SnapshotLoadJob:
         self.restoring = StateDecoder(history_bytes)
 
     def next_read(self) -> ReadSnapshot:
-        return ReadSnapshot("", self.index, self.offset, PIECE_BYTES)
+        return ReadSnapshot("", self.index, self.offset, LOAD_BYTES)
 
     def feed(self, data: bytes) -> None:
         """Decode the next chunk. Raises CorruptSnapshot or SnapshotError if the data is invalid."""
