@@ -89,7 +89,8 @@ QUERIES = WATCHES | {
 COMMAND_KINDS = (Kind.WRITE, Kind.COMMAND)
 READ_KINDS = (Kind.READ, Kind.READ_IN_TERM, Kind.READ_HERE)
 OTHER_KINDS = dict.fromkeys((Kind.STATUS, Kind.PING, Kind.ENDPOINTS, Kind.TERM), ResponseStatus.OK) | dict.fromkeys(
-    (Kind.TRANSFER, Kind.CHAOS, Kind.COMPACT, Kind.SNAPSHOT, Kind.MEMBERS, Kind.BACKUP_SAVED), ResponseStatus.FORBIDDEN
+    (Kind.TRANSFER, Kind.CHAOS, Kind.COMPACT, Kind.SNAPSHOT, Kind.MEMBERS, Kind.BACKUP_SAVED, Kind.QUOTA),
+    ResponseStatus.FORBIDDEN,
 )
 
 

@@ -10,7 +10,8 @@ SCOPE = {
     "statemachine/authorization.py protocol/permissions.py": """
         auth/test_permitted_requests.py statemachine/test_permissions.py""",
     # quota
-    "statemachine/quota.py": "statemachine/test_quota_boundaries.py statemachine/test_quota.py",
+    "statemachine/quota.py": """statemachine/test_quota_boundaries.py statemachine/test_quota.py
+        statemachine/test_application_quotas.py""",
     "actors/consensus/quotas.py": "actors/test_quotas.py actors/test_consensus_members.py",
     # sessions
     "statemachine/sessions.py": """

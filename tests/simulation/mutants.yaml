@@ -22,6 +22,7 @@ compacts-unsaved: {profile: snapshots, invariant: a damaged snapshot can be repl
 comparison-sees-own-writes: {profile: transactions, invariant: the sum of all accounts stays the same}
 confirms-what-is-lost: {profile: recipes, invariant: a queue item is acknowledged once}
 cuts-damage: {profile: corrupt-logs, invariant: durable data is recovered}
+deletes-free-no-quota: {profile: tenants, invariant: applied once}
 double-counted-votes: {profile: elections, invariant: elected by a majority}
 end-from-records-alone: {profile: lost-ends, invariant: durable data is recovered}
 epoch-from-the-backup: {profile: slow-links, invariant: a new history has new numbers}
@@ -76,6 +77,7 @@ session-of-a-former-cluster: {profile: replaced-cluster, invariant: linearizable
 silent-learner: {profile: interrupted-changes, invariant: liveness}
 skips-a-command: {profile: lossy, invariant: applied once}
 snapshot-without-members: {profile: members, invariant: the latest configuration in the log is active}
+snapshot-without-quotas: {profile: tenants, invariant: applied once}
 splits-a-transaction: {profile: watches, invariant: a watch delivers every change once}
 statement-from-before: {profile: stale-leader, invariant: a read sees what was committed}
 store-rebound: {profile: lost-ends, invariant: an empty disk inherits no vote}

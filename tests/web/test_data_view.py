@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.console import Console
+from zraft import Client
 from zraft.auth import directory
 from zraft.local.cluster import Cluster
 from zraft.protocol.kinds import Role
@@ -241,3 +242,20 @@ def test_a_read_only_console_offers_no_changes(page, make_console, cluster, clie
     expect(field(page)).not_to_be_editable()
     expect(page.locator("dialog").get_by_role("button")).to_have_text(["Download", "Close"])
     expect(button(page, "New key")).to_be_hidden()
+
+
+def test_usage_names_prefixes_quotas_and_applications(page, make_console, tmp_path):
+    with Cluster(1, tmp_path / "cluster", auth=True) as cluster:
+        directory.add(cluster.folder / "keys", "shop", Role.WRITE, [b"shop/"])
+        cluster.start()
+        with cluster.client(15) as admin, Client(cluster.endpoints, 15, cluster.folder / "keys/shop.key") as shop:
+            shop.set(f"shop/{MARKUP}/k", bytes(9000), ttl=600)
+            admin.set_quota("shop/", 10_000)
+        browse(page, make_console(cluster), tab="usage")
+        quotas, prefixes, applications = (page.locator("#data table").nth(number) for number in range(3))
+        expect(quotas.locator(".badge.warn")).to_have_text("92%")
+        expect(applications.locator("tbody td")).to_have_text(["shop", "", "1", "768 B", "9.1 KiB"])
+        prefixes.get_by_role("link", name="shop/").click()
+        expect(prefixes.get_by_role("link")).to_have_text(f"shop/{MARKUP}/")
+        page.get_by_role("link", name="Leases").click()
+        expect(page.get_by_role("cell", name="shop", exact=True)).to_be_visible()

@@ -36,6 +36,7 @@ COMMANDS = {
     "locks": "locks:locks_command",
     "members": "members:members_group",
     "objects": "objects:objects_group",
+    "quota": "quotas:quota_group",
     "range": "key_values:range_command",
     "recover": "restore:recover_command",
     "restore": "restore:restore_command",
@@ -45,6 +46,7 @@ COMMANDS = {
     "status": "status:status_command",
     "top": "top:top_command",
     "txn": "txn:txn_command",
+    "usage": "quotas:usage_command",
     "watch": "watch:watch_command",
 }
 """Maps each command to its `module:attribute` in `zraft.cli.client_commands`."""

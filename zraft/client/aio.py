@@ -137,6 +137,8 @@ class AsyncClient:
     revoke_leases = awaited(Operations.revoke_leases)
     usage = awaited(Operations.usage)
     quotas = awaited(Operations.quotas)
+    set_quota = awaited(Operations.set_quota)
+    remove_quota = awaited(Operations.remove_quota)
     status = awaited(Operations.status)
     members = awaited(Operations.members)
     add_member = awaited(Operations.add_member)

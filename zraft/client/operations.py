@@ -12,7 +12,7 @@ from functools import update_wrapper
 from math import inf
 from typing import Any, NamedTuple, TypeVar
 
-from zraft.client import leases, requests, txn, usage
+from zraft.client import leases, quota_changes, requests, txn, usage
 from zraft.client.durations import Duration
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.leases import LeaseId, LeaseState, lease_id
@@ -555,6 +555,40 @@ class Operations:
         """
         found: list[PrefixQuota] = yield usage.list_quotas()
         return found
+
+    def set_quota(self, prefix: Data, size_bytes: int, *, timeout: Duration | None = None) -> Steps[PrefixQuota]:
+        """Limit the space that the keys under a prefix may take. This requires the admin role.
+
+        A write that would grow them beyond it raises `QuotaExceeded`. Existing data stays intact, even above the limit.
+
+        Args:
+            prefix: The prefix, of 1 to 1,024 bytes. If it already has a quota, that is changed.
+            size_bytes: The limit on the size of the keys and values, plus 256 bytes for each key.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The quota with its usage.
+
+        Raises:
+            InvalidRequest: The prefix overlaps another that has a quota, or 1,000 prefixes already have one.
+            Unsupported: The cluster is below feature level 4.
+        """
+        return (yield from quota_changes.set_quota(prefix, size_bytes))
+
+    def remove_quota(self, prefix: Data, *, timeout: Duration | None = None) -> Steps[bool]:
+        """Remove the quota of a prefix, and keep its keys. This requires the admin role.
+
+        Args:
+            prefix: The prefix, exactly as it was passed to `set_quota`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether it had a quota.
+
+        Raises:
+            Unsupported: The cluster is below feature level 4.
+        """
+        return (yield from quota_changes.remove_quota(prefix))
 
     # ---- the cluster ---------------------------------------------------------------------------------------------
 

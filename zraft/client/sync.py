@@ -135,6 +135,8 @@ class Client:
     revoke_leases = blocking(Operations.revoke_leases)
     usage = blocking(Operations.usage)
     quotas = blocking(Operations.quotas)
+    set_quota = blocking(Operations.set_quota)
+    remove_quota = blocking(Operations.remove_quota)
     status = blocking(Operations.status)
     members = blocking(Operations.members)
     add_member = blocking(Operations.add_member)

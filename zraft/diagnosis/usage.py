@@ -13,12 +13,13 @@ MAX_NAMED = 3
 
 def describe_prefix(prefix: str, report: Report) -> str:
     """Name a prefix, and the applications that may write under it."""
+    start = prefix_bytes(prefix)
     writers = [
         name
         for name, own in report.get("applications", {}).items()
-        if any(each.startswith(prefix) or prefix.startswith(each) for each in own)
+        if any(each.startswith(start) or start.startswith(each) for each in map(prefix_bytes, own))
     ]
-    return f"the prefix {quoted(prefix_bytes(prefix))}" + (f" of {first_few(writers, ', ')}" if writers else "")
+    return f"the prefix {quoted(start)}" + (f" of {first_few(writers, ', ')}" if writers else "")
 
 
 def describe_cause(report: Report) -> tuple[str, str]:

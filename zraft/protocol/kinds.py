@@ -81,6 +81,7 @@ class RequestKind(IntEnum):
     BACKUP_SAVED = 17, Role.ADMIN, Effect.ADMIN, LimitClass.NONE, (), "a reset of the backup age"
     STREAM = 18, Role.READ, Effect.WATCH, LimitClass.WATCH, _RAFT  # as WATCH, after any number of PARTIAL responses
     FORWARD = 19, Role.READ, Effect.NONE, LimitClass.NONE, ()  # after CLUSTER: a follower passes the frame on
+    QUOTA = 20, Role.ADMIN, Effect.ADMIN, LimitClass.CONTROL, _RAFT, "a quota change"
 
     def __new__(cls, number: int, *row: object) -> RequestKind:
         kind = int.__new__(cls, number)

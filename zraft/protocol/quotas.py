@@ -9,6 +9,7 @@ The numbers and messages are replicated state and must never change (see `limits
 
 from __future__ import annotations
 
+import re
 from typing import TypedDict
 
 from zraft.protocol.codec import CodecError, unpack_fields
@@ -27,6 +28,8 @@ SHARES = 4
 """One owner may take this fraction of the leases, and of the reserve."""
 
 NEEDS_LEVEL_4 = "a quota for a prefix needs feature level 4: run `zraft-cli finalize-upgrade`"
+
+_ESCAPE = re.compile(rb"\\(?:\\|x([0-9a-fA-F]{2}))")
 
 
 class PrefixQuotaStatus(TypedDict):
@@ -72,10 +75,10 @@ def decode_quota_entry(data: bytes) -> tuple[bytes, int | None]:
 
 
 def prefix_text(prefix: bytes) -> str:
-    """Return a prefix as text for JSON. Bytes that are not UTF-8 become lone surrogates, which JSON escapes."""
-    return prefix.decode("utf-8", "surrogateescape")
+    r"""Return a prefix as text that JSON, the bus and metrics accept: invalid UTF-8 as `\xNN`, a backslash as `\\`."""
+    return prefix.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")
 
 
 def prefix_bytes(text: str) -> bytes:
     """The inverse of `prefix_text`."""
-    return text.encode("utf-8", "surrogateescape")
+    return _ESCAPE.sub(lambda match: bytes.fromhex(match[1].decode()) if match[1] else b"\\", text.encode())

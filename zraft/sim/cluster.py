@@ -26,6 +26,7 @@ from zraft.sim.options import Options
 from zraft.sim.replication import Replication
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
+from zraft.sim.tenants import TenantFrontend, Tenants
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
 from zraft.storage.errors import CorruptLog
@@ -133,11 +134,13 @@ class SimCluster:
         self.availability = Availability(shared, self.network)
         self.coordination = Coordination(shared, self.network)
         self.replication = Replication(shared, self.network)
+        self.tenants = Tenants(shared, self.network)
         for name in shared.initial_membership.voters:
             self.add_machine(name, joins=False)
         for name in OPERATORS:
             self.operators[name] = SimOperator(shared, self.network, name)
-        callers = ChainMap[str, Any](self.clients, self.coordination.programs, self.replication.programs)
+        programs = self.coordination.programs, self.replication.programs, self.tenants.programs
+        callers = ChainMap[str, Any](self.clients, *programs)
         self.faults = SimFaults(shared, self.network, self.availability, callers, self.operators, self.add_machine)
 
     def add_machine(self, name: str, joins: bool) -> SimMachine:
@@ -161,6 +164,8 @@ class SimCluster:
         caller = self.operators.get(receiver) or self.clients.get(receiver) or self.coordination.programs.get(receiver)
         if caller is not None:  # a program may have been killed
             caller.take(node, frame)
+        elif receiver in self.tenants.programs:
+            self.tenants.programs[receiver].take(node, frame)
         elif receiver in self.replication.programs:
             self.replication.deliver(self.replication.programs[receiver], node, frame)
 
@@ -183,7 +188,7 @@ class SimCluster:
                 clients=SimPort(partial(self._from_frontend, name), CLIENT_INBOX),
                 unix_us=lambda: START_UNIX_US + self.scheduler.now_us,
                 cpu_ms=lambda: machine.cpu_us // 1000,
-                classes=self.classes,
+                classes=self.classes._replace(frontend=TenantFrontend) if self.options.has_tenants else self.classes,
             )
         )
 
@@ -244,6 +249,7 @@ class SimCluster:
         finally:
             self.coordination.end()
             self.replication.end()
+            self.tenants.end()
 
     def begin(self) -> None:
         options = self.options
@@ -253,6 +259,7 @@ class SimCluster:
             self.clients[name] = SimClient(self.shared, self.network, name, watches, holds_leases)
         self.coordination.begin()
         self.replication.begin()
+        self.tenants.begin()
         self.faults.begin()
 
     def advance(self, duration_us: int) -> None:
@@ -277,6 +284,7 @@ class SimCluster:
             return
         self.coordination.calm()
         self.replication.calm()
+        self.tenants.calm()
         deadline_us = self.scheduler.now_us + self.options.calm_ms * 1000
         before = {name: client.acknowledged for name, client in self.clients.items()}
         while not all(client.acknowledged > before[name] for name, client in self.clients.items()):
@@ -294,6 +302,7 @@ class SimCluster:
         while self.coordination.items:
             self._wait("every queue item is acknowledged", deadline_us)
         self.coordination.end()
+        self.tenants.end()
         while not self.replication.is_served():
             self._wait("every replica is served", deadline_us)
         self.replication.end()

@@ -129,6 +129,7 @@ class Options(NamedTuple):
     lease_holders: int = 0  # how many of the clients also hold leases
     programs: int = 0  # how many programs share a lock and a queue
     replicas: int = 0  # how many programs share a replicated object
+    has_tenants: bool = False  # whether restricted applications run into their quotas
     client_window: int = 2  # concurrent operations, or bursts, per client
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations

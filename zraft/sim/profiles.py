@@ -104,6 +104,10 @@ PROFILES = {
     ),
     "leases": _LIGHT._replace(nodes=1, faults=("loss-burst",), fault_interval_ms=4_000, lease_holders=2, think_ms=500),
     "recipes": _LIGHT._replace(nodes=1, faults=("transfer",), clients=1, programs=5),
+    "tenants": _LIGHT._replace(
+        faults=("transfer", "transfer", "kill-actor", "crash-process"), fault_interval_ms=1_000, clients=1,
+        has_tenants=True, quota_bytes=30_000, snapshot_entries=50,
+    ),
     "replaced-cluster": _LIGHT._replace(
         nodes=1, faults=("transfer",), bootstrap_level=LEVEL_1, clients=4, former_ms=500
     ),

@@ -36,11 +36,11 @@ def test_the_limit_classes_and_receivers_are_those_of_the_released_versions():
     def names(condition):
         return " ".join(sorted(kind.name for kind in RequestKind if condition(kind)))
 
-    assert names(lambda kind: kind.limit is LimitClass.CONTROL) == "CHAOS MEMBERS STATUS TRANSFER"
+    assert names(lambda kind: kind.limit is LimitClass.CONTROL) == "CHAOS MEMBERS QUOTA STATUS TRANSFER"
     assert names(lambda kind: kind.limit is LimitClass.WATCH) == "STREAM WATCH"
     assert names(lambda kind: kind.limit is LimitClass.NONE) == "BACKUP_SAVED CLUSTER ENDPOINTS FORWARD PING"
     assert (
         names(lambda kind: "applier" in kind.receivers)
-        == "COMMAND COMPACT READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
+        == "COMMAND COMPACT QUOTA READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
     )
     assert names(lambda kind: kind.uses_keys) == "COMMAND READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from zraft.actors.frontend.applications import Applications, applications_of, as_seen_by
 from zraft.actors.frontend.connections import Connections
 from zraft.actors.frontend.deferred import RETRY_MS, DeferredReads
 from zraft.actors.frontend.forwarder import Forwarder
@@ -22,6 +23,7 @@ from zraft.actors.frontend.handlers import GROUP_HANDLERS, HANDLERS, NodeInfo
 from zraft.actors.frontend.pending import PendingRequests, Request
 from zraft.actors.frontend.responses import ResponseBuffer
 from zraft.auth.access import FORGED_HEADER, Access
+from zraft.auth.connection import key_of
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
@@ -43,7 +45,7 @@ from zraft.messages import (
     TunnelPacket,
 )
 from zraft.protocol.kinds import KINDS, Effect, LimitClass, RequestKind
-from zraft.protocol.permissions import MARKER
+from zraft.protocol.permissions import MARKER, Permissions
 from zraft.protocol.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
 from zraft.protocol.wire.clients import (
     LEADER_ONLY,
@@ -100,6 +102,7 @@ class Frontend(Actor):
     ) -> None:
         super().__init__(context)
         self.access = Access(log) if auth else None
+        self.applications: Applications = {}
         self.node = NodeInfo(node, parse_fault, self.gather_status)
         self.process_status = process_status
         others = [name for name in (*actors, "supervisor") if name != self.name]
@@ -308,9 +311,13 @@ class Frontend(Actor):
 
     def gather_status(self, request: Request) -> None:
         role = self.access.role_of(request.connection) if self.access else "admin"
-        self.statuses.ask(partial(self.on_status_gathered, request.token, role))
+        permissions = self.access.restricted.get(key_of(request.connection)) if self.access else None
+        self.statuses.ask(partial(self.on_status_gathered, request.token, role, permissions))
 
-    def on_status_gathered(self, token: int, role: str | None, fields: NodeStatus, missing: object) -> None:
+    def on_status_gathered(
+        self, token: int, role: str | None, permissions: Permissions | None, fields: NodeStatus, missing: object
+    ) -> None:
+        fields = as_seen_by(permissions, fields, self.applications)
         dropped = sum(drop_counters(fields).values())
         status = {"node": self.node.name, **self.process_status, **fields, "client_role": role, "dropped": dropped}
         if self.access is not None and role == "admin":
@@ -326,6 +333,7 @@ class Frontend(Actor):
         """Update the access list, and reject pending requests whose client is no longer authorized."""
         assert self.access is not None
         self.access.set_clients(message.clients, self.context.now_ms())
+        self.applications = applications_of(message.clients.values())
         for request in list(self.pending.by_token.values()):
             if rejection := self.access.withdraw(request.connection, request.kind):
                 self.respond(request.token, rejection.status, rejection.body)

@@ -32,7 +32,8 @@ from zraft.messages import (
 )
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import LEVEL_1, LEVEL_2
-from zraft.protocol.limits import MAX_SIGNED
+from zraft.protocol.limits import MAX_SIGNED, CodecError
+from zraft.protocol.quotas import encode_quota_entry, prefix_bytes
 from zraft.protocol.wire.clients import LEADER_ONLY, Response, ResponseStatus
 
 log = logging.getLogger("zraft.actors.frontend.actor")  # the source that released versions log
@@ -145,6 +146,18 @@ def _snapshot(node: NodeInfo, request: Request) -> ReadSnapshot:
 def _backup_saved(node: NodeInfo, request: Request) -> Response:
     node.backup_ms = request.arrived_ms  # need not be durable, because the alert uses the metric's history
     return Response(ResponseStatus.OK)
+
+
+@_handles(RequestKind.QUOTA)
+def _quota(node: NodeInfo, request: Request) -> Propose:
+    try:
+        fields = json.loads(request.body)
+        entry = encode_quota_entry(prefix_bytes(fields["prefix"]), fields["bytes"])
+    except CodecError as error:
+        raise InvalidRequest(str(error)) from None
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        raise InvalidRequest("expected a JSON object with the string prefix, and bytes as an integer or null") from None
+    return Propose(((request.token, entry),), LEVEL_1)  # only `finalize-upgrade` may raise the level that far
 
 
 def _integers(body: bytes, *names: str) -> list[int]:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from zraft.bus.latencies import BOUNDS_MS
 from zraft.diagnosis import CHECKS, diagnose_self
-from zraft.protocol.quotas import PrefixQuotaStatus, prefix_bytes
+from zraft.protocol.quotas import PrefixQuotaStatus
 from zraft.protocol.status import ActorStatus, LatencyHistogram, MemberStatus, NodeStatus, drop_counters
 from zraft.system.platforms import IS_UNIX
 
@@ -46,10 +46,7 @@ def per_actor(value_of: Callable[[ActorStatus], float]) -> Sampler:
 
 
 def per_prefix(value_of: Callable[[PrefixQuotaStatus], int]) -> Sampler:
-    def label(quota: PrefixQuotaStatus) -> str:  # it must be valid UTF-8, and differ for different prefixes
-        return prefix_bytes(quota["prefix"]).replace(b"\\", b"\\\\").decode(errors="backslashreplace")
-
-    return lambda status: [({"prefix": label(quota)}, value_of(quota)) for quota in status["prefix_quotas"]]
+    return lambda status: [({"prefix": quota["prefix"]}, value_of(quota)) for quota in status["prefix_quotas"]]
 
 
 def peers(status: NodeStatus) -> list[MemberStatus]:

@@ -7,10 +7,11 @@ from typing import Any
 from zraft.protocol.command_schema import Op
 from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.statemachine import machine, txn_executor
+from zraft.statemachine import machine, snapshot_encoder, txn_executor
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.prefix_quotas import PrefixQuotas
 from zraft.statemachine.write_set import WriteSet
 
 
@@ -67,3 +68,16 @@ def _lease_waits_for_a_write(patch: Any) -> None:
 def _lease_from_the_last_tick(original: Any, self: Leader, kind: Any, datas: Any, since_tick_ms: int = 0) -> Any:
     """Measures a lease's TTL from the leader's last tick instead of from the command's arrival."""
     return original(self, kind, datas)
+
+
+@mutant("snapshot-without-quotas", "quotas-are-replicated")
+def _snapshot_without_quotas(patch: Any) -> None:
+    """Omits the quotas of prefixes from snapshots, so that a node that loads one admits more than the others."""
+    patch(snapshot_encoder, "_quota_chunks", lambda store: [])
+
+
+@mutant("deletes-free-no-quota", "quotas-are-replicated")
+@instead_of(PrefixQuotas, "commit")
+def _deletes_free_no_quota(original: Any, self: PrefixQuotas, growth: Any) -> None:
+    """Never lowers the usage of a prefix."""
+    original(self, {quota: max(0, change) for quota, change in growth.items()})

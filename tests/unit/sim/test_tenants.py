@@ -1,0 +1,19 @@
+"""Replicas agree on quotas and owners, although each node has a different access list."""
+
+from collections import Counter
+
+import pytest
+
+from zraft.sim.cluster import SimCluster
+from zraft.sim.profiles import PROFILES
+from zraft.sim.transcript import Trace
+
+
+@pytest.mark.slow
+def test_all_replicas_decide_as_the_model_does_while_access_lists_differ():
+    counts = Counter()
+    for seed in (1, 2, 3):
+        cluster = SimCluster(seed, PROFILES["tenants"]._replace(faults_ms=4_000), Trace())
+        cluster.run()
+        counts += cluster.counts
+    assert min(counts[name] for name in ("quotas-set", "quota-rejections", "permission-denials")) > 0

@@ -1,0 +1,53 @@
+"""The operations that set and remove the quota of a prefix."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from zraft.client import requests
+from zraft.client.requests import Data, Request, checked_key
+from zraft.client.usage import PrefixQuota, Steps
+from zraft.errors import OutcomeUnknown, Unavailable, Unsupported
+from zraft.protocol.codec import CodecError, ResultCode, decode_result
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.quotas import check_quota, prefix_text
+from zraft.protocol.rejections import Reason, classify
+
+
+def set_quota(prefix: Data, size_bytes: int) -> Steps[PrefixQuota]:
+    if size_bytes is None:  # that would remove the quota
+        raise TypeError("set quota: expected a number of bytes, not None; use `remove_quota` to remove a quota")
+    request = _change("set quota", prefix, size_bytes)
+    quota = PrefixQuota(*(yield from _send_change(request)))
+    try:
+        while not quota.is_counted:  # each request counts more keys
+            quota = PrefixQuota(*(yield from _send_change(request)))
+    except (Unavailable, OutcomeUnknown) as error:
+        text = "set quota: the quota is set, but may not cover all existing keys yet: repeat the request"
+        raise OutcomeUnknown(text) from error
+    return quota
+
+
+def remove_quota(prefix: Data) -> Steps[bool]:
+    return bool((yield from _send_change(_change("remove quota", prefix, None))))
+
+
+def _change(name: str, prefix: Data, size_bytes: int | None) -> Request:
+    checked = checked_key(prefix)
+    try:
+        check_quota(checked, size_bytes)
+    except CodecError as error:
+        raise requests.invalid(name, str(error)) from None
+    body = json.dumps({"prefix": prefix_text(checked), "bytes": size_bytes}).encode()
+    # Not retried while an attempt may still take effect: a retry could undo changes that were made since.
+    return Request(name, RequestKind.QUOTA, lambda response: decode_result(response[1]), body, repeatable=False)
+
+
+def _send_change(request: Request) -> Steps[Any]:
+    code, value, *_ = yield request
+    if code == ResultCode.OK:
+        return value
+    if classify(value) is Reason.NO_PREFIX_QUOTAS:
+        raise Unsupported(f"{request.name}: {value}")
+    raise requests.invalid(request.name, value)
