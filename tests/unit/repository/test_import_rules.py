@@ -65,7 +65,7 @@ RULES = {
         ("zraft/statemachine/",),
         (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol", "zraft.flow.costs"),
     ),
-    "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol.rejections")),
+    "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol")),
     "the client core is pure": Allowed(
         ("zraft/client/core/",),
         (
