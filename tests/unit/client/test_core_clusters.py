@@ -278,6 +278,16 @@ def test_a_watch_cannot_start_from_a_revision_of_the_previous_cluster():
         assert isinstance(outcome.error, Compacted)
 
 
+@pytest.mark.parametrize("origin", [CLUSTER, NEXT])
+def test_a_watch_that_moves_to_a_new_core_waits_until_the_cluster_is_known(origin):
+    """A forked process starts with a new core."""
+    script = Clusters()
+    outcome = script.submit(requests.watch(5, b"k", None, requests.Origin(origin)), inf)
+    assert outcome.times == 0
+    script.notice()
+    assert isinstance(outcome.error, Compacted) == (origin != CLUSTER)
+
+
 def test_a_new_watch_starts_in_the_replacement_cluster():
     for since in (0, 3):
         script = Clusters().with_session()

@@ -190,11 +190,12 @@ class ClusterCheck:
     def watch_error(self, origin: Origin) -> Compacted | None:
         """Return the error for a watch whose revisions refer to a previous cluster, or None if they are valid.
 
-        After that error, revisions from the caller are assumed to refer to the current cluster.
+        After that error, revisions from the caller are assumed to refer to the current cluster. A client that has yet
+        to learn its cluster, as after a fork, checks again when it has.
         """
         if origin.cluster_id is None:
             origin.cluster_id = self.revision_cluster_id
-        if origin.cluster_id in (0, self.cluster_id):
+        if not self.cluster_id or origin.cluster_id in (0, self.cluster_id):
             return None
         self.revision_cluster_id = self.cluster_id
         return Compacted(0, cluster_text(self.cluster_id))
