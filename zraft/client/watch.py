@@ -8,6 +8,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from zraft.client import txn
 from zraft.client.core.position import Selection
@@ -16,6 +17,9 @@ from zraft.client.requests import Data, Origin, watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.protocol.query_schema import WatchDetails
+
+MAX_BATCH_BYTES = 1024 * 1024
+"""`next_batch` joins the waiting batches up to this size, so a program that is slow per batch still keeps up."""
 
 
 def select(key: Data | Keys, prefix: bool, details: WatchDetails | None = None) -> Selection:
@@ -40,13 +44,14 @@ class WatchReader:
         self._changes: deque[Change] = deque()  # the rest of the batch that ends at revision `_taken`
         self._progress: ChangeBatch | None = None  # the last one that was taken
         self._has_batch = False  # whether `next_batch` has yet to return the last batch
-        self.subscription = Subscription(selection, since, Origin.of(since), weakref.ref(self), on_news)
+        self._has_reader = partial(_is_read_by, weakref.ref(self))
+        self.subscription = Subscription(selection, since, Origin.of(since), self._has_reader, on_news)
 
     def renew(self) -> Subscription:
         """Return a subscription that continues after the changes that were taken. The caller starts it."""
         last = self.subscription
         selection = last.selection.established() if last.read_bytes or last.progress else last.selection
-        return Subscription(selection, self._taken, last.origin, weakref.ref(self), self._on_news)
+        return Subscription(selection, self._taken, last.origin, self._has_reader, self._on_news)
 
     def next(self) -> Change | None:
         """Return the next change, or None if none has arrived."""
@@ -65,7 +70,11 @@ class WatchReader:
 
     def next_batch(self) -> ChangeBatch | None:
         """Return the next batch, or None if none has arrived since the last call."""
+        subscription = self.subscription
+        limit_bytes, deliveries = subscription.read_bytes + MAX_BATCH_BYTES, subscription.deliveries
         if not self._changes:
+            self._take()
+        while deliveries and deliveries[0].total_bytes <= limit_bytes:
             self._take()
         if not self._has_batch:
             return None
@@ -74,16 +83,23 @@ class WatchReader:
         return batch
 
     def _take(self) -> None:
-        """Move on to the subscription's next batch, if there is one."""
+        """Add the subscription's next batch to `_changes`, if there is one."""
         subscription = self.subscription
         progress, deliveries = subscription.progress, subscription.deliveries  # in this order, see `progress`
         while deliveries:
             batch, subscription.read_bytes = deliveries[0]
             if batch.revision > self._taken:
-                self._changes, self._taken, self._has_batch = deque(batch.changes), batch.revision, True
+                self._changes += tuple(batch.changes)  # not `extend()`, after which a signal handler could raise
+                self._taken, self._has_batch = batch.revision, True
                 del deliveries[0]
                 return
             del deliveries[0]
         if progress is not None and progress is not self._progress and progress.revision >= self._taken:
-            self.revision = self._taken = progress.revision
-            self._progress, self._has_batch = progress, True
+            self._taken, self._progress, self._has_batch = progress.revision, progress, True
+            if not self._changes:
+                self.revision = progress.revision
+
+
+def _is_read_by(reference: weakref.ref[WatchReader], subscription: Subscription) -> bool:
+    reader = reference()
+    return reader is not None and reader.subscription is subscription

@@ -9,7 +9,7 @@ from tests.unit.client.scripted_cluster import NOT_LEADER, B, Script, ok
 from zraft.client.core import streams
 from zraft.client.core.streams import POLLS_AFTER_REJECTION, POLLS_BEFORE_STREAMING
 from zraft.client.values import ChangeBatch
-from zraft.client.watch import WatchReader, select
+from zraft.client.watch import MAX_BATCH_BYTES, WatchReader, select
 from zraft.errors import Compacted
 from zraft.protocol.codec import ResultCode, decode_query, encode_result
 from zraft.protocol.kinds import RequestKind
@@ -199,3 +199,39 @@ def test_a_malformed_partial_response_is_not_delivered(script):
     reader, attempt = streaming(script)
     script.response(attempt, ResponseStatus.PARTIAL, pack_partial(10, b"\xc1"))
     assert (asked(script.next_attempt()), read(reader)) == ((WATCH, 10), [])
+
+
+def test_a_progress_response_leaves_the_pending_request_alone(script):
+    """The node would go on streaming to a replaced request, so each progress request would multiply the responses."""
+    reader, attempt = streaming(script)
+    script.core.streams.request_progress(reader.subscription, script.now + 5)
+    script.response(script.next_attempt(), body=ok([(b"k", b"v", 11, 1, 1)], 15))
+    assert (read(reader), script.sent()) == ([11], [])
+    partial(script, attempt, 10, 11)
+    partial(script, attempt, 11, 16)
+    assert (read(reader), script.sent()) == ([16], [])
+
+
+def test_a_progress_response_that_establishes_a_watch_replaces_its_request(script):
+    reader = watch(script, 5, outlives_compaction=True)
+    first = script.next_attempt()
+    script.core.streams.request_progress(reader.subscription, script.now + 5)
+    script.response(script.next_attempt(), body=ok([], 5))
+    assert [decode_query(each.body)[1][-1].established for each in (first, script.next_attempt())] == [False, True]
+
+
+def test_a_slow_reader_gets_the_waiting_changes_in_one_batch_of_limited_size(script):
+    reader = watch(script, 0)
+    for revision in range(1, 8):
+        script.response(script.next_attempt(), body=changes(revision, value=bytes(MAX_BATCH_BYTES // 4)))
+    assert reader.next().revision == 1
+    batches = [([change.revision for change in each.changes], each.revision) for each in iter(reader.next_batch, None)]
+    assert batches == [([2, 3, 4], 4), ([5, 6, 7], 7)]
+
+
+def test_a_subscription_that_was_replaced_ends_with_its_next_response(script):
+    """A signal handler or a finalizer can keep a watch from removing it."""
+    reader = watch(script, 5)
+    reader.subscription = reader.renew()
+    script.response(script.next_attempt(), body=ok([], 6))
+    assert script.sent() == []

@@ -44,7 +44,7 @@ class Subscription:
 
     Args:
         origin: The cluster to which `since` refers.
-        reader: Returns None once nobody can read the subscription any more, like a weak reference.
+        has_reader: Returns whether anybody can still read the given subscription.
         on_news: Called by the core after each delivery, and at the end.
 
     Attributes:
@@ -59,7 +59,7 @@ class Subscription:
         selection: Selection,
         since: int,
         origin: Origin,
-        reader: Callable[[], object],
+        has_reader: Callable[[Subscription], bool],
         on_news: Callable[[], None],
     ) -> None:
         self.selection = selection
@@ -72,7 +72,7 @@ class Subscription:
         self.has_ended = False
         self.stream: _Stream | None = None
         self._total_bytes = 0
-        self._reader = reader
+        self._has_reader = has_reader
         self._on_news = on_news
 
     def deliver(self, batch: ChangeBatch, size_bytes: int) -> bool:
@@ -84,7 +84,7 @@ class Subscription:
         else:
             self.progress = batch
         self._on_news()
-        return self._total_bytes - self.read_bytes < MAX_BUFFERED_WATCH_BYTES and self._reader() is not None
+        return self._total_bytes - self.read_bytes < MAX_BUFFERED_WATCH_BYTES and self._has_reader(self)
 
     def end(self, error: ZraftError | None = None) -> None:
         self.stream, self.error = None, error
@@ -201,9 +201,10 @@ class Streams:
         self, subscription: Subscription, since: int, offset: int | None, result: Any, error: ZraftError | None
     ) -> None:
         if error is None and (stream := subscription.stream) is not None:
-            self._take(stream, since, offset, result)
-            if stream.subscriptions:
-                self._request(stream)  # the pending request would wait for changes that have just arrived
+            was_established = stream.position.is_established
+            self._take(stream, since, offset, result)  # the pending request stays, and what it repeats is skipped
+            if stream.subscriptions and stream.position.is_established != was_established:
+                self._request(stream)  # a compaction would cancel the pending one
 
     def _take(self, stream: _Stream, since: int, offset: int | None, result: Any) -> None:
         """Deliver what is new in the result of a request from this revision and offset."""
