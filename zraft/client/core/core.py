@@ -316,7 +316,7 @@ class ClientCore:
 
     def _on_response_without_call(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
         if request_id == HEADING_ID:
-            self._on_not_forwarded(link, status, body)
+            self._on_not_forwarded(link, status, body, now)
         elif request_id != link.lookout_id:
             self._checks.on_term_report(link, request_id, status, body)  # or a ping or completed call
         elif status == ResponseStatus.OK and body == LEADER_ONLY:  # an older node responds at once, without a body
@@ -325,10 +325,11 @@ class ClientCore:
             if former is not link:
                 self._reroute(former)
 
-    def _on_not_forwarded(self, link: Link, status: int, body: bytes) -> None:
+    def _on_not_forwarded(self, link: Link, status: int, body: bytes, now: float) -> None:
         """Handle a response to FORWARD, which is sent only if something is wrong."""
         if status == ResponseStatus.UNKNOWN:  # the leader has changed, or the tunnel to it has closed
             self._reroute(link)
+            self._route.busy(link, now)  # backs off, because the retries may get the same response
         elif status == ResponseStatus.REFUSED:
             link.forwarding_error = body.decode(errors="replace")
         elif status in (ResponseStatus.INVALID, ResponseStatus.FORBIDDEN):  # for older nodes, an unknown kind
