@@ -435,6 +435,7 @@ class AsyncWatch:
 
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, also if it is waiting in another task."""
+        self._reader.awaits_progress = True
         loop, subscription = asyncio.get_running_loop(), self._reader.subscription
         self._act(lambda core: core.streams.request_progress(subscription, loop.time() + PROGRESS_SECONDS))
 
@@ -452,6 +453,8 @@ class AsyncWatch:
                 if subscription is self._reader.subscription and not self._closed:
                     subscription.raise_once()
                     self._subscribe(self._reader.renew(), loop)
+                    if self._reader.awaits_progress:
+                        self.request_progress()
             elif has_waited and deadline is not None and loop.time() >= deadline:
                 return None
             else:

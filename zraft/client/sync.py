@@ -442,6 +442,7 @@ class Watch:
 
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
+        self._reader.awaits_progress = True
         subscription, deadline = self._reader.subscription, time.monotonic() + LIVENESS_CHECK_SECONDS
         if (thread := self._running_thread()) is not None:
             thread.act(lambda core: core.streams.request_progress(subscription, deadline))
@@ -458,6 +459,8 @@ class Watch:
             if has_ended:
                 subscription.raise_once()
                 self._subscribe(self._reader.renew())
+                if self._reader.awaits_progress:
+                    self.request_progress()
             elif news is None or news.is_done:
                 news = self._news.expect()
             elif not news.wait(min(left := deadline - time.monotonic(), LIVENESS_CHECK_SECONDS)) and left <= 0:

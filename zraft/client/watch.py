@@ -40,6 +40,7 @@ class WatchReader:
     def __init__(self, selection: Selection, since: int, on_news: Callable[[], None]) -> None:
         watch(since, selection.start, selection.end, details=selection.details)  # validates, in the caller's thread
         self.revision = self._taken = since
+        self.awaits_progress = False  # until the next batch, because a subscription that has ended cannot request it
         self._on_news = on_news
         self._changes: deque[Change] = deque()  # the rest of the batch that ends at revision `_taken`
         self._progress: ChangeBatch | None = None  # the last one that was taken
@@ -79,6 +80,7 @@ class WatchReader:
         if not self._has_batch:
             return None
         batch = ChangeBatch(list(self._changes), self._taken)
+        self.awaits_progress = False
         self._changes, self._has_batch, self.revision = deque(), False, batch.revision
         return batch
 

@@ -245,6 +245,28 @@ async def test_an_async_watch_whose_buffer_was_full_continues_from_the_history(n
         assert await watch.next(0) is None
 
 
+def test_a_watch_whose_buffer_was_full_reports_progress_on_request(node, client, monkeypatch):
+    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    watch = client.watch("a", since=client.set("a", "") - 1)
+    eventually("the buffer is full", lambda: watch._reader.subscription.has_ended, 10)
+    assert watch.next_batch(0).changes
+    hold_watches(node)
+    revision = client.set("b", "")
+    watch.request_progress()
+    assert watch.next_batch(3) == ChangeBatch([], revision)
+
+
+async def test_an_async_watch_whose_buffer_was_full_reports_progress_on_request(node, monkeypatch):
+    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        watch = await client.watch("a", since=await client.set("a", "") - 1)
+        assert (await watch.next_batch(10)).changes
+        hold_watches(node)
+        revision = await client.set("b", "")
+        watch.request_progress()
+        assert await watch.next_batch(3) == ChangeBatch([], revision)
+
+
 @pytest.mark.parametrize("ending", ["closed", "dropped"])
 def test_a_watch_that_has_ended_leaves_no_stream(client, ending):
     watch = client.watch("a")
