@@ -169,6 +169,22 @@ def test_pending_calls_outlast_remove_and_add_while_the_file_is_half_written(sit
         again.check()
 
 
+def test_a_forwarded_call_waits_for_the_leader_to_get_the_key_that_its_follower_accepts(site):
+    path, follower = site.add("behind"), site.followers()[0]
+    with Client([follower.endpoint], 20, credentials=path) as client, ThreadPoolExecutor(1) as pool:
+        client._thread.act(lambda core: core.confine())
+        client.set("behind/key", "before")
+        directory.rotate(site.auth, "behind")
+        directory.retire(site.auth, "behind")
+        site.copy_credentials("behind")
+        site.copy_list(follower.name)
+        writing = pool.submit(client.set, "behind/key", "after")
+        time.sleep(2.5)  # longer than a revoked client waits
+        site.copy_list()
+        writing.result(20)
+        assert client.get_entry("behind/key").version == 2
+
+
 def test_an_async_client_switches_and_then_fails_promptly_when_it_is_revoked(site):
     async def run(path):
         async with AsyncClient(site.endpoints, 20, credentials=path) as client:

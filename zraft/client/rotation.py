@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
 import zmq
@@ -50,6 +51,7 @@ class Rotation:
         self._trials: dict[tuple[str, Key], _Trial] = {}
         self._rejecting: set[str] = set()  # the endpoints that have rejected their key since the last reload
         self._reloaded_at = -RELOAD_SECONDS
+        self._switched_at = -inf  # when a node first accepted the newest key
 
     def open(self, endpoint: str, denials: Denials, now: float) -> Dealer:
         """Return a connection: a successful trial, or else a new one with the key that was accepted last."""
@@ -84,7 +86,12 @@ class Rotation:
         self._end_trials(now)
         for endpoint in self._dealers:
             if (key := self._successful_key(endpoint)) is not None and denials.reconnect(endpoint):
+                if key == self._file.newest != self._file.accepted:
+                    self._switched_at = now
                 self._file.on_accepted(key)
+        # A follower can accept the new key before its leader does, and no handshake shows when the leader catches up.
+        if now < self._switched_at + ROTATION_PATIENCE_SECONDS:
+            denials.retry_forwarded(PATIENCE_SECONDS, now)
         for endpoint in denials.endpoints():
             is_rotating = self._file.is_incomplete or self._keys.get(endpoint, self._file.newest) != self._file.newest
             denials.fail(endpoint, ROTATION_PATIENCE_SECONDS if is_rotating else PATIENCE_SECONDS, now)

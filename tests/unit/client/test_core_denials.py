@@ -96,3 +96,14 @@ def test_a_held_call_is_sent_once_after_the_cluster_was_replaced(script):
     script.core._switch_cluster(1, script.now)
     script.core.denials.reconnect(A)
     assert len(script.sent()) == 1
+
+
+@pytest.mark.parametrize("is_forwarding", [False, True])
+def test_only_a_forwarded_call_is_retried_with_the_same_key_and_only_after_a_pause(script, is_forwarding):
+    script.get()
+    deny(script, script.next_attempt())
+    script.core._route.is_forwarding = is_forwarding
+    script.core.denials.retry_forwarded(1.0, script.now + 0.5)
+    assert script.core.denials.endpoints() == [A]
+    script.core.denials.retry_forwarded(1.0, script.now + 1.0)
+    assert script.core.denials.endpoints() == ([] if is_forwarding else [A])

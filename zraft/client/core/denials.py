@@ -53,15 +53,24 @@ class Denials:
         if link is None or not all(call.request.repeatable for call in link.calls()):
             return False
         self._retry(link, link.calls(), "was reconnected")
+        self._release(link)
+        link.last_error = ""
+        self._route.writable(link)
+        self._route.hang_up(link)
+        return True
+
+    def retry_forwarded(self, patience_seconds: float, now: float) -> None:
+        """While requests are forwarded, retry on the same connection the calls whose patience is over."""
+        for link in self._route.links.values():
+            if self._route.is_forwarding and link.denied and now >= link.denied[0].at + patience_seconds:
+                self._release(link)
+
+    def _release(self, link: Link) -> None:
         denied, link.denied = link.denied, []
         for call, _, _ in reversed(denied):
             if call.pinned:
                 call.link = link
             self._outbox.put_back(call)
-        link.last_error = ""
-        self._route.writable(link)
-        self._route.hang_up(link)
-        return True
 
     def fail(self, endpoint: str, patience_seconds: float, now: float) -> None:
         """Fail the calls that are about to time out, or all if the first was denied `patience_seconds` ago."""
