@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.released import Cluster, run_python
+from tests.unit.cli.programs import run_cli
 from zraft import Client
 from zraft.auth import directory
 from zraft.auth.node import NodeAuth
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
 
 
 def test_a_released_node_accepts_the_new_key_and_a_pending_watch_continues(
-    releases: dict[str, Path], tmp_path: Path, version: str
+    releases: dict[str, Path], tmp_path: Path, version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = tmp_path / "keys"
     directory.create(keys)
@@ -31,6 +32,9 @@ def test_a_released_node_accepts_the_new_key_and_a_pending_watch_continues(
             app.set("k", "after")
             assert watch.next(15.0).value == b"after"
             assert admin.status()[0]["access"]["trouble"] == ""
+        monkeypatch.setenv("ZRAFT_CREDENTIALS", str(cluster.key))
+        result = run_cli("-e", cluster.endpoints[0], "auth", "old-keys", keys)
+        assert result.exit_code == 1 and "does not accept old keys" in result.stderr
 
 
 def test_a_released_remove_revokes_the_old_key_for_good(

@@ -151,7 +151,8 @@ def rotate_command(session: CliSession, directory: Path, name: str | None) -> No
     Clients keep their names, roles, prefixes, passwords and leases.
 
     With NAME, the old key stays valid until `auth retire`. Copy `clients` to every node, and give the client its new
-    file. A running client switches without an interruption.
+    file. A running client switches without an interruption. Nodes before 0.4.0 accept only the new key: if you run
+    any, give the client its file first.
 
     Without NAME, `cluster.key` is replaced too, and no old key stays valid. Do this if `cluster.key` is compromised.
     Then copy `cluster.key` and `clients` to every node, restart the nodes, and give each client its new file.
@@ -162,7 +163,8 @@ def rotate_command(session: CliSession, directory: Path, name: str | None) -> No
         paths = [str(credentials_path(directory, each)) for each in renew(directory)]
     else:
         paths = [str(rotate(directory, name))]
-        click.echo(f"the old key of {name} stays valid until `auth retire`", err=True)
+        click.echo(f"the old key of {name} stays valid until `auth retire`, except on nodes before 0.4.0", err=True)
+        click.echo(f"if you run such nodes, give {name} its new file before you copy `clients`", err=True)
     session.print(paths, "\n".join(paths))
 
 

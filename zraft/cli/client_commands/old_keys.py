@@ -57,8 +57,12 @@ def _require_complete(report: Mapping[str, Any], directory: Path, fingerprint: s
     node = report.get("node") or report["endpoint"]
     if report.get("error"):
         raise Failure(f"{node} did not respond, and may have seen an old key", ExitStatus.UNAVAILABLE)
-    if (report.get("access") or {}).get("fingerprint") != fingerprint:
-        text = f"{node} has another access list, or an older version of zraft: copy {directory / 'clients'} to it"
-        raise Failure(text, ExitStatus.FAILED)
     if report.get("client_role", "admin") != "admin":
         raise Failure("old keys are shown only to credentials with the role admin", ExitStatus.FAILED)
+    access = report.get("access") or {}
+    if access.get("fingerprint") == fingerprint:
+        return
+    if access and "old_keys" not in report:  # the usual advice would lock out the clients that have an old key
+        text = "give each client its new file before you copy the access list to it, then run `auth retire`"
+        raise Failure(f"{node} runs an older version that does not accept old keys: {text}", ExitStatus.FAILED)
+    raise Failure(f"{node} has another access list: copy {directory / 'clients'} to it", ExitStatus.FAILED)

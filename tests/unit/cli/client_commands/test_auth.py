@@ -122,7 +122,8 @@ def test_one_client_can_be_rotated_and_its_old_key_retired(tmp_path):
     for command in ("rotate", "retire", "old-keys"):
         for name in ("", "wbe"):
             assert_error(run("auth", command, tmp_path, name), 2, "zraft-cli: ... no client named")
-    assert run("auth", "rotate", tmp_path, "web").stdout == f"{tmp_path / 'web.key'}\n"
+    rotated = run("auth", "rotate", tmp_path, "web")
+    assert rotated.stdout == f"{tmp_path / 'web.key'}\n" and "except on nodes before 0.4.0" in rotated.stderr
     key = listed()[1]["key"]
     assert listed() == [admin, {**web, "key": key, "old_keys": [web["key"]]}]
     assert mentions(run("auth", "list", tmp_path).stderr, "old keys ... web")
