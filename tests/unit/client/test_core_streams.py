@@ -10,7 +10,7 @@ from zraft.client.core import streams
 from zraft.client.core.streams import POLLS_AFTER_REJECTION, POLLS_BEFORE_STREAMING
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import MAX_BATCH_BYTES, WatchReader, select
-from zraft.errors import Compacted
+from zraft.errors import Compacted, PermissionDenied
 from zraft.protocol.codec import ResultCode, decode_query, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
@@ -122,6 +122,12 @@ def test_a_node_that_rejects_streams_is_polled_and_asked_again_later(script, sta
         script.response(attempt, body=changes(revision + 1))
     assert script.next_attempt().kind == STREAM
     assert read(reader) == list(range(11, 11 + POLLS_AFTER_REJECTION))
+
+
+def test_revoked_credentials_end_a_stream_at_once(script):
+    reader, attempt = streaming(script)
+    script.response(attempt, ResponseStatus.FORBIDDEN, b"the client's credentials are not in this node's access list")
+    assert (type(reader.subscription.error), script.sent()) == (PermissionDenied, [])
 
 
 def test_identical_watches_share_one_request(script):

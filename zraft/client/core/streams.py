@@ -22,6 +22,7 @@ from zraft.client.values import ChangeBatch
 from zraft.errors import ZraftError
 from zraft.flow.limits import MAX_BUFFERED_WATCH_BYTES
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.rejections import Reason, reason_of
 
 CHANGE_BYTES = 256  # the memory of a change, without its key and values
 
@@ -186,6 +187,8 @@ class Streams:
         position = stream.position
         if error is None:
             self._take(stream, since, offset, result)
+        elif reason_of(error) is Reason.CREDENTIALS_UNKNOWN:
+            return self._stop(stream, error)  # another request would wait forever for a connection
         elif kind is RequestKind.STREAM:
             stream.polls_left = POLLS_AFTER_REJECTION  # the long poll tells whether the error concerns the watch
         elif (since, offset) == (position.since, position.offset):  # otherwise it concerns changes that have arrived
