@@ -77,7 +77,7 @@ session-of-a-former-cluster: {profile: replaced-cluster, invariant: linearizable
 silent-learner: {profile: interrupted-changes, invariant: liveness}
 skips-a-command: {profile: lossy, invariant: applied once}
 snapshot-without-members: {profile: members, invariant: the latest configuration in the log is active}
-snapshot-without-quotas: {profile: tenants, invariant: applied once}
+snapshot-without-quotas: {profile: tenants, invariant: equal state}
 splits-a-transaction: {profile: watches, invariant: a watch delivers every change once}
 statement-from-before: {profile: stale-leader, invariant: a read sees what was committed}
 store-rebound: {profile: lost-ends, invariant: an empty disk inherits no vote}
