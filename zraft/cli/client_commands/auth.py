@@ -122,7 +122,7 @@ def list_command(session: CliSession, directory: Path) -> None:
         click.echo(f"old keys are valid until `auth retire`: {', '.join(rotated)}", err=True)
 
 
-@auth_group.command("remove")
+@auth_group.command("remove", short_help="Revoke the credentials of a client.")
 @DIRECTORY
 @click.argument("name")
 @click.pass_obj
@@ -141,7 +141,7 @@ def remove_command(session: CliSession, directory: Path, name: str) -> None:
     session.print({"lines": lines, "files": [str(path) for path in files]}, "\n".join(text))
 
 
-@auth_group.command("rotate")
+@auth_group.command("rotate", short_help="Replace one key, or all credentials.")
 @DIRECTORY
 @click.argument("name", required=False)
 @click.pass_obj
