@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.query_schema import WatchDetails
+from zraft.statemachine.key_blocks import KeyBlocks, has_key_in
 from zraft.statemachine.record import (
     FullEntry,
     create_revision_and_version_of,
@@ -55,6 +56,7 @@ SLACK_BYTES = 64 * 1024
 """How far the history may exceed its memory limit, so that eviction need not run for every entry."""
 
 BLOCK_KEYS = 512  # see `BulkIndex`
+BLOCK_REVISIONS = 64  # see `KeyBlocks`
 
 # Estimated memory overhead per entry and per change, in addition to the size of the command.
 _ENTRY_BYTES = 256
@@ -241,18 +243,20 @@ class History:
 
     - `readable`: the revision after which all replaced records are available;
     - `added_bytes`: the cumulative size of all runs ever added;
-    - `max_bytes`: the memory limit on this node.
+    - `max_bytes`: the memory limit on this node;
+    - `scanned`: the cumulative work of `since`, in changes.
     """
 
     def __init__(self, begin: int = 0, max_bytes: int | None = None) -> None:
         self.begin = self.readable = begin
-        self.added_bytes = 0
+        self.added_bytes = self.scanned = 0
         self.max_bytes = HISTORY_BYTES if max_bytes is None else max_bytes
         self._free_bytes = self.max_bytes + SLACK_BYTES
         # A list with a head offset instead of a deque, because a lagging watcher needs random access.
         self._runs: list[Run] = []
         self._head = 0
         self._bulk: dict[int, BulkIndex] = {}  # by revision, in ascending order
+        self._blocks = KeyBlocks()
 
     def __len__(self) -> int:
         return len(self._runs) - self._head
@@ -320,6 +324,7 @@ class History:
         else:
             runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
+        self._blocks.forget(self.retained)
         self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.retained}
 
     @property
@@ -349,7 +354,8 @@ class History:
         if revision >= present:
             return ChangeBatch(changes, revision)
         single_key = start if end == start + b"\0" else None
-        for run in self._runs_since(revision):
+        runs = self._runs_since(revision)
+        for run in runs if present - revision <= BLOCK_REVISIONS else self._runs_with_keys_in(runs, start, end):
             keys = run.keys
             if run.last in self._bulk:
                 if self._bulk[run.last].may_overlap(start, end):
@@ -360,6 +366,7 @@ class History:
             elif single_key is None or single_key in keys:
                 # A revision that another node began to send in fragments is smaller here, if it came from a snapshot.
                 offset = details.offset if details and run.last == revision + 1 else None
+                self.scanned += len(keys)
                 for at, number in islice(enumerate(run.revisions), offset, None):
                     key = keys[at]
                     if number <= revision or key < start or (end is not None and key >= end):
@@ -375,7 +382,30 @@ class History:
             left -= len(keys) or 1  # a run can be empty, like the one that raises the feature level
             if left <= 0:
                 return ChangeBatch(changes, run.last)
-        return ChangeBatch(changes, present)
+        return ChangeBatch(changes, present if run.last == self._runs[-1].last else run.last)
+
+    def _runs_with_keys_in(self, runs: Sequence[Run], start: bytes, end: bytes | None) -> Iterator[Run]:
+        """Yield the first of these runs. A block of them that has no key in [start, end) becomes one empty run."""
+        at, left = 0, MAX_SCANNED_CHANGES
+        while at < len(runs) and left > 0:
+            stop = bisect_right(runs, runs[at].last | BLOCK_REVISIONS - 1, at, key=_last)
+            last = runs[stop - 1].last
+            keys = self._blocks.find(runs[at].first, last) or self._index(runs[at:stop])
+            if not keys or has_key_in(keys, start, end):
+                self.scanned += stop - at
+                yield from runs[at:stop]
+            else:
+                self.scanned += 2
+                yield Run(last, last, (), (), (), 0, 0)
+            at, left = stop, left - len(keys)
+
+    def _index(self, block: Sequence[Run]) -> Sequence[bytes]:
+        """Cache and return the sorted keys of a block, or return nothing if it is too large for that."""
+        count = sum(len(run.keys) for run in block)
+        if count > MAX_SCANNED_CHANGES or any(run.last in self._bulk for run in block):
+            return ()
+        self.scanned += count // 2
+        return self._blocks.add(block[0].first, block[-1].last, [run.keys for run in block])
 
     def _bulk_changes(
         self, run: Run, start: bytes, end: bytes | None, details: WatchDetails | None, oldest: int

@@ -175,8 +175,8 @@ def test_the_index_finds_exactly_the_affected_ranges(seed):
 
 @pytest.mark.parametrize("end", [b"jobs/%d0", b"jobs/%d/z"], ids=["prefixes", "ranges"])
 def test_a_change_is_not_compared_with_unrelated_ranges(monkeypatch, end):
-    compared, bisect_left = [], watch_index.bisect_left
-    monkeypatch.setattr(watch_index, "bisect_left", lambda *args: compared.append(args) or bisect_left(*args))
+    compared, has_key_in = [], watch_index.has_key_in
+    monkeypatch.setattr(watch_index, "has_key_in", lambda *args: compared.append(args) or has_key_in(*args))
     index = WatchIndex()
     for token in range(5_000):
         index.add(token, b"jobs/%d/" % token, end % token)

@@ -1,10 +1,13 @@
 """The history of changes: retention, watch results, and the part that snapshots include."""
 
+import random
+
 import pytest
 
 from tests.unit.statemachine.driver import Driver, User, chunks_of, restored
 from tests.wording import facts
 from zraft.protocol.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
+from zraft.protocol.txn_schema import Put
 from zraft.statemachine import history
 from zraft.statemachine.history import ChangeBatch
 from zraft.statemachine.snapshot_decoder import SnapshotError, StateDecoder
@@ -197,3 +200,31 @@ def test_previous_values_count_toward_the_response_size(monkeypatch):
     assert len(user.query(Query.CHANGES, begin, b"", None)[1]) == 10
     assert len(user.query(Query.CHANGES, begin, b"", None, True)[1]) == 3
     assert len(user.query(Query.CHANGES, begin, b"", None, True, True)[1]) == 10, "without values"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_skipping_blocks_of_other_keys_misses_no_change(monkeypatch, seed):
+    monkeypatch.setattr(history, "MAX_SCANNED_CHANGES", 150)
+    rng, user = random.Random(seed), User(level=3)
+    for _ in range(400):
+        keys = sorted({b"%03d" % rng.randrange(300) for _ in range(rng.choice([1] * 20 + [5, 100]))})
+        user.transact([], [Put(key, b"") for key in keys])
+    changes = all_changes(user.machine)
+    assert len(changes) > 400
+    for _ in range(100):
+        since, start = rng.randrange(user.machine.revision), b"%03d" % rng.randrange(300)
+        end = rng.choice([start + b"\0", start[:2] + b"9"])
+        expected = [change for change in changes if start <= change[0] < end and change[2] > since]
+        assert all_changes(user.machine, since, start, end) == expected
+
+
+def test_watches_of_different_keys_do_not_each_scan_all_changes(driver):
+    session, machine = driver.open(), driver.machine
+    for number in range(1, 2_001):
+        driver.set(session, number, b"%04d/key" % (number * 7 % 2_000), b"")
+    for number in range(100):
+        assert len(machine.changes_since(0, b"%04d/" % number, b"%04d0" % number).changes) == 1
+    assert machine.history.scanned < 100 * 2_000 // 8
+    machine.history.forget(2_000)
+    machine.history._drop(len(machine.history._runs))
+    assert not machine.history._blocks._keys, "evicted keys are freed"

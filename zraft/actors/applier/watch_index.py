@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable
 from os.path import commonprefix
+
+from zraft.statemachine.key_blocks import has_key_in
 
 Range = tuple[bytes, bytes | None]
 """(start, exclusive end or None)."""
@@ -65,11 +66,7 @@ class WatchIndex:
             return groups
         keys.sort()
         for prefix in self._prefixes_to_check(keys):
-            affected = [
-                (start, end)
-                for start, end in self._by_prefix[prefix]
-                if (at := bisect_left(keys, start)) < len(keys) and (end is None or keys[at] < end)
-            ]
+            affected = [each for each in self._by_prefix[prefix] if has_key_in(keys, *each)]
             groups += [self._pop_range(prefix, each) for each in affected]
         return groups
 

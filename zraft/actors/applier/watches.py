@@ -23,7 +23,7 @@ from zraft.messages import RequestRow, ResponseRow
 from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus, pack_partial
-from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT, ChangeBatch
+from zraft.statemachine.history import SAVED_WEIGHT, ChangeBatch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
 
@@ -47,11 +47,6 @@ class WatchRequest(NamedTuple):
     start: bytes
     end: bytes | None
     details: WatchDetails | None = None
-
-    @property
-    def is_single_key(self) -> bool:
-        """Whether the range contains exactly one key, which is the common case."""
-        return self.end == self.start + b"\0"
 
     def as_read(self) -> RequestRow:
         fields = self.since, self.start, self.end
@@ -172,18 +167,15 @@ class Watches:
         """Add the request's result to `_results`, and return its cost in changes."""
         if self._results_bytes > MAX_RESPONSE_BYTES:
             self._forget_results()
+        scanned = machine.history.scanned
         batch = machine.changes_since(request.since, request.start, request.end, request.details)
-        is_empty = batch is not None and not batch.changes
-        if batch is not None and is_empty and batch.revision >= machine.revision:
+        if batch is not None and not batch.changes and batch.revision >= machine.revision:
             self._results[query] = None
         else:
             body = machine.encode_changes(batch)
             self._results[query] = Result(body, batch.revision if type(batch) is ChangeBatch else None)
             self._results_bytes += len(body)
-        scanned = max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
-        if is_empty and request.is_single_key:  # an unchanged key needs a fast scan, or none
-            scanned //= 16
-        return max(scanned, len(batch.changes) if batch else 0)
+        return max(machine.history.scanned - scanned, len(batch.changes) if batch else 0)
 
     def _forget_results(self) -> None:
         self._results.clear()
