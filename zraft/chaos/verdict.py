@@ -76,7 +76,7 @@ def exactly_once(
         acknowledged, unknown = _changes(operation for operation in operations if operation.key == key)
         counted += acknowledged
         wrong += _outside(f"{key!r} {what}", number, acknowledged, unknown)
-    detail = f"{counted:,} increments counted"
+    detail = f"{counted:,} writes to counters and tallies"
     if revision is not None:
         acknowledged, unknown = _changes(operations)
         wrong += _outside("the store's revision is", revision, acknowledged, unknown)
