@@ -69,10 +69,10 @@ class Line:
         self._counts = [txn.range(items, limit=0), txn.range(claims, limit=0)]
         self._lease: AnyLease | None = None
         self._place: _Place | None = None
-        self._last_key, self._joined_at = b"", 0.0  # of the latest join, even if its outcome is unknown
+        self._last_key = b""  # of the latest join, even if its outcome is unknown
         self._watch_until = -inf
         self._stuck_checks = 0
-        self._is_alone = self._has_timed_out = False
+        self._is_alone = self._has_given_up = False
         self.rivals = 0
         """About how many clients were woken together with this one."""
 
@@ -95,16 +95,22 @@ class Line:
 
     async def on_timeout(self) -> None:
         """Keep the place only for a caller that waits in a loop, who would otherwise pay three writes per round."""
-        if not self._has_timed_out:
-            self._has_timed_out = True
+        if not self._has_given_up:
+            self._has_given_up = True
             await self.leave()
+
+    def on_interrupted(self) -> None:
+        """Like `on_timeout`, for a cancellation or an error: `asyncio.wait_for` is also called in loops."""
+        if not self._has_given_up or self._place is None:  # an interrupted join may have left a key behind
+            self._has_given_up = True
+            self._abandon()
 
     async def leave(self) -> None:
         if (lease := self._forget()) is not None:
             with suppress(ZraftError):  # it is no longer renewed, so it will expire
                 await revoke(lease, REVOKE_SECONDS)
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Leave in the background, which delays neither a cancellation nor the error of an outage."""
         if (lease := self._forget()) is not None:
             lease.kept.unwanted = True
@@ -133,7 +139,7 @@ class Line:
                 return await self._sleep(before, deadline)
             return await self._take_turn(place)
         except LeaseNotFound:  # it was revoked since its last renewal
-            self.abandon()
+            self._abandon()
             return False
         except InvalidRequest:  # the store is full, or the credentials do not cover the line
             await self.leave()
@@ -141,12 +147,12 @@ class Line:
             return True
 
     async def _join(self, revision: int) -> _Place | None:
-        lease = self._lease
+        lease, self._place = self._lease, None
         if lease is None or lease.lost:
             lease = await self._client.lease(PLACE_TTL)
             finalize(lease, setattr, lease.kept, "unwanted", True)
         key = b"%s%016x-%x" % (self._prefix, revision, lease.id)
-        self._last_key, self._joined_at, self._lease, self._stuck_checks = key, self._now(), lease, 0
+        self._last_key, self._lease, self._stuck_checks = key, lease, 0
         return await self._read(key, txn.put(key, b"", lease=lease))
 
     async def _read(self, key: bytes, *writes: txn.Operation) -> _Place | None:
@@ -198,13 +204,13 @@ class Line:
     def _check_seconds(self, place: _Place) -> float:
         """Return the time until the next check.
 
-        Most checks come from the front of the line, so that their total grows slowly with its length, and from
-        newcomers, who are the likeliest to be alive: after a restart of all workers, every other place is dead.
+        Most checks come from the ends of the line, so that their total grows slowly with its length. Those at the back
+        are the likeliest to be alive: after a restart of all workers, every other place is dead.
         """
         if self._stuck_checks:
             return STUCK_SECONDS
-        seconds = min(place.ahead * MIN_CHECK_SECONDS / LOOKOUTS, self._now() - self._joined_at)
-        return min(max(MIN_CHECK_SECONDS, seconds), MAX_CHECK_SECONDS) * random.uniform(0.5, 1.5)
+        distance = min(place.ahead - LOOKOUTS, place.behind, 10)  # the limit only prevents an overflow
+        return min(MIN_CHECK_SECONDS * 2.0**distance, MAX_CHECK_SECONDS) * random.uniform(0.5, 1.5)
 
     async def _wake(self, start: bytes, end: bytes | None, count: int) -> None:
         """Delete the first `count` places of a range."""

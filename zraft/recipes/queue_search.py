@@ -37,6 +37,9 @@ KEYS_PER_MISS = 128
 CHECK_SECONDS = 1.0
 """How often the watching worker checks whether another worker has discarded the view."""
 
+MAX_FIRST_WAIT_SECONDS = 30.0
+"""A first wait of up to this long joins the line only after losing an item to another client."""
+
 STALL_SECONDS = 10.0
 MAX_VIEW_SECONDS = 60.0
 """Bounds how long a cached view can hide an older item that has become available again."""
@@ -154,8 +157,10 @@ class Search:
         view = self._view
         if view is None or view.candidates or not view.is_complete:
             return
+        # A program that creates a `Queue` for each short wait would pay three writes per round for its place.
+        is_first_wait = view.number == 1 and not view.misses and self.line.key is None
         try:
-            if is_poll or self.line.may_watch:
+            if is_poll or self.line.may_watch or (is_first_wait and deadline.remaining <= MAX_FIRST_WAIT_SECONDS):
                 # A watcher whose turns were dissolved must queue again, or every idle worker would end up watching.
                 await self._watch(view, min(deadline.remaining, STALL_SECONDS))
             elif await self.line.wait(view.revision, deadline):
@@ -165,7 +170,7 @@ class Search:
                 else:  # catching up is cheaper than reading all claimed and delayed items again
                     await self._watch(view, CHECK_SECONDS)
         except BaseException:
-            self.line.abandon()
+            self.line.on_interrupted()
             raise
 
     async def _watch(self, view: _View, seconds: float) -> None:

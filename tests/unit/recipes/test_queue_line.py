@@ -2,12 +2,13 @@
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
 import zraft
 from tests.unit.recipes.virtual_node import ENDPOINT, in_virtual_time
-from zraft.recipes import AsyncQueue, queue_line
+from zraft.recipes import AsyncQueue, queue_line, queue_search
 
 pytestmark = pytest.mark.slow
 
@@ -108,6 +109,36 @@ async def test_waiting_in_a_loop_writes_nothing(node, timeout):
 
 
 @in_virtual_time
+async def test_waiting_with_a_new_queue_object_each_time_writes_nothing(node):
+    client, revision = Fleet(node).client(), node.store.machine.revision
+    for _ in range(3):
+        assert await AsyncQueue(client, "jobs").take(1) is None
+    assert node.store.machine.revision == revision
+
+
+@in_virtual_time
+async def test_canceling_waits_in_a_loop_writes_nothing(node):
+    queue, revisions = Fleet(node).queue, []
+    for _ in range(5):
+        with suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(queue.take(), 1)
+        revisions.append(node.store.machine.revision)
+    assert revisions[-1] == revisions[1]
+
+
+@pytest.mark.parametrize("seconds", [0.0015, 0.0025, 0.0035])
+@in_virtual_time
+async def test_a_canceled_join_leaves_no_second_place(node, seconds):
+    fleet = Fleet(node)
+    assert await fleet.queue.take(1) is None
+    with suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(fleet.queue.take(), seconds)
+    await asyncio.sleep(0.1)
+    assert await fleet.queue.take(1) is None
+    assert await fleet.places() == 1
+
+
+@in_virtual_time
 async def test_a_single_busy_worker_does_not_line_up(node):
     fleet = Fleet(node)
     await fleet.start(1)
@@ -127,6 +158,18 @@ async def test_dead_workers_delay_one_job_briefly(node, dead, seconds, workers):
     await fleet.start(workers)
     assert await fleet.run_jobs() < seconds
     assert max([await fleet.run_jobs() for _ in range(3)]) < 0.05
+
+
+@in_virtual_time
+async def test_the_successor_of_a_dead_fleet_keeps_checking_often(node):
+    fleet = Fleet(node)
+    await fleet.add_dead(100)
+    await fleet.start(1)
+    await asyncio.sleep(10)
+    fleet.calls.clear()
+    await asyncio.sleep(6)
+    assert fleet.calls["txn"] >= 5
+    assert await fleet.run_jobs() < 2.5
 
 
 @in_virtual_time
@@ -159,7 +202,7 @@ async def test_canceled_workers_leave_the_line(node):
 @in_virtual_time
 async def test_no_place_remains_after_a_single_timeout_or_close(node):
     fleet = Fleet(node)
-    assert await fleet.queue.take(1) is None
+    assert await fleet.queue.take(queue_search.MAX_FIRST_WAIT_SECONDS + 1) is None
     assert await fleet.places() == 0
     assert await fleet.queue.take(1) is None
     assert await fleet.places() == 1
@@ -172,8 +215,11 @@ async def test_a_wait_does_not_time_out_while_an_item_is_unclaimed(node, monkeyp
     monkeypatch.setattr(queue_line, "MIN_CHECK_SECONDS", 8)
     fleet = Fleet(node)
     await fleet.add_dead(2)
-    taking = asyncio.create_task(AsyncQueue(fleet.client(), "jobs").take(1))
+    queue = AsyncQueue(fleet.client(), "jobs")
+    assert await queue.take(1) is None
+    taking = asyncio.create_task(queue.take(1))
     await asyncio.sleep(0.5)
+    assert await fleet.places() == 3
     await fleet.queue.put("x")
     assert (await taking).value == b"x"
 
