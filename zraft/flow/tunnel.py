@@ -33,7 +33,7 @@ class ItemKind(IntEnum):
     FRAME = 0  # a client frame, or its last piece
     PIECE = 1  # any other piece
     DELIVERED = 2  # how many bytes of responses have left the forwarding node, as a big-endian integer
-    CLOSED = 3  # the client has disconnected
+    CLOSED = 3  # the client has disconnected; the leader confirms it with the same item
 
 
 class Tunnel:
@@ -76,8 +76,12 @@ class Tunnel:
         self.queued_bytes[connection] += len(data)
         self.total_queued_bytes += len(data)
 
-    def discard(self, connection: bytes) -> None:
-        """Drop what is queued for a connection that has closed."""
+    def close_connection(self, connection: bytes) -> None:
+        """Drop what is queued for a connection, and tell the other end, which may hold the first pieces of a frame."""
+        self._discard(connection)
+        self.put(ItemKind.CLOSED, connection)
+
+    def _discard(self, connection: bytes) -> None:
         self._queues.pop(connection, None)
         self.total_queued_bytes -= self.queued_bytes.pop(connection, 0)
 
@@ -114,7 +118,7 @@ class Tunnel:
             if queue:
                 self._queues.move_to_end(connection)
             else:
-                self.discard(connection)
+                self._discard(connection)
         return items
 
     def _packet(self, number: int, data: bytes, now_ms: int) -> TunnelPacket:

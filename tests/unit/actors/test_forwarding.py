@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.actors import consensus_scene, frontend_scene, transport_scene
 from tests.unit.fake_bus import run_batch
-from zraft.actors.frontend.forwarder import LINGER_MS
+from zraft.actors.frontend.forwarder import LINGER_MS, SWEEP_MS
 from zraft.flow import limits
 from zraft.flow.tunnel import TIMEOUT_MS
 from zraft.messages import (
@@ -22,6 +22,7 @@ from zraft.messages import (
     Read,
     ReadAt,
     Responses,
+    Stalled,
     TermRequest,
     Tunneled,
     TunnelPacket,
@@ -241,3 +242,32 @@ def test_consensus_announces_a_live_leader_and_its_version():
     scene.raft.removed_at = 3
     scene.tick()
     assert announced() == [LeaderChanged("", False)]
+
+
+def test_a_response_that_was_cut_off_does_not_stay_on_the_follower(pair):
+    """It would use memory for as long as the tunnel is open, and corrupt the connection's next response."""
+    pair.ask((1, Kind.READ, b"q"))
+    pair.wait(50)
+    ((token, _),) = pair.remote.pop().reads
+    first_pieces = pair.leader.say("applier", Responses(((token, Status.OK, bytes(limits.MIB)),)))
+    pair.follower.port.gone.add(A)
+    pair.follower.context.clock.now_ms += SWEEP_MS
+    pair.carry(pair.leader, first_pieces)
+    pair.wait(500)
+    assert pair.follower.answers(A) == [RETRY]
+
+    pair.follower.port.gone.clear()
+    pair.ask((2, Kind.READ, b"q"))
+    pair.wait(50)
+    pair.respond(b"value")
+    assert pair.follower.answers(A) == [(2, Status.OK, b"value")]
+
+
+def test_a_stalled_leader_does_not_attract_the_clients_of_its_successor():
+    scene = Pair().leader
+    scene.say("supervisor", Stalled(("consensus",)))
+    scene.ask((1, Kind.PING, LEADER_ONLY), client=A)
+    scene.say("supervisor", Stalled(("consensus",)))
+    assert not scene.answers(A)
+    scene.say("supervisor", Stalled(()))
+    assert scene.answers(A) == [(1, Status.OK, LEADER_ONLY)]

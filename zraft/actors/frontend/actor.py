@@ -114,6 +114,7 @@ class Frontend(Actor):
         self.write_group, self.read_group = GroupCommit(), GroupCommit()
         self.sweep_at_ms = 0
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
+        self.leader = ""  # as last announced by consensus
         self.gathered: defaultdict[RequestKind, list[RequestRow]] = defaultdict(list)  # the next group of each kind
         self.frontend_id = context.rng.getrandbits(62)
         self.responses = ResponseBuffer(self.connections, self.frontend_id, context.kill_point, buffer_bytes)
@@ -278,7 +279,12 @@ class Frontend(Actor):
 
     def on_leader_changed(self, sender: str, message: LeaderChanged) -> None:
         self.forwarder.on_leader_changed(message)
-        self.node.is_leader = message.leader == self.node.name
+        self.leader = message.leader
+        self.report_leadership()
+
+    def report_leadership(self) -> None:
+        """A stalled consensus cannot announce that it was deposed, and must not draw clients from its successor."""
+        self.node.is_leader = self.leader == self.node.name and "consensus" not in self.statuses.stalled
         while self.node.is_leader and self.node.awaiting_leadership:
             self.responses.add(*self.node.awaiting_leadership.popitem(), ResponseStatus.OK, LEADER_ONLY)
 
@@ -422,6 +428,7 @@ class Frontend(Actor):
             if name not in self.statuses.stalled:  # only once, or their retries would fill its mailbox
                 self.fail_requests(name)
         self.statuses.on_stalled(sender, message)
+        self.report_leadership()
 
     def fail_requests(self, name: str) -> None:
         """Respond with UNKNOWN to all requests that depend on the named actor."""

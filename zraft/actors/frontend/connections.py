@@ -118,7 +118,7 @@ class Connections:
 
     def _disconnect(self, connection: bytes) -> None:
         client = self.forwarded.pop(connection)
-        client.tunnel.discard(client.remote)
+        client.tunnel.close_connection(client.remote)
         self._unsent_bytes -= client.counted_bytes
 
     def _close(self, peer: str) -> None:

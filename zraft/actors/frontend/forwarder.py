@@ -136,15 +136,14 @@ class Forwarder:
             self._close(peer)
             return
         try:
-            for _, connection, frame in tunnel.receive(packet, now_ms):
-                self._deliver(uplink, connection, frame)
+            for kind, connection, frame in tunnel.receive(packet, now_ms):
+                if kind == ItemKind.FRAME and connection in uplink.forward_ids:
+                    self._deliver(uplink, connection, frame)
         except WireError as error:
             log.warning("closed the tunnel to %s: %s", peer, error)
             self._close(peer)
 
     def _deliver(self, uplink: Uplink, connection: bytes, frame: bytes) -> None:
-        if connection not in uplink.forward_ids:
-            return
         for response in unpack_responses(frame).items:
             self._responses.add(connection, *response)
         uplink.undelivered[connection] = uplink.undelivered.get(connection, 0) + len(frame)
@@ -172,8 +171,7 @@ class Forwarder:
                 self._responses.add(connection, uplink.forward_ids.pop(connection), ResponseStatus.UNKNOWN, b"")
                 uplink.undelivered.pop(connection, None)
                 uplink.backlog.pop(connection, None)
-                uplink.tunnel.discard(connection)
-                uplink.tunnel.put(ItemKind.CLOSED, connection)
+                uplink.tunnel.close_connection(connection)
             if uplink.forward_ids and peer == self._leader.leader:
                 uplink.used_ms = now_ms
             if uplink.tunnel.has_timed_out(now_ms) or now_ms - uplink.used_ms >= LINGER_MS:
