@@ -19,7 +19,7 @@ from zraft.messages import (
     Tunneled,
     WhoAreYou,
 )
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_4
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.status import TransportStatus
 from zraft.protocol.wire.peers import (
@@ -171,7 +171,8 @@ class Transport(Actor):
 
     def on_tunneled(self, sender: str, message: Tunneled) -> None:
         """Send a packet over the connection for large frames. The tunnel has its own window, so it needs no parts."""
-        if message.peer in self.identity.peers:
+        # A tunnel outlives the rollback of its other end, which would log a warning for each packet.
+        if message.peer in self.identity.peers and self.levels.get(message.peer, LEVEL_1) >= LEVEL_4:
             self.send_frame(message.peer, 0, True, (message.body,))
 
     def receive_tunneled(self, frame: PeerFrame, body: bytes) -> None:

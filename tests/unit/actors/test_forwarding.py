@@ -219,10 +219,17 @@ def test_a_node_reports_when_it_leads_to_the_clients_that_are_still_connected():
 @pytest.mark.parametrize(("sender", "store_id", "is_member"), [("n2", 22, True), ("n2", 23, False), ("n7", 22, False)])
 def test_only_members_use_tunnels(sender, store_id, is_member):
     scene, body = transport_scene.Scene(), pack_peer(TunnelPacket(1, 0, True, 0, 0, False, b""), EntriesCache())
-    frame = PeerFrame(transport_scene.CLUSTER, sender, store_id, "tcp://there", "n1", 0, (body,))
+    frame = PeerFrame(transport_scene.CLUSTER, sender, store_id, "tcp://there", "n1", 0, (body,), LEVEL_4)
     assert scene.frames(pack_peer_frame(frame)) == [("frontend", Tunneled(sender, body))] * is_member
     run_batch(scene.actor, ("frontend", Tunneled(sender, body)))
     assert scene.port.bulky == [True] * (sender == "n2")
+
+
+def test_a_member_that_was_rolled_back_gets_no_tunnel_packets():
+    scene = transport_scene.Scene()
+    scene.actor.levels["n2"] = LEVEL_3
+    run_batch(scene.actor, ("frontend", Tunneled("n2", b"packet")))
+    assert scene.port.bulky == []
 
 
 def test_consensus_announces_a_live_leader_and_its_version():
