@@ -11,13 +11,14 @@ from zraft.client.core.link import Call
 from zraft.client.core.streams import Streams
 from zraft.client.operations import At, Survey
 from zraft.client.requests import Request, rejection
-from zraft.errors import ZraftError
+from zraft.errors import QuotaExceeded, ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.codec import Op, decode_result, encode_command
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.statemachine.machine import StateMachine
 
 MEMBERS = [
@@ -71,7 +72,9 @@ class MemoryClient(AsyncClient):
             result = decode_result(self.machine.query(step.body, now_ms()))
         if result[0] == 0:
             return step.convert(result)
-        raise rejection(step, *result[:2])
+        error = rejection(step, *result[:2])
+        # The real client chooses this class in its core, which is bypassed here.
+        raise QuotaExceeded(str(error)) if reason_of(error) is Reason.QUOTA_EXCEEDED else error
 
     def _running(self, loop):
         """Stand in for the runner and the core that watches use."""

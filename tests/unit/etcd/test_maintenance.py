@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.unit.etcd.memory_client import MEMBERS, call, with_api
-from zraft.errors import QuotaExceeded
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.rpc_pb2 import NOSPACE
+from zraft.protocol.quotas import encode_quota_entry
 
 
 @with_api
@@ -36,11 +36,21 @@ async def test_the_alarm_follows_the_size_of_the_store(client, api, used, alarms
 
 
 @with_api
-async def test_a_write_over_the_quota_gets_the_error_of_etcd(client, api):
-    client.set = AsyncMock(side_effect=QuotaExceeded("quota exceeded"))
-    with pytest.raises(EtcdError, match="etcdserver: mvcc: database space exceeded") as raised:
-        await call(api, "kv/put", key=b"a")
-    assert raised.value.code == Code.RESOURCE_EXHAUSTED
+async def test_a_full_prefix_rejects_puts_but_not_locks_and_raises_no_alarm(client, api):
+    client.apply(encode_quota_entry(b"a/", 1))
+    await call(api, "lease/grant", ID=7, TTL=600)
+    for path, request in (
+        ("kv/put", {"key": b"a/k"}),
+        ("kv/put", {"key": b"a/k", "lease": 7}),
+        ("kv/txn", {"success": [{"request_put": {"key": b"b/k"}}, {"request_put": {"key": b"a/k"}}]}),
+    ):
+        with pytest.raises(EtcdError, match="etcdserver: mvcc: database space exceeded") as raised:
+            await call(api, path, **request)
+        assert raised.value.code == Code.RESOURCE_EXHAUSTED
+    assert client.machine.key_count == 0
+    await call(api, "kv/put", key=b"b/k")
+    assert (await call(api, "lock/lock", name=b"a/lock", lease=7)).key == b"a/lock/7"
+    assert not (await call(api, "maintenance/alarm")).alarms
 
 
 @with_api

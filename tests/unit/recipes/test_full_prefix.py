@@ -1,0 +1,55 @@
+"""Writes and recipes under a prefix whose quota is used up, in virtual time."""
+
+import asyncio
+
+import pytest
+
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft import QuotaExceeded
+from zraft.protocol.quotas import encode_quota_entry
+from zraft.recipes import AsyncCounter, AsyncQueue
+
+
+def limit_to_usage(node):
+    """Give `a/` a quota that leaves no room."""
+    machine = node.store.machine
+    machine.skip(machine.last_applied + 1, 0, 4)
+    node.store.write(encode_quota_entry(b"a/", 1))
+    (quota,) = machine.usage["prefix_quotas"]
+    node.store.write(encode_quota_entry(b"a/", quota["used_bytes"]))
+
+
+@in_virtual_time
+async def test_a_rejected_write_with_a_ttl_leaves_no_lease(node):
+    client = node.client
+    await client.set("a/old", "")
+    limit_to_usage(node)
+    with pytest.raises(QuotaExceeded, match="'a/'"):
+        await client.set("a/new", "", ttl=600)
+    with pytest.raises(QuotaExceeded, match="'a/'"):
+        await client.set_many({f"a/{number}": "" for number in range(300)}, ttl=600)
+    assert (node.store.machine.key_count, node.store.machine.lease_count) == (1, 0)
+
+
+@in_virtual_time
+async def test_a_counter_changes_only_while_it_needs_no_further_digit(node):
+    await node.client.set("a/n", "8")
+    limit_to_usage(node)
+    counter = AsyncCounter(node.client, "a/n")
+    assert await counter.add() == 9
+    with pytest.raises(QuotaExceeded, match="'a/'"):
+        await counter.add()
+    assert await node.client.increment("a/n", -1) == 8
+
+
+@in_virtual_time
+async def test_a_worker_without_a_place_keeps_no_lease_for_it_and_drains_the_queue(node):
+    client, queue = node.client, AsyncQueue(node.client, "a/jobs")
+    await queue.put("job", delay=1000)
+    limit_to_usage(node)
+    taking = asyncio.create_task(queue.take())
+    await asyncio.sleep(2)
+    assert (await client.range("a/jobs/.idle/"), node.store.machine.lease_count) == ([], 1)  # the delay
+    await client.delete_prefix("a/jobs/claims/")
+    limit_to_usage(node)
+    assert await (await asyncio.wait_for(taking, 0.1)).done()
