@@ -325,7 +325,11 @@ class _Queue(Generic[ClientT, ItemT]):
                 lease = self._idle_leases.pop()
                 if not lease.lost:
                     return lease
-        lease = await self._client.lease(self._ttl)
+        try:
+            lease = await self._client.lease(self._ttl)
+        except QuotaExceeded:  # the places of idle workers may hold the last leases, and then nobody could claim
+            await self._search.line.leave()
+            lease = await self._client.lease(self._ttl)
         finalize(lease, setattr, lease.kept, "unwanted", True)  # a garbage-collected item returns to the queue
         self._leases.add(lease)
         return lease

@@ -1,4 +1,4 @@
-"""Writes and recipes under a prefix whose quota is used up, in virtual time."""
+"""Writes and recipes when the quota of a prefix or the leases are used up, in virtual time."""
 
 import asyncio
 
@@ -8,6 +8,7 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft import QuotaExceeded
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.recipes import AsyncCounter, AsyncQueue
+from zraft.statemachine import quota
 
 
 def limit_to_usage(node):
@@ -15,8 +16,8 @@ def limit_to_usage(node):
     machine = node.store.machine
     machine.skip(machine.last_applied + 1, 0, 4)
     node.store.write(encode_quota_entry(b"a/", 1))
-    (quota,) = machine.usage["prefix_quotas"]
-    node.store.write(encode_quota_entry(b"a/", quota["used_bytes"]))
+    (status,) = machine.usage["prefix_quotas"]
+    node.store.write(encode_quota_entry(b"a/", status["used_bytes"]))
 
 
 @in_virtual_time
@@ -53,3 +54,19 @@ async def test_a_worker_without_a_place_keeps_no_lease_for_it_and_drains_the_que
     await client.delete_prefix("a/jobs/claims/")
     limit_to_usage(node)
     assert await (await asyncio.wait_for(taking, 0.1)).done()
+
+
+@in_virtual_time
+async def test_a_worker_gives_up_its_place_if_its_claim_needs_that_lease(node, monkeypatch):
+    monkeypatch.setattr(quota, "MAX_LEASES", 1)
+    monkeypatch.setattr(quota, "RESERVE_LEASES", 0)
+    node.store.machine.set_quota(10**6)
+    queue = AsyncQueue(node.client, "jobs")
+    taking = asyncio.create_task(queue.take())
+    await asyncio.sleep(2)
+    assert len(await node.client.range("jobs/.idle/")) == 1
+    await queue.put("first")
+    assert (await taking).value == b"first"
+    await queue.put("second")
+    with pytest.raises(QuotaExceeded, match="leases"):
+        await queue.take()
