@@ -26,7 +26,7 @@ from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.waiting import Deadline
 
 LOOKOUTS = 2
-"""The second costs a failed claim per item, and in return one dead or frozen lookout delays nothing."""
+"""With a second one, a dead or frozen lookout hardly delays an item."""
 
 PLACE_TTL = 30.0
 """Long, so that renewals are rare. Finding dead clients does not depend on it."""
@@ -72,7 +72,7 @@ class Line:
         self._last_key = b""  # of the latest join, even if its outcome is unknown
         self._watch_until = -inf
         self._stuck_checks = 0
-        self._is_alone = self._has_given_up = False
+        self._has_given_up = False
         self.rivals = 0
         """About how many clients were woken together with this one."""
 
@@ -87,11 +87,18 @@ class Line:
         return None if (place := self._place) is None else place.key
 
     def on_claimed(self, deleted: bytes | None) -> None:
-        """Take note of a claim, which deleted this `key`. Another thread may have joined again since."""
+        """Take note of a claim, which deleted this `key`. Another thread may have joined again since.
+
+        A client that is back soon watches without a place. Short jobs then do not move the line, which is costly.
+        """
         if deleted is not None and deleted == self.key:
-            self._place, self._watch_until = None, -inf
-        if self._is_alone:  # the only worker of a busy queue should not pay a write per item for its place
-            self._watch_until = self._now() + WATCH_SECONDS
+            self._place = None
+        self._watch_until = max(self._watch_until, self._now() + WATCH_SECONDS)
+
+    def on_missed(self) -> None:
+        """Take note that another client was faster. Each item thus ends about as many extra watches as it starts."""
+        if self._place is None and self._watch_until <= self._now() + WATCH_SECONDS:  # unless it can have no place
+            self._watch_until = -inf
 
     async def on_timeout(self) -> None:
         """Keep the place only for a caller that waits in a loop, who would otherwise pay three writes per round."""
@@ -118,7 +125,7 @@ class Line:
 
     def _forget(self) -> AnyLease | None:
         """Forget the place, and return its lease if that is still ours."""
-        lease, self._lease, self._place, self._is_alone = self._lease, None, None, False
+        lease, self._lease, self._place = self._lease, None, None
         if lease is None or lease.lost:
             return None
         self._watch_until = -inf
@@ -164,7 +171,7 @@ class Line:
         if nearest and nearest[0].key == key:
             ahead, behind = nearest.total - 1, everyone.total - nearest.total
             place = _Place(key, result.revision, ahead, behind, nearest[-1].key, unclaimed)
-        self._place, self._is_alone = place, place is not None and everyone.total == 1
+        self._place = place
         self.rivals = unclaimed if place is None else 0
         return place
 

@@ -40,6 +40,9 @@ CHECK_SECONDS = 1.0
 MAX_FIRST_WAIT_SECONDS = 30.0
 """A first wait of up to this long joins the line only after losing an item to another client."""
 
+MAX_PATIENCE_SECONDS = 0.1
+"""A client that has lost an item waits as long as two claims take, but at most this long, before it claims the next."""
+
 STALL_SECONDS = 10.0
 MAX_VIEW_SECONDS = 60.0
 """Bounds how long a cached view can hide an older item that has become available again."""
@@ -75,6 +78,7 @@ class Search:
         self.line = Line(self._client, name, self.items, self.claims)
         self._view: _View | None = None
         self._scans = 0
+        self._patience = 0.0  # how long to leave a single new item to the client that won the last one
         self._spread = 1  # among how many of the oldest candidates to choose; grows while other clients win
 
     async def take(self, claim: Callable[[bytes], Awaitable[T | None]], deadline: Deadline) -> T | None:
@@ -134,7 +138,7 @@ class Search:
         return view
 
     async def _try_candidate(self, view: _View, claim: Callable[[bytes], Awaitable[T | None]]) -> T | None:
-        name = None
+        name, began = None, self._now()
         with suppress(IndexError, RuntimeError):  # the watching thread changed the candidates just now
             name = random.choice(list(islice(view.candidates, self._spread)))
         if name is None:
@@ -147,9 +151,11 @@ class Search:
             raise
         if item is None:
             view.misses += 1
+            self.line.on_missed()
+            self._patience = min(2 * (self._now() - began), MAX_PATIENCE_SECONDS)
             self._spread = min(4 * self._spread, MAX_SPREAD) if view.candidates else 1
         else:
-            self._spread = max(1, self._spread // 2)
+            self._patience, self._spread = 0.0, max(1, self._spread // 2)
         return item
 
     async def _wait(self, deadline: Deadline, is_poll: bool) -> None:
@@ -177,11 +183,13 @@ class Search:
         """Follow changes for this long, or until the view has a candidate or needs a new scan."""
         keys = between(self.claims, prefix_end(self.items))
         watch = await self._client.watch(keys, since=view.revision, keys_only=True)
-        until = self._now() + seconds
+        until = end = self._now() + seconds
         try:
-            while view is self._view and not view.candidates and (remaining := until - self._now()) > 0:
-                batch = await watch.next_batch(min(remaining, CHECK_SECONDS))
-                if batch is not None:
+            while view is self._view and len(view.candidates) <= 1:
+                end = min(end, self._now() + self._patience) if view.candidates else until
+                if (remaining := end - self._now()) <= 0:
+                    break
+                if (batch := await watch.next_batch(min(remaining, CHECK_SECONDS))) is not None:
                     self._apply(view, batch)
         except Compacted:
             self._view = None

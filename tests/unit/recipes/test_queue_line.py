@@ -80,12 +80,24 @@ async def test_the_cost_of_a_job_does_not_depend_on_the_idle_workers(node, worke
 
 
 @in_virtual_time
-async def test_workers_take_turns(node):
+async def test_workers_take_turns_at_long_jobs(node):
     fleet = Fleet(node)
-    await fleet.start(10)
+    await fleet.start(10, job_seconds=1.2)
     for _ in range(20):
         await fleet.run_jobs()
+        await asyncio.sleep(1.3)
     assert len(fleet.served) >= 9
+
+
+@in_virtual_time
+async def test_the_workers_of_a_burst_line_up_again_once_they_miss_a_job(node):
+    fleet = Fleet(node)
+    await fleet.start(20, job_seconds=0.3)
+    await fleet.run_jobs(20)
+    await asyncio.sleep(0.4)
+    assert await fleet.places() <= 12
+    await fleet.run_jobs()
+    assert await fleet.places() >= 18
 
 
 @in_virtual_time
@@ -257,3 +269,20 @@ async def test_workers_line_up_again_when_their_places_are_deleted(node):
     assert await fleet.run_jobs() < 0.05
     await asyncio.sleep(11)
     assert await fleet.places() == 6
+
+
+@in_virtual_time
+async def test_a_client_that_has_lost_an_item_leaves_the_next_ones_to_the_winner(node, monkeypatch):
+    claims, claim = [], AsyncQueue._claim
+
+    async def counted(self, name):
+        claims.append(name)
+        return await claim(self, name)
+
+    monkeypatch.setattr(AsyncQueue, "_claim", counted)
+    fleet = Fleet(node)
+    await fleet.start(5)
+    for _ in range(20):
+        await fleet.run_jobs()
+        await asyncio.sleep(0.1)
+    assert 20 <= len(claims) < 30, "both lookouts would make 40"
