@@ -392,6 +392,11 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> Change:
+        reader = self._reader
+        if not (self._closed or reader.has_changes) and self._runs_in(loop := asyncio.get_running_loop()):
+            await self._waiters.wait(loop, None)  # the usual case, for which `_next` would be slower
+        if not self._closed and (change := reader.next()) is not None:
+            return change
         try:
             change = await self._next(self._reader.next, None)
         except Closed:
@@ -448,7 +453,7 @@ class AsyncWatch:
             if taken is not None:
                 return taken
             subscription = self._reader.subscription
-            if subscription.has_ended or self._runner is None or self._runner.loop is not loop:  # as after a fork
+            if not self._runs_in(loop):
                 await asyncio.sleep(0)  # a watch that keeps failing must let other tasks run
                 if subscription is self._reader.subscription and not self._closed:
                     subscription.raise_once()
@@ -467,12 +472,14 @@ class AsyncWatch:
         self._closed = True
         self._act(lambda core: core.streams.remove(self._reader.subscription))
 
+    def _runs_in(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Return False if the subscription has ended, or belongs to another loop, as after a fork."""
+        return self._runner is not None and self._runner.loop is loop and not self._reader.subscription.has_ended
+
     def _act(self, action: Callable[[ClientCore], object]) -> None:
         """Call `action(core)` if the subscription is running in this event loop."""
-        runner = self._runner
-        is_here = runner is not None and runner.loop is asyncio.get_running_loop() and runner.works()
-        if runner is not None and is_here and not self._reader.subscription.has_ended:
-            runner.act(action)
+        if self._runner is not None and self._runs_in(asyncio.get_running_loop()) and self._runner.works():
+            self._runner.act(action)
 
     def _subscribe(self, subscription: Subscription, loop: asyncio.AbstractEventLoop) -> None:
         self._reader.subscription = subscription

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -53,20 +53,25 @@ class Waiters:
         self._futures: list[asyncio.Future[None]] = []
 
     def wake(self) -> None:
-        for future in self._futures:
-            _wake(future)
+        futures, self._futures = self._futures, []
+        for future in futures:
+            if not future.done():
+                future.set_result(None)
 
-    async def wait(self, loop: asyncio.AbstractEventLoop, deadline: float | None) -> None:
+    def wait(self, loop: asyncio.AbstractEventLoop, deadline: float | None) -> Awaitable[None]:
         """Wait for `wake` or the loop time `deadline`. Other tasks always get a turn."""
         future = loop.create_future()
-        timer = None if deadline is None else loop.call_at(deadline, _wake, future)
+        if self._futures:  # an earlier wait has timed out or was canceled, or another task is waiting
+            self._futures = [each for each in self._futures if not each.done()]
         self._futures.append(future)
-        try:
-            await future
-        finally:
-            self._futures.remove(future)
-            if timer is not None:
-                timer.cancel()
+        return future if deadline is None else _until(future, loop.call_at(deadline, _wake, future))
+
+
+async def _until(future: asyncio.Future[None], timer: asyncio.TimerHandle) -> None:
+    try:
+        await future
+    finally:
+        timer.cancel()
 
 
 def _wake(future: asyncio.Future[None]) -> None:
@@ -183,16 +188,21 @@ class EventLoopRunner:
         if self._soon is None:
             self._soon = self.loop.call_soon(self._pump)
 
-    def _pump(self) -> None:
-        """Process incoming frames, send pending ones, and schedule the next run."""
+    def _pump(self, signaled: str | None = None) -> None:
+        """Process incoming frames, send pending ones, and schedule the next run.
+
+        `signaled` is the endpoint whose descriptor has caused this run. The other sockets have their own signals.
+        """
         try:
+            if not self._receive(signaled) and signaled is not None:
+                return  # libzmq also signals its internal commands
             if self._soon is not None:
                 self._soon.cancel()
                 self._soon = None
             # A ZeroMQ descriptor is edge-triggered, and any send or receive may consume the edge. So check for input
             # again after every send.
-            while self._receive_and_send():
-                pass
+            while self._send():
+                self._receive(None)
             self._watch()
             self._set_timer(self._sent_at)
         except BaseException as error:
@@ -201,9 +211,8 @@ class EventLoopRunner:
             self._release()
             raise
 
-    def _receive_and_send(self) -> bool:
-        """Do one round of I/O, and return whether anything was sent."""
-        self._receive()
+    def _send(self) -> bool:
+        """Run the core's timers and send what is due. Return whether there was anything."""
         core = self._core
         now = self._sent_at = self.loop.time()
         if now >= core.denials.due_at:
@@ -219,23 +228,29 @@ class EventLoopRunner:
             self._sockets.send(core, outgoing, now)
         return busy
 
-    def _receive(self) -> None:
-        core = self._core
+    def _receive(self, only: str | None) -> bool:
+        """Pass the events of one socket or of all to the core, and return whether there were any."""
+        core, has_events = self._core, False
         blocked = core.blocked_endpoints()
         for endpoint, socket in self._sockets.by_endpoint.items():
+            if only is not None and endpoint != only:
+                continue
             events = int(socket.getsockopt(zmq.EVENTS))
             if events & POLLOUT and endpoint in blocked:
+                has_events = True
                 core.on_writable(endpoint, self.loop.time())
             while events & POLLIN:
+                has_events = True
                 core.on_frame(endpoint, socket.recv(zmq.NOBLOCK), self.loop.time())
                 events = int(socket.getsockopt(zmq.EVENTS))
+        return has_events
 
     def _watch(self) -> None:
         for endpoint, socket in self._sockets.by_endpoint.items():
             if endpoint not in self._readers:
                 descriptor = int(socket.getsockopt(zmq.FD))
                 self._readers[endpoint] = descriptor
-                self.loop.add_reader(descriptor, self._pump)
+                self.loop.add_reader(descriptor, self._pump, endpoint)
 
     def _set_timer(self, now: float) -> None:
         wakeup = self._core.next_wakeup(now)

@@ -54,6 +54,10 @@ class WatchReader:
         selection = last.selection.established() if last.read_bytes or last.progress else last.selection
         return Subscription(selection, self._taken, last.origin, self._has_reader, self._on_news)
 
+    @property
+    def has_changes(self) -> bool:
+        return bool(self._changes or self.subscription.deliveries)
+
     def next(self) -> Change | None:
         """Return the next change, or None if none has arrived."""
         if not self._changes:

@@ -244,8 +244,11 @@ class Link:
 
     def overdue(self, now: float) -> list[Call]:
         """Return the calls that are due for a retry. Scans are rate-limited."""
-        oldest = [next(iter(calls.values())).sent_at for calls in (self.pending, self.watches) if calls]
-        if now - min(oldest) < REPEAT_AFTER_SECONDS or now < self.scan_at:
+        if now < self.scan_at:
+            return []
+        oldest = min(next(iter(calls.values())).sent_at for calls in (self.pending, self.watches) if calls)
+        if now - oldest < REPEAT_AFTER_SECONDS:
+            self.scan_at = oldest + REPEAT_AFTER_SECONDS - SCAN_EVERY_SECONDS  # no call can be due before that
             return []
         self.scan_at = now + SCAN_EVERY_SECONDS
         arrived = [call for call in self.pending.values() if call.request_id < self.reached_id]
