@@ -7,7 +7,8 @@ through these layers:
   `watch`. `endpoints` and `credentials` resolve the settings. `contention` makes conflicting callers take turns, and
   `waiting` suspends either a thread or a task. `adapters` is the interface for the rest of zraft.
 - Requests: `requests`, `txn`, `leases` and `pages` build and validate them, and `values` defines the results. `writes`
-  implements `ttl=` and `fence=`, `durations` validates times, and `usage` reports what applications store.
+  implements `ttl=` and `fence=`, `durations` validates times, `usage` reports what applications store, and
+  `quota_changes` limits it.
 - Runners: `thread` (with `polling`) and `event_loop` pass requests to the core and frames to `sockets`. `survey`
   collects the status of all nodes, and `connection_log` logs lost and regained connections. `rotation` moves the
   connections to new credentials.

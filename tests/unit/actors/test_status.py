@@ -27,7 +27,7 @@ def status():
 
 @pytest.mark.slow
 def test_the_actors_report_exactly_the_declared_fields(status):
-    not_simulated = {"profile", "disk_busy", "repair"}.union(
+    not_simulated = {"profile", "disk_busy", "repair", "old_keys"}.union(
         *(part.__optional_keys__ for part in (ProcessStatus, JsonGatewayStatus, AuthenticatorStatus))
     )
     assert status.keys() - not_simulated == NodeStatus.__optional_keys__ - not_simulated
@@ -36,7 +36,14 @@ def test_the_actors_report_exactly_the_declared_fields(status):
 @pytest.mark.slow
 @pytest.mark.parametrize("metric", METRICS, ids=lambda metric: metric.name)
 def test_every_metric_has_samples_on_the_leader(status, metric):
-    values = [value for _, value in metric.samples({**status, "version": "1.2", "disk_busy": False})]
+    quota = {"prefix": "shop/", "used_bytes": 1, "quota_bytes": 2}
+    applications = {
+        "prefix_quotas": [quota],
+        "lease_owners": {"shop": 1},
+        "max_owned_leases": 2,
+    }  # this cluster has none
+    assert applications.keys() <= status.keys()
+    values = [value for _, value in metric.samples({**status, **applications, "version": "1.2", "disk_busy": False})]
     assert values
     assert all(isinstance(value, dict if metric.kind == "histogram" else int | float) for value in values)
 

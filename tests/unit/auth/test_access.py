@@ -51,7 +51,7 @@ def test_every_kind_of_request_has_a_role():
             "FORWARD",
         },
         Role.WRITE: {"WRITE", "COMMAND"},
-        Role.ADMIN: {"TRANSFER", "CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS", "BACKUP_SAVED"},
+        Role.ADMIN: {"TRANSFER", "CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS", "BACKUP_SAVED", "QUOTA"},
     }
 
 

@@ -27,7 +27,7 @@ def assert_escaped(result):
 def test_stored_data_is_escaped(client, line, output):
     data = CONTROLS.encode()
     client.data[data] = data
-    client.show_lease = lambda *_: SimpleNamespace(id=1, ttl=5, left=4, revision=7, keys=[data])
+    client.show_lease = lambda *_: SimpleNamespace(id=1, ttl=5, left=4, revision=7, keys=[data], owner="")
     client.txn = lambda *_: TxnResult(True, [data], 7)
     assert_escaped(run_cli("-o", output, *line.split(), stdin="{}"))
 
