@@ -202,6 +202,8 @@ class SimCluster:
         return self.network.send_peer(sender, receiver, frame, bulky)
 
     def _from_frontend(self, sender: str, connection: bytes, frame: bytes) -> bool:
+        if not connection.isascii():  # a forwarded connection that has closed, which a real port does not know either
+            return False
         return self.network.send_client(sender, connection.decode(), frame, is_response=True)
 
     # --- called by processes
