@@ -21,8 +21,8 @@ BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
         ),
         (
             "coordination.py",
-            "--seconds 1 --loads lock,watch-10,queue,counter",
-            "| 100 clients add to one counter | zraft |",
+            "--seconds 1 --loads lock,watch-10",
+            "| a put reaches 1,000 watches on 10 clients | zraft |",
         ),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
         ("footprint.py", "--keys 100", "| 100 | zraft |"),
