@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from zraft.sim.cluster import SimCluster
+from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.profiles import PROFILES
 from zraft.sim.transcript import Trace
 
@@ -14,6 +15,7 @@ def test_all_replicas_decide_as_the_model_does_while_access_lists_differ():
     counts = Counter()
     for seed in (1, 2, 3):
         cluster = SimCluster(seed, PROFILES["tenants"]._replace(faults_ms=4_000), Trace())
-        cluster.run()
+        with recipes_in_virtual_time():
+            cluster.run()
         counts += cluster.counts
     assert min(counts[name] for name in ("quotas-set", "quota-rejections", "permission-denials")) > 0
