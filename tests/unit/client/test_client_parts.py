@@ -52,11 +52,17 @@ def test_hosts_that_zeromq_rejects_are_invalid(host):
     assert not is_endpoint(f"tcp://{host}:7101")
 
 
-@pytest.mark.parametrize("host", ["a", "a-b_c.d", "1.2.3.4", "[::1]", "[fe80::1%eth0]", "1.2.3.4;n1"])
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "[::1]", "[::1%lo]", "127.0.0.1;localhost"])
 def test_hosts_that_zeromq_accepts_are_valid(host):
+    """Only loopback, because ZeroMQ connects at once."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
         socket.connect(f"tcp://{host}:7101")
+    assert is_endpoint(f"tcp://{host}:7101")
+
+
+@pytest.mark.parametrize("host", ["a", "a-b_c.d", "192.0.2.1", "[fe80::1%eth0]"])
+def test_other_names_and_addresses_are_valid(host):
     assert is_endpoint(f"tcp://{host}:7101")
 
 
