@@ -3,7 +3,7 @@
     python -m tests.isolation COMMAND...
 
 The namespace's default route leads to a tunnel device that only this program reads, so nothing leaves the machine. The
-command runs as the same user, without capabilities.
+command runs as the same user, and without capabilities, except the one that root needs to nest namespaces.
 """
 
 import fcntl
@@ -15,30 +15,26 @@ import socket
 import struct
 import subprocess
 import sys
+import time
 from collections import Counter
 
+PROGRAMS = ("unshare", "setpriv", "ip")
 UNSHARE = ["unshare", "--user", "--map-current-user", "--keep-caps", "--net"]
-UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", "--ambient-caps=-all"]
+UNPRIVILEGED = ["setpriv", "--bounding-set=-all,+setfcap", "--inh-caps=-all", "--ambient-caps=-all"]
 INSIDE = "--inside"
+POLL_SECONDS = 0.1
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 DNS_PORT, DNS_HEADER_BYTES, UDP_HEADER_BYTES = 53, 12, 8
 PROTOCOLS = {socket.IPPROTO_TCP: "TCP", socket.IPPROTO_UDP: "UDP"}
-
-
-def is_available():
-    """Return whether this machine lets the user create the namespace."""
-    if not all(map(shutil.which, ("unshare", "setpriv", "ip"))):
-        return False
-    return subprocess.run([sys.executable, __file__, "true"], capture_output=True).returncode == 0
 
 
 def open_default_route():
     """Return a descriptor that receives every packet for an address other than loopback."""
     tunnel = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(tunnel, TUNSETIFF, struct.pack("16sH22x", b"outside", IFF_TUN | IFF_NO_PI))
-    for step in ("link set lo up", "address add 192.0.2.2/32 dev outside", "link set outside up"):
+    steps = ("link set lo up", "address add 192.0.2.2/32 dev outside", "link set outside up")
+    for step in (*steps, "route add default dev outside"):
         subprocess.run(["ip", *step.split()], check=True)
-    subprocess.run(["ip", "route", "add", "default", "dev", "outside"], check=True)
     for step in ("address add 2001:db8::2/128 dev outside nodad", "route add default dev outside"):
         subprocess.run(["ip", "-6", *step.split()], stderr=subprocess.DEVNULL)  # some machines have no IPv6
     return tunnel
@@ -78,18 +74,33 @@ def run_and_record(command):
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the command too
     signal.signal(signal.SIGTERM, lambda *_: process.terminate())
     sent = Counter()
-    while (ready := select.select(list(describers), [], [], 0.1)[0]) or process.poll() is None:
+
+    def record():
+        ready = select.select(list(describers), [], [], POLL_SECONDS)[0]
         sent.update(filter(None, (describers[source](os.read(source, 65536)) for source in ready)))
+        return ready
+
+    while process.poll() is None:
+        record()
+    # Read the last packets, but not forever: the command may have left a process behind that keeps sending.
+    deadline = time.monotonic() + 1
+    while record() and time.monotonic() < deadline:
+        pass
     return process.returncode, sent
 
 
 def main(arguments):
+    if not arguments:
+        return "usage: python -m tests.isolation COMMAND..."
     if arguments[0] != INSIDE:
+        if not all(map(shutil.which, PROGRAMS)):
+            return f"{', '.join(PROGRAMS)} are required; install util-linux and iproute2"
         os.execvp("unshare", [*UNSHARE, sys.executable, __file__, INSIDE, *arguments])
     status, sent = run_and_record(arguments[1:])
     for description, count in sent.items():
         print(f"sent beyond loopback: {description} ({count} {'packet' if count == 1 else 'packets'})", file=sys.stderr)
-    return status or int(bool(sent))
+    # pytest's status for an empty selection is not an error to bin/test, so it must not hide a packet.
+    return 1 if sent else status
 
 
 if __name__ == "__main__":

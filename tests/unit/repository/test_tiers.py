@@ -5,6 +5,7 @@ import importlib.util
 import re
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,11 +21,15 @@ SAMPLES = {
     "long": {"long"},
     "cluster": {"cluster"},
     "essential": {"cluster", "essential"},
+    "exclusive": {"cluster", "exclusive"},
     "long cluster": {"cluster", "long"},
+    "installing": {"installs", "thorough"},
+    "installing cluster": {"cluster", "installs", "long"},
 }
 """One sample of each kind of test, with its markers."""
-PARALLEL = {"unit", "slow", "property", "thorough"}
-SERIAL = {"cluster", "essential"}
+UNIT = {"unit", "slow", "property", "thorough"}
+CLUSTER = {"cluster", "essential"}
+ISOLATION = "tests.isolation"
 
 
 class Runs:
@@ -36,11 +41,11 @@ class Runs:
         self.linters = []
         self.statuses = {}
 
-    def run(self, command, capture=False):
-        module = command[0]
-        (self.pytest if module == "pytest" else self.linters).append(command)
-        status = self.statuses[module].pop(0) if module in self.statuses else 0
-        return self.program.Step(command, status, f"output of {module}\n" if capture else "", 1.0)
+    def run(self, name, command, capture=False):
+        module = "pytest" if "pytest" in command else command[0].removeprefix("tests.")
+        {"pytest": self.pytest, "isolation": []}.get(module, self.linters).append(command)
+        status = self.statuses[module].pop(0) if self.statuses.get(module) else 0
+        return self.program.Step(name, status, f"output of {module}\n" if capture else "", 1.0)
 
     def __call__(self, *words, **statuses):
         self.pytest, self.linters, self.statuses = [], [], statuses
@@ -71,15 +76,42 @@ def run(monkeypatch):
     program = load("bin_test", BIN / "test")
     runs = Runs(program)
     monkeypatch.setattr(program, "run", runs.run)
+    monkeypatch.setattr(program, "sys", SimpleNamespace(platform="linux", exit=sys.exit))
+    monkeypatch.delenv("ZRAFT_REQUIRE_ALL", raising=False)
     monkeypatch.setattr(program.setup_venv, "ensure_venv", lambda extra: None)
     monkeypatch.setattr(program, "BYTECODE", str(BIN))  # as if the tests were compiled
     return runs
 
 
-def test_the_full_set_of_cluster_tests_runs_last_and_serially(run):
+def test_exclusive_tests_run_alone_after_the_other_cluster_tests(run):
     run("--all")
-    assert run.selected() == [PARALLEL, SERIAL]
-    assert ["-n" in options for options in run.pytest] == [True, False]
+    assert run.selected() == [UNIT, CLUSTER, {"exclusive"}, {"installing"}]
+    assert ["-n" in options for options in run.pytest] == [True, True, False, False]
+
+
+@pytest.mark.parametrize("words", [["--all"], ["--long"], ["--long", "tests/cluster/test_crash.py"]])
+def test_only_tests_that_install_packages_run_outside_the_network_namespace(run, words):
+    run(*words)
+    for command, names in zip(run.pytest, run.selected(), strict=True):
+        assert {"installs" in SAMPLES[name] for name in names} == {command[0] != ISOLATION}
+
+
+@pytest.mark.parametrize("platform", ["linux", "darwin"])
+def test_without_namespaces_all_tests_run_and_one_line_says_so(run, capsys, platform):
+    run.program.sys.platform = platform
+    assert run("--all", isolation=[1]) == 0
+    assert run.selected() == [UNIT | {"installing"}, CLUSTER, {"exclusive"}]
+    assert [command[0] for command in run.pytest] == ["pytest"] * 3
+    assert capsys.readouterr().out.count("beyond loopback") == 1
+
+
+def test_continuous_integration_requires_namespaces_on_linux(run, monkeypatch):
+    monkeypatch.setenv("ZRAFT_REQUIRE_ALL", "1")
+    with pytest.raises(SystemExit, match="output of isolation"):
+        run("--all", isolation=[1])
+    assert run.pytest == []
+    run.program.sys.platform = "darwin"
+    assert run("--all") == 0
 
 
 def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
@@ -87,8 +119,8 @@ def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
     for tier, added in [
         (["--quick"], ["unit"]),
         ([], ["slow", "property", "essential"]),
-        (["--all"], ["thorough", "cluster"]),
-        (["--long"], ["long", "long cluster"]),
+        (["--all"], ["thorough", "cluster", "exclusive", "installing"]),
+        (["--long"], ["long", "long cluster", "installing cluster"]),
         (["--all", "--long"], []),
     ]:
         run(*tier)
@@ -147,12 +179,15 @@ def test_the_linters_are_pinned():
 @pytest.mark.parametrize(
     ("words", "selected"),
     [
-        (["-k", "config", "-x"], [PARALLEL, SERIAL]),
-        (["-m", "slow"], [{"slow"}, set()]),
-        (["tests/unit/raft", "-x"], [PARALLEL]),
-        (["tests/cluster/test_crash.py::test_x"], [SERIAL]),
-        (["--long", "tests/cluster"], [SERIAL | {"long cluster"}]),
-        (["tests"], [PARALLEL, SERIAL]),
+        (["-k", "config", "-x"], [UNIT | {"installing"}, CLUSTER, {"exclusive"}]),
+        (["-m", "slow"], [{"slow"}, set(), set()]),
+        (["tests/unit/raft", "-x"], [UNIT | {"installing"}]),
+        (["tests/cluster/test_crash.py::test_x"], [CLUSTER | {"exclusive"}]),
+        (
+            ["--long", "tests/cluster"],
+            [CLUSTER | {"long cluster"}, {"exclusive"}, {"installing", "installing cluster"}],
+        ),
+        (["tests"], [UNIT | {"installing"}, CLUSTER, {"exclusive"}]),
     ],
 )
 def test_an_explicit_selection_overrides_the_tier_and_skips_the_linters(run, words, selected):
@@ -173,7 +208,7 @@ def test_an_explicit_selection_overrides_the_tier_and_skips_the_linters(run, wor
         ({"pytest": [NO_TESTS, 0]}, 0),
         ({"pytest": [NO_TESTS, 1]}, 1),
         ({"pytest": [0, NO_TESTS]}, 0),
-        ({"pytest": [NO_TESTS, NO_TESTS]}, NO_TESTS),
+        ({"pytest": [NO_TESTS] * 4}, NO_TESTS),
     ],
 )
 def test_the_status_is_that_of_the_first_step_that_failed(run, statuses, status):
