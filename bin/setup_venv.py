@@ -15,6 +15,7 @@ MARKER = os.path.join(VENV, "zraft-set-up-finished")
 LOG = os.path.join(VENV, "zraft-set-up.log")
 LOCK = os.path.join(ROOT, ".venv.lock")
 MIN_PYTHON = (3, 10)
+PYTHON_VARIABLE = "ZRAFT_PYTHON"
 
 EXTRAS = {"plain": [], "docs": [], "web": [], "etcd": ["web"], "test": ["docs", "web", "etcd"]}
 """The extras from setup.cfg, with the others that each one includes. "plain" means no extra."""
@@ -34,6 +35,26 @@ NO_NETWORK_SIGNS = (
     "SSLError",
     "Temporary failure in name resolution",
 )
+
+PROBE = """
+import sys
+sys.path = list(filter(None, sys.path))  # the working directory may have modules with these names
+import json, os, sysconfig
+try:
+    import ensurepip
+except ImportError:
+    ensurepip = None
+base = getattr(sys, "base_prefix", sys.prefix)
+print(json.dumps({
+    "executable": sys.executable if sys.prefix == base else os.path.realpath(sys.executable),
+    "name": "python%d.%d%s" % (sys.version_info[0], sys.version_info[1], getattr(sys, "abiflags", "")),
+    "version": sys.version_info[:3],
+    "prefix": os.path.realpath(base),
+    "options": sysconfig.get_config_var("CONFIG_ARGS") or "",
+    "has_ensurepip": bool(ensurepip),
+}))
+"""
+"""Describes an interpreter. It runs on Python 2 too, so that the error can name the version."""
 
 
 class SetUpFailed(Exception):
@@ -89,10 +110,9 @@ def extra_for(program, arguments):
 
 def ensure_venv(extra):
     """Make sure that `.venv` has zraft and this extra. On failure, exit with a one-line error and status 1."""
-    if _is_finished(extra):
-        return
     try:
-        _set_up(extra)
+        if not _is_finished(extra):
+            _set_up(extra)
     except SetUpFailed as failure:
         sys.exit(f"zraft set-up failed: {failure}")
     except OSError as error:
@@ -105,7 +125,17 @@ def _is_finished(extra):
     """Return whether `.venv` has this extra, and is up to date."""
     fingerprint, installed = _read_marker()
     is_current = os.path.exists(VENV_PYTHON) and fingerprint == _fingerprint()
-    return is_current and _combine(installed, extra) == installed
+    return is_current and _combine(installed, extra) == installed and _has_requested_python()
+
+
+def _has_requested_python():
+    """Return whether the existing `.venv` runs on the interpreter that ZRAFT_PYTHON names, if it is set."""
+    requested = os.environ.get(PYTHON_VARIABLE)
+    if not requested or os.path.realpath(requested) == os.path.realpath(VENV_PYTHON):
+        return True
+    # The name may be on the PATH, or belong to a wrapper script such as pyenv's.
+    wanted, current = _requested_python(), _probe(VENV_PYTHON)
+    return current is not None and (wanted.prefix, wanted.name) == (current.prefix, current.name)
 
 
 def _combine(*extras):
@@ -128,6 +158,8 @@ def _read_marker():
 def _fingerprint():
     """Return a checksum of all that decides what is installed."""
     checksum = crc32(os.fsencode(ROOT))  # a virtualenv that was moved still imports from its old place
+    # A system upgrade can point the link at another version, such as python3.13, which has its own package directory.
+    checksum = crc32(os.fsencode(os.path.basename(os.path.realpath(VENV_PYTHON))), checksum)
     for name in ("setup.cfg", "pyproject.toml"):
         with open(os.path.join(ROOT, name), "rb") as file:
             for section in (b"\n" + file.read()).split(b"\n["):
@@ -139,44 +171,118 @@ def _fingerprint():
 def _set_up(extra):
     if not hasattr(os, "fork"):
         raise SetUpFailed("the scripts in bin/ need Linux or macOS; on Windows, `pip install .` installs zraft-cli")
-    _check_python()
     with open(LOCK, "ab") as lock:
         _take_lock(lock)
         if _is_finished(extra):
             return
-        _report(f"preparing {VENV} ({_reason(extra)}; takes up to a minute)")
+        # Choose first, so that a wrong choice leaves a working `.venv` alone.
+        python = None if _is_usable_venv() and _has_requested_python() else _choose_python()
+        _report(f"preparing {VENV} ({_reason(extra, python)}; takes up to a minute)")
         # Updating only a smaller extra would leave another set-up to each program that needs more.
         extra = _combine(extra, _read_marker()[1] or extra)
         if os.path.exists(MARKER):
             os.remove(MARKER)
-        if not _is_usable_venv():
-            _make_venv(lock)
+        if python:
+            _make_venv(python, lock)
         _install(extra, lock)
         _write_marker(extra)
         _report("finished")
 
 
-def _reason(extra):
+def _reason(extra, new_python):
     fingerprint, installed = _read_marker()
     if installed is None:
         return "first use"
+    if new_python:
+        return f"{PYTHON_VARIABLE} names another Python" if _is_usable_venv() else "its Python was removed or upgraded"
     if fingerprint != _fingerprint():
         return "the checkout has moved, or setup.cfg or pyproject.toml has changed"
-    return f"this command needs zraft[{extra}]" if os.path.exists(VENV_PYTHON) else "its Python is missing"
+    return f"this command needs zraft[{extra}]"
 
 
-def _check_python():
-    if sys.version_info >= MIN_PYTHON:
-        return
+def _choose_python():
+    """Return the description of the interpreter for a new `.venv`."""
+    python = _requested_python() or _probe(sys.executable)
+    if python is None:
+        raise SetUpFailed(f"{sys.executable} failed to start; set {PYTHON_VARIABLE} to the path of another Python")
+    if tuple(python.version[:2]) < MIN_PYTHON:
+        raise SetUpFailed(_too_old(python))
+    faster = None if _is_optimized(python) or _is_explicit_choice() else _optimized_build(python.name)
+    if faster:
+        _report(
+            f"using {faster.executable}, because python3 was built without optimizations; "
+            f"set {PYTHON_VARIABLE}=python3 to override"
+        )
+    elif not python.has_ensurepip:
+        raise SetUpFailed(
+            f"{python.executable} cannot create virtualenvs because ensurepip is missing; on Debian or Ubuntu: "
+            f"apt install {python.name}-venv, then run this again"
+        )
+    return faster or python
+
+
+def _requested_python():
+    requested = os.environ.get(PYTHON_VARIABLE)
+    if not requested:
+        return None
+    python = _probe(requested)
+    if python is None:
+        raise SetUpFailed(f"{PYTHON_VARIABLE}={requested} is not a working Python; give the path of one, or unset it")
+    return python
+
+
+def _probe(program):
+    """Return the fields that PROBE prints, or None if the program is not a working Python."""
+    import json
+    import subprocess
+    from types import SimpleNamespace
+
+    try:
+        command = [program, "-c", PROBE]
+        output = subprocess.check_output(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=30)
+        return SimpleNamespace(**json.loads(output.splitlines()[-1]))
+    except (OSError, subprocess.SubprocessError, ValueError, TypeError, IndexError):
+        return None
+
+
+def _is_optimized(python):
+    """Return whether the interpreter was built with profile-guided optimization. A timing would be too noisy to tell.
+
+    Linux distributions optimize theirs, in /usr, but Debian's reports the options of its separate shared library.
+    """
+    return "--enable-optimizations" in python.options or python.prefix == "/usr"
+
+
+def _is_explicit_choice():
+    """Return whether the user chose the interpreter, instead of leaving it to the first line of the script."""
     import shutil
 
-    names = [f"python3.{minor}" for minor in range(MIN_PYTHON[1], 30)]
-    newer = [name for name in names if shutil.which(name)]
-    program = os.path.relpath(sys.argv[0])
-    hint = f"run {newer[-1]} {program}" if newer else "install one, then run this again"
-    raise SetUpFailed(
-        f"zraft needs Python {MIN_PYTHON[0]}.{MIN_PYTHON[1]} or newer and this is "
-        f"{sys.version.split()[0]} ({sys.executable}); {hint}"
+    is_activated = sys.prefix != sys.base_prefix
+    return bool(os.environ.get(PYTHON_VARIABLE)) or is_activated or sys.executable != shutil.which("python3")
+
+
+def _optimized_build(name):
+    """Return a usable optimized interpreter with this name, such as python3.11, from the PATH, or None.
+
+    Another version would override a choice that is invisible here, such as `pyenv local`, and the user's own programs
+    run in `.venv` too.
+    """
+    for directory in filter(os.path.isabs, os.get_exec_path()):
+        python = _probe(os.path.join(directory, name))
+        if python and python.name == name and python.has_ensurepip and _is_optimized(python):
+            return python
+    return None
+
+
+def _too_old(python):
+    import shutil
+
+    names = [f"python3.{minor}" for minor in range(29, MIN_PYTHON[1] - 1, -1)]
+    newest = next(filter(None, map(_probe, filter(shutil.which, names))), None)
+    hint = f"set {PYTHON_VARIABLE}={newest.executable}" if newest else "install one"
+    return (
+        f"zraft needs Python {MIN_PYTHON[0]}.{MIN_PYTHON[1]} or newer and {python.executable} is "
+        f"{'.'.join(map(str, python.version))}; {hint}, then run this again"
     )
 
 
@@ -202,16 +308,9 @@ def _is_usable_venv():
         return False
 
 
-def _make_venv(lock):
-    from importlib.util import find_spec
-
-    if find_spec("ensurepip") is None:
-        raise SetUpFailed(
-            f"{sys.executable} cannot create virtualenvs because ensurepip is missing; on Debian or Ubuntu: "
-            f"apt install python{sys.version_info[0]}.{sys.version_info[1]}-venv, then run this again"
-        )
-    _report(f"creating the virtualenv with {sys.executable}")
-    status, output = _run([sys.executable, "-m", "venv", "--clear", VENV], lock, None)
+def _make_venv(python, lock):
+    _report(f"creating the virtualenv with {python.executable}")
+    status, output = _run([python.executable, "-m", "venv", "--clear", VENV], lock, None)
     if status != 0:
         last = output[-1] if output else "no output"
         raise SetUpFailed(f"python -m venv exited with status {status}: {last}; remove {VENV}, then run this again")

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import inspect
+import os
 import signal
 from collections import Counter
 from pathlib import Path
@@ -17,6 +18,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# Otherwise, a test that runs a script in bin/ with another PATH could rebuild the .venv that the tests run in.
+os.environ.pop("ZRAFT_PYTHON", None)
 
 # Use the same examples in every run, and do not fail just because the machine is busy.
 settings.register_profile("zraft", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])

@@ -1,6 +1,7 @@
 """The programs in bin/: what they install on first use, and what they start."""
 
 import importlib.util
+import os
 import re
 import runpy
 import shutil
@@ -11,8 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.wording import facts, mentions
+
 SOURCE = Path(__file__).resolve().parents[3] / "bin" / "setup_venv.py"
 NAME = f"python{sys.version_info[0]}.{sys.version_info[1]}"
+OPTIMIZED = {"options": "'--enable-optimizations'"}
 
 
 @pytest.fixture
@@ -24,19 +28,47 @@ def set_up():
 
 
 @pytest.fixture
-def commands(set_up, tmp_path, monkeypatch):
+def add_python(set_up, tmp_path, monkeypatch):
+    """Return a function that puts an imaginary interpreter on the PATH. `python3` is a slow one, and runs set-up."""
+    pythons = {}
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr(
+        set_up, "_probe", lambda path: pythons.get(os.path.realpath(path)) if os.path.exists(path) else None
+    )
+
+    def add(directory, version=(3, 12, 1), file=None, **fields):
+        name = f"python{version[0]}.{version[1]}"
+        path = tmp_path / directory / (file or name)
+        path.parent.mkdir(exist_ok=True)
+        path.touch(0o755)
+        os.environ["PATH"] += f"{os.pathsep}{path.parent}"
+        usual = {"name": name, "version": version, "prefix": directory, "options": "", "has_ensurepip": True}
+        pythons[str(path)] = SimpleNamespace(executable=str(path), **usual | fields)
+        return str(path)
+
+    running = SimpleNamespace(executable=add("default", file="python3"), prefix="default", base_prefix="default")
+    monkeypatch.setattr(set_up, "sys", SimpleNamespace(**vars(sys) | vars(running) | {"argv": ["program"]}))
+    monkeypatch.setattr(set_up, "_report", lambda text: print(text, file=sys.stderr))
+    return add
+
+
+@pytest.fixture
+def commands(set_up, add_python, tmp_path, monkeypatch):
     """Record the commands that set-up would run, and keep its files in a temporary directory."""
-    recorded = []
+    recorded, link = [], tmp_path / "python"
 
     def record(command, lock, log):
         recorded.append(command)
+        if "venv" in command:
+            link.unlink(missing_ok=True)
+            link.symlink_to(command[0])
         return 0, []
 
     monkeypatch.setattr(set_up, "MARKER", str(tmp_path / "marker"))
     monkeypatch.setattr(set_up, "LOCK", str(tmp_path / "lock"))
-    monkeypatch.setattr(set_up, "VENV_PYTHON", sys.executable)
+    monkeypatch.setattr(set_up, "VENV_PYTHON", str(link))
     monkeypatch.setattr(set_up, "_run", record)
-    monkeypatch.setattr(set_up, "_is_usable_venv", lambda: bool(recorded))
+    monkeypatch.setattr(set_up, "_is_usable_venv", link.exists)
     monkeypatch.setattr(set_up, "_run_cli_here", lambda: None)
     monkeypatch.setattr("os.execv", lambda path, arguments: None)
     return recorded
@@ -46,9 +78,95 @@ def installed(set_up, commands):
     return [command[-1].removeprefix(set_up.ROOT) for command in commands if "--editable" in command]
 
 
-def test_the_virtualenv_uses_the_running_interpreter(set_up, commands):
+def created_with(commands):
+    return [command[0] for command in commands if "venv" in command]
+
+
+@pytest.mark.parametrize("fields", [OPTIMIZED, {"prefix": "/usr"}], ids=["by its options", "by a distribution"])
+def test_an_optimized_build_replaces_a_slow_default(set_up, commands, add_python, capsys, fields):
+    add_python("slow")
+    add_python("incomplete", has_ensurepip=False, **OPTIMIZED)
+    fast = add_python("fast", **fields)
     set_up.run("zraft-cli")
-    assert commands[0][:3] == [sys.executable, "-m", "venv"]
+    assert created_with(commands) == [fast]
+    assert mentions(capsys.readouterr().err, f"{fast} ... optimizations ... ZRAFT_PYTHON")
+
+
+def test_another_version_never_replaces_the_default(set_up, commands, add_python):
+    add_python("older", (3, 11, 2), **OPTIMIZED)
+    add_python("newer", (3, 13, 0), **OPTIMIZED)
+    add_python("free-threaded", name="python3.12t", **OPTIMIZED)
+    set_up.run("zraft-cli")
+    assert created_with(commands) == [set_up.sys.executable]
+
+
+@pytest.mark.parametrize("how", ["command line", "activated virtualenv", "variable", "optimized default"])
+def test_a_chosen_or_optimized_interpreter_is_kept(set_up, commands, add_python, monkeypatch, how):
+    add_python("fast", **OPTIMIZED)
+    if how == "command line":
+        set_up.sys.executable = add_python("chosen")
+    elif how == "activated virtualenv":
+        set_up.sys.prefix = "virtualenv"
+    elif how == "variable":
+        monkeypatch.setenv("ZRAFT_PYTHON", set_up.sys.executable)
+    else:
+        add_python("default", file="python3", **OPTIMIZED)
+    set_up.run("zraft-cli")
+    assert created_with(commands) == [set_up.sys.executable]
+
+
+def test_only_the_variable_changes_the_interpreter_of_an_existing_virtualenv(set_up, commands, add_python, monkeypatch):
+    set_up.run("zraft-etcd")
+    add_python("fast", **OPTIMIZED)
+    set_up.run("zraft-cli")
+    other = add_python("other", (3, 13, 0))
+    for value in (other, other, add_python("wrapper", (3, 13, 0), prefix="other"), ""):
+        monkeypatch.setenv("ZRAFT_PYTHON", value)
+        set_up.run("zraft-cli")
+    assert created_with(commands) == [set_up.sys.executable, other]
+    assert installed(set_up, commands) == ["[etcd]", "[etcd]"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        (None, "ZRAFT_PYTHON=missing is not ... Python"),
+        ({"version": (3, 9, 18)}, "3.10 or newer ... 3.9.18 ... install"),
+        ({"has_ensurepip": False}, "apt install python3.12-venv"),
+    ],
+)
+def test_an_unusable_interpreter_leaves_the_virtualenv_alone(set_up, commands, add_python, monkeypatch, fields, error):
+    set_up.run("zraft-cli")
+    monkeypatch.setenv("ZRAFT_PYTHON", add_python("other", file="python", **fields) if fields else "missing")
+    with pytest.raises(SystemExit, match=facts(error)):
+        set_up.run("zraft-cli")
+    monkeypatch.delenv("ZRAFT_PYTHON")
+    set_up.run("zraft-cli")
+    assert installed(set_up, commands) == [""]
+
+
+@pytest.mark.parametrize("change", ["upgraded", "removed"])
+def test_the_set_up_is_repeated_after_its_python_has_changed(set_up, commands, add_python, monkeypatch, capsys, change):
+    link = Path(add_python("system", **OPTIMIZED))
+    set_up.run("zraft-etcd")
+    link.unlink()
+    if change == "upgraded":
+        link.symlink_to(add_python("system", (3, 13, 0)))
+        monkeypatch.setattr(set_up, "_is_usable_venv", lambda: False)  # pip stayed in the old version's directory
+    for _ in range(2):
+        set_up.run("zraft-cli")
+    assert len(created_with(commands)) == 2 and installed(set_up, commands) == ["[etcd]", "[etcd]"]
+    assert change in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_probe_describes_only_a_real_python(set_up, tmp_path, monkeypatch):
+    (tmp_path / "json.py").write_text("raise SystemExit('the wrong json')")
+    monkeypatch.chdir(tmp_path)
+    python = set_up._probe(sys.executable)
+    assert (python.name, python.version) == (NAME + sys.abiflags, list(sys.version_info[:3]))
+    assert python.prefix == os.path.realpath(sys.base_prefix) and os.path.samefile(python.executable, sys.executable)
+    assert [set_up._probe(program) for program in ("true", "false", "echo", "./missing", "./json.py")] == [None] * 5
 
 
 def test_each_program_installs_its_extra_once(set_up, commands):
@@ -149,13 +267,6 @@ def test_uv_installs_the_test_extra_unless_it_fails_or_pip_has_a_private_index(s
     assert [
         "uv" if command[0].endswith("uv") else command[2] for command in commands if "--editable" in command
     ] == tools
-
-
-def test_a_missing_ensurepip_names_the_package_to_install(set_up, commands, monkeypatch):
-    monkeypatch.setitem(sys.modules, "ensurepip", None)
-    with pytest.raises(SystemExit, match=f"apt install {NAME}-venv"):
-        set_up.run("zraft-cli")
-    assert commands == []
 
 
 def test_the_minimum_protobuf_can_load_the_generated_code():
