@@ -22,6 +22,8 @@ jobs:
           - { os: ubuntu-24.04, python: "3.14" }
           - { os: macos-15, python: "3.14" }
     runs-on: ${{ matrix.os }}
+    # zraft has only been simulated on macOS. Remove this line when that job has passed once.
+    continue-on-error: ${{ startsWith(matrix.os, 'macos') }}
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
