@@ -2,11 +2,11 @@
 
 - test_interface: every name, argument, command and option is still there (data/interface-*.jsonl);
 - test_old_programs, test_old_commands, test_old_setups: programs, scripts and configuration files do what they did;
-- test_old_data, test_old_coordination_data, test_old_shop_data: data directories and backups of 0.1.0, of 0.2.0 and of
-  each later release load completely;
+- test_old_data, test_old_coordination_data, test_old_shop_data, test_old_warehouse_data: data directories and backups
+  load completely, with the features of 0.1.0, 0.2.0, 0.3.0 and 0.4.0 respectively;
 - test_old_credentials: credential files of 0.2.0 still authenticate;
-- test_shared_recipes: clients of 0.2.0 and current clients share locks and queues, on nodes of either version;
-- test_shared_objects: replicas of 0.3.0 and current ones share replicated objects;
+- test_shared_recipes: released and current clients share locks and queues, on nodes of either version;
+- test_shared_objects: released and current replicas share replicated objects;
 - test_rolling_upgrade: nodes are replaced one at a time while clients of both versions work.
 
 If one of these fails, fix the code, not the test. Only a corrected wrong result may change what is expected.
@@ -20,22 +20,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, unpack_released_code
+from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, ReleasedCode
 
 
 @pytest.fixture(scope="session")
-def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+def releases(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> dict[str, Path]:
     """The directory that contains each release's `zraft` package, by version."""
-    return {version: unpack_released_code(version, tmp_path_factory.mktemp("released")) for version in RELEASES}
+    base = tmp_path_factory.getbasetemp()
+    # The workers of one run share the parent directory, and so the bytecode that takes seconds to compile.
+    return ReleasedCode(base.parent if hasattr(request.config, "workerinput") else base)
 
 
-@pytest.fixture(scope="session", params=RELEASES)
+@pytest.fixture(scope="module", params=RELEASES)
 def released_code(releases: dict[str, Path], request: pytest.FixtureRequest) -> Path:
     """Runs a test once for each release."""
     return releases[request.param]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three nodes of the current version. Every test must leave them running and free of faults."""
     with Cluster(CURRENT_CODE) as cluster:

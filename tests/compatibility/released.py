@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,14 +17,21 @@ from typing import Any
 
 from tests.prerequisites import missing
 from zraft import testing
+from zraft.local.cluster import eventually
 
-RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871", "0.3.0": "e646cbdc"}
+RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871", "0.3.0": "e646cbdc", "0.4.0": "a2734bf4"}
 """The commit of each release. Its programs, data and nodes must work with every later version.
 
-0.2.0 reports its version as 0.1.0, and 0.3.0 as 0.3.0.dev0.
+0.2.0 reports its version as 0.1.0, 0.3.0 as 0.3.0.dev0, and 0.4.0 as 0.4.0.dev0.
 """
 
 CURRENT_CODE = Path(__file__).parents[2]
+
+
+def releases_since(first: str) -> list[str]:
+    """Return this version and all later ones."""
+    versions = list(RELEASES)
+    return versions[versions.index(first) :]
 
 
 def unpack_released_code(version: str, folder: Path) -> Path:
@@ -41,10 +49,36 @@ def unpack_released_code(version: str, folder: Path) -> Path:
     return folder
 
 
-def run_python(code: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+class ReleasedCode(dict[str, Path]):
+    """Extracts each release on first use, into a directory that other processes may be using for the same purpose."""
+
+    def __init__(self, parent: Path) -> None:
+        self._parent = parent
+
+    def __missing__(self, version: str) -> Path:
+        folder = self._parent / f"released-{version}"
+        if not folder.exists():
+            staged = unpack_released_code(version, Path(tempfile.mkdtemp(dir=self._parent)))
+            try:
+                staged.rename(folder)
+            except OSError:
+                if not folder.exists():  # otherwise another process was faster
+                    raise
+        self[version] = folder
+        return folder
+
+
+def run_python(code: Path, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
     """Run Python with the zraft in `code`, and wait for it to exit."""
     with using(code):
-        return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60, check=False)
+        return subprocess.run([sys.executable, *arguments], input=stdin, capture_output=True, text=True, timeout=60)
+
+
+def cli(code: Path, *arguments: object, status: int = 0, stdin: str | None = None) -> str:
+    """Run the zraft-cli in `code`, check its exit status, and return its stdout."""
+    done = run_python(code, "-m", "zraft.cli.main", *map(str, arguments), stdin=stdin)
+    assert done.returncode == status, done
+    return done.stdout
 
 
 def start_python(code: Path, *arguments: str) -> subprocess.Popen[str]:
@@ -119,3 +153,32 @@ class Cluster(testing.Cluster):
         node = Node(self.folder, config)
         node.code = self.code
         return node
+
+    def lead(self, name: str) -> None:
+        """Transfer leadership to this node."""
+        with self.client(timeout=15.0) as client:
+            while self.wait_for_leader() != name:
+                client.transfer_leadership(name)
+
+    def move(self, name: str) -> None:
+        """Restart a member at new addresses, and record them in the cluster."""
+        old = self.nodes[name]
+        assert old.stop() == 0
+        members = {**old.config["cluster"], name: {"client": self._address(), "peer": self._address()}}
+        node = self.nodes[name] = self.make_node({**old.config, "cluster": members})
+        self._close_client()  # it knows only the old endpoint
+        node.start()
+        self.leader()
+        with self.client(30) as client:
+            client.move_member(name, node.peer, node.endpoint)
+
+    def wait_repaired(self, name: str) -> None:
+        """Wait until a damaged node has been repaired, and all nodes vote and have the same state."""
+
+        def is_repaired() -> bool:
+            status = self.statuses().get(name, {})
+            roles = [member["role"] for member in status.get("members", ())]
+            return bool(status.get("recent_repairs")) and roles == ["voter"] * len(self.nodes)
+
+        eventually(f"{name} is repaired", is_repaired, 60)
+        self.wait_converged()

@@ -9,20 +9,14 @@ It is generated once, by:
 
 from __future__ import annotations
 
-import argparse
 import json
 import shutil
-import tarfile
-import tempfile
 from pathlib import Path
 
-from tests.compatibility.released import RELEASES, Cluster, interpreter, run_python, unpack_released_code
+from tests.compatibility.archives import archives_since, generate
+from tests.compatibility.released import Cluster, cli, interpreter
 
-ARCHIVES = {
-    version: Path(__file__).parent / "data" / f"shop_data-{version}.tar.gz"
-    for version in RELEASES
-    if version not in ("0.1.0", "0.2.0")  # these lack the features that shop.py uses
-}
+ARCHIVES = archives_since("0.3.0", "shop_data")
 
 PREFIXES = ("shop/in-snapshot", "shop/in-log")
 QUOTA_BYTES = 2 << 20
@@ -30,18 +24,13 @@ LARGE_VALUE_BYTES = 1536 << 10
 """Above the limit of feature level 2. The quota has room for only one such value."""
 
 
-def cli(code: Path, *arguments: object) -> None:
-    done = run_python(code, "-m", "zraft.cli.main", *map(str, arguments))
-    assert done.returncode == 0, done
-
-
-def make(folder: Path, code: Path) -> None:
-    """Use a released node to generate the archive's files in `folder`."""
+def make(folder: Path, work: Path, code: Path) -> None:
+    """Use a released node to generate the archive's files in `folder`. `work` is for temporary ones."""
     keys = folder / "keys"
     cli(code, "auth", "init", keys)
     cli(code, "auth", "add", keys, "shop", "--role", "write", "--prefix", "shop/", "--read-prefix", "config/")
     cli(code, "auth", "add", keys, "auditor", "--role", "write", "--prefix", "shop/")
-    with Cluster(code, 1, folder / "cluster", auth_dir=str(keys), json_role="read", quota_bytes=QUOTA_BYTES) as cluster:
+    with Cluster(code, 1, work / "cluster", auth_dir=str(keys), json_role="read", quota_bytes=QUOTA_BYTES) as cluster:
         cluster.credentials = keys / "admin.key"
         cluster.start()
         node = cluster.nodes["n1"]
@@ -61,17 +50,5 @@ def make(folder: Path, code: Path) -> None:
     (folder / "expected.json").write_text(json.dumps(expected))
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description="Store data that a release has written.")
-    parser.add_argument("version", choices=ARCHIVES, help="a version in released.RELEASES")
-    version = parser.parse_args().version
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        make(folder, unpack_released_code(version, folder / "code"))
-        with tarfile.open(ARCHIVES[version], "w:gz") as archive:
-            for part in ("n1", "backup", "keys", "expected.json"):
-                archive.add(folder / part, part)
-
-
 if __name__ == "__main__":
-    main()
+    generate(ARCHIVES, make)

@@ -1,9 +1,9 @@
-"""A node before 0.4.0 cannot forward. The client carries on as before, and its error says why."""
+"""Forwarding across versions. A node before 0.4.0 cannot forward, and the client's error says so."""
 
 import pytest
 
 import zraft
-from tests.compatibility.released import Cluster
+from tests.compatibility.released import CURRENT_CODE, Cluster, releases_since
 
 
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
@@ -15,3 +15,18 @@ def test_a_client_that_reaches_only_an_old_follower_is_told_why(releases, versio
             client._thread._core.confine()
             with pytest.raises(zraft.Unavailable, match="older version that cannot forward"):
                 client.set("k", "v")
+
+
+@pytest.mark.parametrize("version", releases_since("0.4.0"))
+def test_a_follower_of_either_version_forwards_to_a_leader_of_the_other(releases, version):
+    value = bytes(300_000)  # takes several packets in each direction
+    with Cluster(releases[version], nodes=2, election_timeout_ms=[1000, 2000]) as cluster:
+        cluster.nodes["n2"].code = CURRENT_CODE
+        cluster.start()
+        for leader, follower in (("n1", "n2"), ("n2", "n1")):
+            cluster.lead(leader)
+            with zraft.Client(cluster.nodes[follower].endpoint, timeout=15) as client:
+                client._thread._core.confine()
+                client.set(leader, value)
+                assert client.get(leader) == value
+        assert cluster.complaints() == []

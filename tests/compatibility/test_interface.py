@@ -7,43 +7,59 @@ here means that existing programs would break: keep the old spelling as an alias
 from __future__ import annotations
 
 import json
-from functools import cache
+import re
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 from tests.compatibility import interface
 from tests.compatibility.interface import DATA
-from tests.compatibility.released import RELEASES
+from tests.compatibility.released import CURRENT_CODE, RELEASES
 
 pytestmark = pytest.mark.essential
 
 Fields = dict[str, Any]
 
 
-def released(wanted: str) -> list[Any]:
-    """A test case for each name or command, and for each way in which a release defined it."""
-    cases = {}
+def released(wanted: str) -> Iterator[tuple[str, str, Any]]:
+    """Yield (version, name, description) for each name or command of each release."""
     for version in RELEASES:
         for line in (DATA / f"interface-{version}.jsonl").read_text().splitlines():
             part, name, what = json.loads(line)
             if part == wanted:
-                cases.setdefault(line, pytest.param(name, what, id=f"{version}-{name}"))
-    return list(cases.values())
+                yield version, name, what
 
 
-python_interface, command_interface = cache(interface.python_interface), cache(interface.command_interface)
+def assert_compatible(part: str, current: Fields, compare: Callable[[Any, Any], list[str]]) -> None:
+    """Report all problems at once, each with the latest release that it affects."""
+    problems = {
+        f"{name}: {problem}": version
+        for version, name, old in released(part)
+        for problem in (compare(old, current[name]) if name in current else ["it is gone"])
+    }
+    assert not problems, "\n".join(f"{problem} (since {version})" for problem, version in problems.items())
 
 
-@pytest.mark.parametrize(("name", "old"), released("python"))
-def test_name_in_python(name: str, old: Fields) -> None:
-    new = python_interface().get(name)
-    assert new is not None, f"{name} is gone"
-    assert new["is"] == old["is"], f"{name} was a {old['is']} and is a {new['is']} now"
-    lost = set(old.get("bases", ())) - set(new.get("bases", ()))
-    assert not lost, f"{name} no longer inherits from {', '.join(lost)}"
-    problems = parameter_problems(old.get("parameters", []), new.get("parameters", []))
-    assert not problems, f"{name}: {'; '.join(problems)}"
+def test_names_in_python() -> None:
+    assert_compatible("python", interface.python_interface(), name_problems)
+
+
+def test_commands() -> None:
+    assert_compatible("command", interface.command_interface(), command_problems)
+
+
+def test_the_changelog_names_the_commit_of_each_release() -> None:
+    changelog = (CURRENT_CODE / "CHANGELOG.md").read_text("utf-8")
+    assert dict(re.findall(r"^## (\d\S+)\n\n(?:Commit `(\w+)`)?", changelog, re.MULTILINE)) == RELEASES
+
+
+def name_problems(old: Fields, new: Fields) -> list[str]:
+    """Return the changes to a function, class or value that would break existing programs."""
+    if new["is"] != old["is"]:
+        return [f"it was a {old['is']} and is a {new['is']} now"]
+    lost = [f"it no longer inherits from {base}" for base in old.get("bases", ()) if base not in new["bases"]]
+    return lost + parameter_problems(old.get("parameters", []), new.get("parameters", []))
 
 
 def parameter_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[str]:
@@ -72,12 +88,8 @@ def parameter_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[s
     return problems
 
 
-@pytest.mark.parametrize(("name", "old"), released("command"))
-def test_command(name: str, old: list[Fields]) -> None:
-    new = command_interface().get(name)
-    assert new is not None, f"the command {name} is gone"
-    problems = option_problems(old, new) + argument_problems(old, new)
-    assert not problems, f"{name}: {'; '.join(problems)}"
+def command_problems(old: list[Fields], new: list[Fields]) -> list[str]:
+    return option_problems(old, new) + argument_problems(old, new)
 
 
 def option_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[str]:

@@ -1,15 +1,18 @@
-"""0.3.0 can restore a backup that the current `zraft-cli` took of its cluster, as a rollback requires."""
+"""A release from 0.3.0 on can restore a backup that the current `zraft-cli` took of its cluster, for a rollback."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
+import pytest
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, releases_since, run_python
 
 
-def test_the_last_release_restores_a_backup_with_a_time(releases: dict[str, Path], tmp_path: Path) -> None:
-    released_code = releases["0.3.0"]
+@pytest.mark.parametrize("version", releases_since("0.3.0"))
+def test_a_release_restores_a_backup_with_a_time(releases: dict[str, Path], version: str, tmp_path: Path) -> None:
+    released_code = releases[version]
 
     def cli(code: Path, *arguments: object) -> dict[str, object]:
         ran = run_python(code, "-m", "zraft.cli.main", "-o", "json", *map(str, arguments))

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, ask, run_python, start_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, ask, start_python
+from tests.unit.cli.programs import run_cli
 
 WRITER = """
 import sys, zraft
@@ -22,8 +23,8 @@ with zraft.Client(sys.argv[1], timeout=20.0) as client:
 
 
 def cli(*arguments: str) -> None:
-    done = run_python(CURRENT_CODE, "-m", "zraft.cli.main", *arguments)
-    assert done.returncode == 0, done
+    result = run_cli(*arguments)
+    assert result.exit_code == 0, result.output
 
 
 @pytest.mark.parametrize("way", ["bootstrap", "restore"])

@@ -6,9 +6,8 @@ import shutil
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, run_python
-
-pytestmark = pytest.mark.essential
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter
+from tests.unit.cli.programs import run_cli
 
 PARTS = ("in-snapshot", "in-log")
 WRITES = (
@@ -23,11 +22,6 @@ KEYS = "[[e.key, e.value, e.version, e.create_revision, e.mod_revision, e.lease]
 LEASES = "[[lease.id, lease.ttl] for lease in client.leases()]"
 
 
-def cli(code, node, *arguments):
-    done = run_python(code, "-m", "zraft.cli.main", "-c", str(node.config_path), *arguments)
-    assert done.returncode == 0, done
-
-
 @pytest.fixture(scope="module")
 def stored(releases):
     """A killed node of 0.2.0 with a backup in its folder, and the results of some queries before it was killed."""
@@ -36,14 +30,14 @@ def stored(releases):
         node = cluster.nodes["n1"]
         with interpreter(cluster.code, cluster) as old:
             old(", ".join((f"(part := {PARTS[0]!r})", *WRITES)))
-            cli(cluster.code, node, "compact")
+            cli(cluster.code, "-c", node.config_path, "compact")
             old(", ".join((f"(part := {PARTS[1]!r})", *WRITES)))
             expected = {query: old(query) for query in (KEYS, LEASES)}
             # Copied before the backup is taken, which moves everything into a snapshot.
             node.kill()
         shutil.copytree(cluster.folder / "n1", cluster.folder / "killed")
         cluster.start()
-        cli(cluster.code, node, "backup", str(cluster.folder / "backup"))
+        cli(cluster.code, "-c", node.config_path, "backup", cluster.folder / "backup")
         node.kill()
         yield cluster.folder, expected
 
@@ -54,7 +48,7 @@ def opened(stored, request):
     folder, expected = stored
     with Cluster(CURRENT_CODE, nodes=1) as cluster:
         if request.param == "backup":
-            cli(CURRENT_CODE, cluster.nodes["n1"], "restore", str(folder / "backup"))
+            assert run_cli("-c", cluster.nodes["n1"].config_path, "restore", folder / "backup").exit_code == 0
         else:
             shutil.copytree(folder / "killed", cluster.folder / "n1")
         cluster.start()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli
 from zraft import Client, Unavailable
 from zraft.auth import directory
 from zraft.protocol.kinds import Role
@@ -14,11 +14,6 @@ from zraft.protocol.kinds import Role
 
 def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:
     old, keys = releases["0.2.0"], tmp_path / "keys"
-
-    def cli(code: Path, *arguments: object, status: int = 0) -> str:
-        done = run_python(code, "-m", "zraft.cli.main", *map(str, arguments))
-        assert done.returncode == status, done
-        return done.stdout
 
     cli(old, "keys", "new", keys)
     cli(old, "keys", "add", keys, "reader", "--role", "read")
@@ -29,9 +24,7 @@ def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:
         cluster.nodes["n2"].code = CURRENT_CODE
         cluster.start()
         for code, node in ((CURRENT_CODE, "n1"), (old, "n2")):
-            with cluster.client(15.0) as admin:
-                while cluster.wait_for_leader() != node:
-                    admin.transfer_leadership(node)
+            cluster.lead(node)
             connect = ("-c", cluster.nodes[node].config_path, "--key")
             cli(code, *connect, keys / "writer.key", "set", "k", node)
             cli(code, *connect, keys / "reader.key", "set", "k", "refused", status=1)
@@ -41,9 +34,7 @@ def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:
 
 def test_0_2_0_skips_restricted_clients_and_keeps_their_lines(releases: dict[str, Path], tmp_path: Path) -> None:
     def old_keys(command: str, *arguments: str) -> str:
-        done = run_python(releases["0.2.0"], "-m", "zraft.cli.main", "keys", command, str(tmp_path), *arguments)
-        assert done.returncode == 0, done
-        return done.stdout
+        return cli(releases["0.2.0"], "keys", command, tmp_path, *arguments)
 
     def clients() -> dict[str, bool]:
         return {client.name: client.is_restricted for client in directory.read_clients(tmp_path).by_key.values()}

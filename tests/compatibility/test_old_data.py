@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,10 +11,10 @@ import msgpack
 import pytest
 
 from tests.compatibility import old_data
-from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
+from tests.compatibility.archives import extract
+from tests.compatibility.released import CURRENT_CODE, Cluster
+from tests.unit.cli.programs import run_cli
 from zraft import Client, Forgotten
-
-pytestmark = pytest.mark.essential
 
 SESSION_UNKNOWN = 1
 
@@ -23,10 +22,7 @@ SESSION_UNKNOWN = 1
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory that contains the extracted archive."""
-    folder = tmp_path_factory.mktemp("old")
-    with tarfile.open(old_data.ARCHIVE) as archive:
-        archive.extractall(folder)
-    return folder
+    return extract(old_data.ARCHIVE, tmp_path_factory.mktemp("old"))
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +50,7 @@ def found(folder: Path, expected: dict[str, Any]) -> Iterator[dict[str, Any]]:
         assert node.complaints() == []
 
 
-@pytest.mark.parametrize("what", ["keys", "revision", "changes", "members"])
+@pytest.mark.parametrize("what", [pytest.param("keys", marks=pytest.mark.essential), "revision", "changes", "members"])
 def test_data_directory(found: dict[str, Any], expected: dict[str, Any], what: str) -> None:
     assert found[what] == expected[what]
 
@@ -82,9 +78,7 @@ def test_open_sessions_continue_and_closed_ones_stay_closed(found: dict[str, Any
 def test_backup(folder: Path, expected: dict[str, Any]) -> None:
     with Cluster(CURRENT_CODE, 1, folder / "restored") as cluster:
         (node,) = cluster.nodes.values()
-        restore = ("-m", "zraft.cli.main", "-c", str(node.config_path), "restore", str(folder / "backup"))
-        done = run_python(CURRENT_CODE, *restore)
-        assert done.returncode == 0, done
+        assert run_cli("-c", node.config_path, "restore", folder / "backup").exit_code == 0
         cluster.start()
         with cluster.client() as client:
             assert old_data.contents(client) == expected["backup"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -12,12 +11,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.compatibility import shop
+from tests.compatibility.archives import extract
 from tests.compatibility.released import CURRENT_CODE, Cluster
-from tests.compatibility.shop_data import ARCHIVES, LARGE_VALUE_BYTES, PREFIXES, QUOTA_BYTES, cli
+from tests.compatibility.shop_data import ARCHIVES, LARGE_VALUE_BYTES, PREFIXES, QUOTA_BYTES
+from tests.unit.cli.programs import run_cli
 from zraft import Client, PermissionDenied, QuotaExceeded
 from zraft.recipes import Queue, Replicated
-
-pytestmark = pytest.mark.essential
 
 
 class Opened(NamedTuple):
@@ -37,10 +36,7 @@ def version(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory, version: str) -> Path:
     """The directory that contains the extracted archive."""
-    folder = tmp_path_factory.mktemp("shop")
-    with tarfile.open(ARCHIVES[version]) as archive:
-        archive.extractall(folder)
-    return folder
+    return extract(ARCHIVES[version], tmp_path_factory.mktemp("shop"))
 
 
 @pytest.fixture(scope="module", params=["data directory", "backup"])
@@ -50,7 +46,7 @@ def opened(folder: Path, request: pytest.FixtureRequest) -> Iterator[Opened]:
     with Cluster(CURRENT_CODE, 1, auth_dir=str(keys), json_role="read", quota_bytes=QUOTA_BYTES) as cluster:
         cluster.credentials = keys / "admin.key"
         if request.param == "backup":
-            cli(CURRENT_CODE, "-c", cluster.nodes["n1"].config_path, "restore", folder / "backup")
+            assert run_cli("-c", cluster.nodes["n1"].config_path, "restore", folder / "backup").exit_code == 0
         else:
             shutil.copytree(folder / "n1", cluster.folder / "n1")
         cluster.start()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, Node, run_python, start_python
+import pytest
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, Node, releases_since, run_python, start_python
 from zraft.local.cluster import eventually
 from zraft.node import offline
 
@@ -22,8 +24,9 @@ def lose_quorum(cluster: Cluster) -> Node:
     return survivor
 
 
-def test_0_3_0_runs_on_a_directory_that_this_version_recovered(releases: dict[str, Path]) -> None:
-    with Cluster(releases["0.3.0"], 2, **PATIENT) as cluster:
+@pytest.mark.parametrize("version", releases_since("0.3.0"))
+def test_a_release_runs_on_a_directory_that_this_version_recovered(releases: dict[str, Path], version: str) -> None:
+    with Cluster(releases[version], 2, **PATIENT) as cluster:
         survivor = lose_quorum(cluster)
         options = "-c", str(survivor.config_path), "--timeout", "0.5", "recover", "--yes"
         done = run_python(CURRENT_CODE, "-m", "zraft.cli.main", *options)
@@ -33,11 +36,12 @@ def test_0_3_0_runs_on_a_directory_that_this_version_recovered(releases: dict[st
             assert client.get("k") == b"v"
 
 
-def test_an_option_left_from_a_recovery_by_0_3_0_is_ignored(releases: dict[str, Path]) -> None:
-    with Cluster(releases["0.3.0"], 2, **PATIENT) as cluster:
+@pytest.mark.parametrize("version", releases_since("0.3.0"))
+def test_an_option_left_from_a_recovery_by_a_release_is_ignored(releases: dict[str, Path], version: str) -> None:
+    with Cluster(releases[version], 2, **PATIENT) as cluster:
         survivor = lose_quorum(cluster)
         command = "-m", "zraft.cli.node", str(survivor.config_path), "--force-new-cluster", "--yes"
-        with start_python(releases["0.3.0"], *command) as process, cluster.client(30) as client:
+        with start_python(releases[version], *command) as process, cluster.client(30) as client:
             try:
                 assert client.get("k") == b"v"
                 added = cluster.start_joining("n3")

@@ -1,4 +1,4 @@
-"""Until `finalize-upgrade`, 0.3.0 opens a directory that this version has checkpointed, healed or repaired."""
+"""Until `finalize-upgrade`, a release opens a directory that this version has checkpointed, healed or repaired."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, Node
+from tests.compatibility.released import CURRENT_CODE, Cluster, Node, releases_since
 from zraft.local.cluster import eventually
 from zraft.protocol.levels import LEVEL_3
 from zraft.storage.log.format import DATA_START
@@ -77,3 +77,23 @@ def test_a_repair_beside_an_old_follower_then_rollback_and_another_upgrade(relea
         for report in cluster.statuses().values():
             assert (report["log_damage_found"], report["snapshot_damage_found"]) == (0, 0)
             assert report["feature_level"] <= LEVEL_3
+
+
+@pytest.mark.parametrize("version", releases_since("0.4.0"))
+def test_a_leader_of_either_version_repairs_a_node_of_the_other(releases: dict[str, Path], version: str) -> None:
+    old = releases[version]
+    with Cluster(old, election_timeout_ms=[1500, 3000]) as cluster, cluster.client(SECONDS) as client:
+        n1, n2, _ = cluster.nodes.values()
+        n2.code = CURRENT_CODE
+        cluster.start()
+        for leader, damaged in ((n1, n2), (n2, n1)):
+            cluster.lead(leader.name)
+            client.set(damaged.name, "value")
+            cluster.wait_converged(SECONDS)
+            damaged.kill()
+            segments(cluster, damaged)[-1].unlink()
+            damaged.start()
+            cluster.wait_repaired(damaged.name)
+        restart(cluster, old, n2)
+        assert cluster.statuses()["n2"]["recent_repairs"] == 1
+        assert [entry.key for entry in client.range("")] == [b"n1", b"n2"]

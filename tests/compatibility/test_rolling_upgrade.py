@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections import defaultdict
 from collections.abc import Iterator
@@ -13,12 +14,21 @@ import msgpack
 import pytest
 
 from tests.compatibility import old_data
-from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, Node, ask, interpreter, start_python
+from tests.compatibility.released import (
+    CURRENT_CODE,
+    RELEASES,
+    Cluster,
+    Node,
+    ask,
+    interpreter,
+    releases_since,
+    start_python,
+)
 from zraft import InvalidRequest
 from zraft.auth import directory
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3, LEVEL_4
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))
 LONGEST_CALL_SECONDS = 2.0
@@ -145,6 +155,36 @@ def test_level_3_features_work_through_an_upgrade_and_a_rollback(releases: dict[
         assert cluster.complaints() == []
 
 
+@pytest.mark.parametrize("version", releases_since("0.4.0"))
+def test_level_4_features_work_through_an_upgrade_and_a_rollback(releases: dict[str, Path], version: str) -> None:
+    """Both versions share a typed replicated object, a counter and a lock under a quota, whichever version leads."""
+    released_code = releases[version]
+    with Cluster(released_code, auth=True) as cluster, cluster.client(15.0) as admin:
+        credentials = directory.add(cluster.folder / "keys", "warehouse", Role.WRITE, [b"warehouse/"])
+        cluster.start()
+        admin.set_quota("warehouse/limited/", 500)
+        with (
+            interpreter(released_code, cluster, credentials) as old,
+            interpreter(CURRENT_CODE, cluster, credentials) as new,
+        ):
+            for program in (old, new):
+                program("(warehouse := import_module('warehouse')).__name__")
+                program("(stock := Replicated(client, 'warehouse/stock', warehouse.Stock, checkpoint_every=5)).error")
+            *_, too_large, not_a_number = old("warehouse.work(client, stock)")
+            assert "quota exceeded" in too_large and "not a 64-bit decimal integer" in not_a_number
+            counts = itertools.count(2)
+            for code in (CURRENT_CODE, released_code):
+                for name, node in cluster.nodes.items():
+                    admin.snapshot(node.endpoint)  # for the other version to load
+                    replace(cluster, node, code)
+                    cluster.lead(name)
+                    for program, count in zip((old, new), counts, strict=False):
+                        assert program("warehouse.work(client, stock)") == [count, count, too_large, not_a_number]
+            assert old("repr(stock.call.listed())") == new("repr(stock.call.listed())")
+        assert {status["feature_level"] for status in cluster.wait_converged().values()} == {LEVEL_4}
+        assert cluster.complaints() == []
+
+
 def test_a_0_3_0_cluster_that_was_never_finalized_can_roll_back_until_it_is(releases: dict[str, Path]) -> None:
     with Cluster(releases["0.2.0"]) as cluster, cluster.client(15.0) as client:
         cluster.start()
@@ -206,13 +246,6 @@ def transact(cluster: Cluster, session: int, number: int) -> tuple[int, Any]:
     return status, msgpack.unpackb(answer) if status == old_data.OK else answer.decode()
 
 
-def lead(cluster: Cluster, name: str) -> None:
-    """Transfer leadership to this node."""
-    with cluster.client(timeout=10.0) as client:
-        while cluster.wait_for_leader() != name:
-            client.transfer_leadership(name)
-
-
 def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases: dict[str, Path]) -> None:
     released_code = releases["0.1.0"]
     with Cluster(released_code) as cluster:
@@ -221,9 +254,9 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         session = old_data.open_session(cluster.nodes[cluster.wait_for_leader()].endpoint)
         replace(cluster, n1, CURRENT_CODE)
         replace(cluster, n2, CURRENT_CODE)
-        lead(cluster, "n3")
+        cluster.lead("n3")
         assert transact(cluster, session, 1) == (INVALID, f"no request of kind {COMMAND} in this version")
-        lead(cluster, "n1")
+        cluster.lead("n1")
         status, text = transact(cluster, session, 1)
         assert status == REFUSED and text.startswith("n3 runs an older version"), text
         replace(cluster, n3, released_code)  # the log has no entries of a newer level yet
@@ -231,7 +264,7 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         # n3 is down when the feature level rises. The leader remembers that it last ran the current version.
         replace(cluster, n3, CURRENT_CODE)
         assert n3.stop() == 0
-        lead(cluster, "n1")
+        cluster.lead("n1")
         assert transact(cluster, session, 1)[0] == old_data.OK
         _, (code, revision, holds, _) = transact(cluster, session, 2)
         assert (code, holds) == (0, True)
@@ -268,13 +301,13 @@ def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Pat
                 program("(load := RecipeLoad(client)).wait_for_rounds(1)")
             replace(cluster, n1, CURRENT_CODE)
             replace(cluster, n2, CURRENT_CODE)
-            lead(cluster, "n3")
+            cluster.lead("n3")
             if version == "0.3.0":
                 assert client.finalize_upgrade() == LEVEL_3, "this leader knows no higher level"
             else:
                 with pytest.raises(InvalidRequest, match="older version"):
                     client.finalize_upgrade()
-            lead(cluster, "n1")
+            cluster.lead("n1")
             with pytest.raises(InvalidRequest, match="older version"):
                 client.finalize_upgrade()
             status = cluster.statuses()["n1"]

@@ -4,16 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import Cluster, run_python
+from tests.compatibility.released import Cluster, releases_since, run_python
 from tests.unit.cli.programs import run_cli
 from zraft import Client
 from zraft.auth import directory
 from zraft.auth.node import NodeAuth
 from zraft.protocol.kinds import Role
 
-pytestmark = pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
 
-
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
 def test_a_released_node_accepts_the_new_key_and_a_pending_watch_continues(
     releases: dict[str, Path], tmp_path: Path, version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -37,6 +36,7 @@ def test_a_released_node_accepts_the_new_key_and_a_pending_watch_continues(
         assert result.exit_code == 1 and "does not accept old keys" in result.stderr
 
 
+@pytest.mark.parametrize("version", releases_since("0.2.0"))
 def test_a_released_remove_revokes_the_old_key_for_good(
     releases: dict[str, Path], tmp_path: Path, version: str
 ) -> None:

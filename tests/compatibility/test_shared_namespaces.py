@@ -1,12 +1,15 @@
-"""A current client in a namespace, with credentials for only that, shares recipes with 0.3.0 under their full names."""
+"""A current client in a namespace, with credentials for only that, shares recipes with a release under full names."""
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+import pytest
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since
 from zraft.auth import directory
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
 
 
-def test_every_recipe_is_shared(releases, tmp_path):
+@pytest.mark.parametrize("version", releases_since("0.3.0"))
+def test_every_recipe_is_shared(releases, version, tmp_path):
     keys = tmp_path / "keys"
     directory.create(keys)
     restricted = directory.add(keys, "app", Role.WRITE, [b"org/app/"])
@@ -14,7 +17,7 @@ def test_every_recipe_is_shared(releases, tmp_path):
         cluster.credentials = keys / "admin.key"
         cluster.start()
         with (
-            interpreter(releases["0.3.0"], cluster, cluster.credentials) as old,
+            interpreter(releases[version], cluster, cluster.credentials) as old,
             interpreter(CURRENT_CODE, cluster, restricted) as new,
         ):
             assert new("(org := client.namespace('org/')).ping(), org.revision() >= 0") == [True, True]

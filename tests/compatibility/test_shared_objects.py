@@ -1,16 +1,17 @@
-"""Replicas of 0.3.0 and current ones share an object with basic types. With anything else, the old ones stop."""
+"""Released and current replicas share an object with basic types. With anything else, those of 0.3.0 stop."""
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since
 from zraft.local.cluster import eventually
 
 
 @pytest.fixture(scope="module")
-def programs(releases):
-    with Cluster(releases["0.3.0"], nodes=1) as cluster:
+def programs(releases, request):
+    released_code = releases[getattr(request, "param", "0.3.0")]
+    with Cluster(released_code, nodes=1) as cluster:
         cluster.start()
-        with interpreter(releases["0.3.0"], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+        with interpreter(released_code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             for program in (old, new):
                 program("(g := import_module('gallery')).__name__")
             yield old, new
@@ -32,28 +33,6 @@ def assert_stops_without_divergence(old, new):
     eventually("the old replica stops", lambda: old("replica.error and type(replica.error).__name__"))
     assert old("type(replica.error).__name__") in ("LocalFailure", "VersionMismatch")
     assert (new("client.get(name + '/live/diverged')"), new("replica.error")) == ("0", None)
-
-
-@pytest.mark.parametrize("creator", [0, 1])
-def test_both_versions_call_checkpoint_upgrade_and_reopen(pair, creator):
-    order = pair[:: -1 if creator else 1]
-    for program in order:
-        open_in(program)
-    items = []
-    for number in range(14):
-        program = order[number % 2]
-        items.append((number, [1.0, None, {b"k": "v"}]))
-        assert program(f"replica.call.add({items[-1]!r})") == len(items)
-        if number % 5 == 0:
-            program("replica.checkpoint(), replica.close()")
-            open_in(program)
-    for cls, previous in (("General", "Gallery"), ("AfterGeneral", "General")):
-        for program in order:
-            program("replica.close()")
-            open_in(program, cls, f"previous=g.{previous}")
-        order[cls == "General"]("replica.upgrade()")
-        for program in order:
-            assert program("replica.call.read()") == [repr(items), []]
 
 
 def test_exceptions_and_extended_results_have_the_same_hash(pair):
@@ -116,3 +95,26 @@ def test_an_object_with_a_bytearray_opens(pair):
     old("replica.call.extend(b'ab'), replica.close()")
     open_in(new, "Buffered")
     assert new("replica.call.extend(b'c'), replica.checkpoint()") == [3, None]
+
+
+@pytest.mark.parametrize("creator", [0, 1])
+@pytest.mark.parametrize("programs", releases_since("0.3.0"), indirect=True)
+def test_both_versions_call_checkpoint_upgrade_and_reopen(pair, creator):
+    order = pair[:: -1 if creator else 1]
+    for program in order:
+        open_in(program)
+    items = []
+    for number in range(14):
+        program = order[number % 2]
+        items.append((number, [1.0, None, {b"k": "v"}]))
+        assert program(f"replica.call.add({items[-1]!r})") == len(items)
+        if number % 5 == 0:
+            program("replica.checkpoint(), replica.close()")
+            open_in(program)
+    for cls, previous in (("General", "Gallery"), ("AfterGeneral", "General")):
+        for program in order:
+            program("replica.close()")
+            open_in(program, cls, f"previous=g.{previous}")
+        order[cls == "General"]("replica.upgrade()")
+        for program in order:
+            assert program("replica.call.read()") == [repr(items), []]

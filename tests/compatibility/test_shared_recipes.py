@@ -1,4 +1,4 @@
-"""Clients of 0.2.0 and current clients share locks, queues and the other recipes, on nodes of either version."""
+"""Released and current clients share locks, queues and the other recipes, on nodes of either version."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ LOCKS = {
 }
 
 
-@pytest.fixture(scope="module", params=["old nodes", pytest.param("new nodes", marks=pytest.mark.essential)])
+@pytest.fixture(scope="module", params=["0.2.0 on its nodes", "0.2.0 on new nodes", "0.4.0 on new nodes"])
 def programs(releases, request):
-    with Cluster(releases["0.2.0"] if request.param == "old nodes" else CURRENT_CODE, nodes=1) as cluster:
+    released_code = releases[request.param.split()[0]]
+    with Cluster(CURRENT_CODE if "new nodes" in request.param else released_code, nodes=1) as cluster:
         cluster.start()
-        with interpreter(releases["0.2.0"], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+        with interpreter(released_code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             yield old, new
         assert cluster.complaints() == []
 

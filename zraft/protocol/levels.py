@@ -5,8 +5,8 @@ level. The leader appends one only when all members support that level. The leve
 not support it can neither open the data nor take part. A new cluster starts at the highest level that all its initial
 members support.
 
-A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 3 are released, so
-the next change to any of those belongs to level 4.
+A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 4 are released, so
+the next change to any of those must open level 5 (see docs/contributing/releasing.md).
 """
 
 LEVEL_1 = 1
@@ -20,9 +20,9 @@ LEVEL_3 = 3
 cluster reaches it only by `zraft-cli finalize-upgrade`, so that the upgrade can be rolled back until then."""
 
 LEVEL_4 = 4
-"""Not released yet, so it may still change: small revisions, `advance_revision`, members that move, increments, quotas
-for prefixes, limits for lease owners, and a default quota that follows the volume. Like level 3, an upgraded cluster
-reaches it only by `zraft-cli finalize-upgrade`."""
+"""zraft 0.4: small revisions, `advance_revision`, members that move, increments, quotas for prefixes, limits for lease
+owners, the processes of leases, and a default quota that follows the volume. Like level 3, an upgraded cluster reaches
+it only by `zraft-cli finalize-upgrade`."""
 
 HIGHEST_LEVEL = LEVEL_4
 """The highest level that this version supports."""
