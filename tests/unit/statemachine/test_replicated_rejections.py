@@ -4,6 +4,7 @@ The messages and hashes are pinned to released versions. If a test here fails, r
 or check; `zraft/protocol/limits.py` explains why. Never update the expected values.
 """
 
+import itertools
 from hashlib import blake2b
 from random import Random
 
@@ -229,3 +230,139 @@ def test_state_and_snapshot_after_random_level_3_commands_are_pinned(driver):
     parts = (texts.encode(), b"".join(chunks_of(driver.machine)))
     digests = [blake2b(part, digest_size=8).hexdigest() for part in parts]
     assert [driver.machine.state_hash, *digests] == ["cdbd52977a63347e", "e74e475bebf112f1", "6ae02e35afa2d16e"]
+
+
+# ---- from feature level 4 on -------------------------------------------------------------------------------------
+
+PUT, INCREMENT = 1, 5
+PROCESS = "the last argument of a grant must be its process, a text of 1 to 80 bytes"
+LEVEL_4_CACHED = [
+    ([TRANSACTION, [], [[INCREMENT, b"k"]], []], "an increment is [5, key, amount]"),
+    ([TRANSACTION, [], [[INCREMENT, b"k", True]], []], "an increment is [5, key, amount]"),
+    ([TRANSACTION, [], [[INCREMENT, KEY + b"k", 1]], []], "key has 4097 bytes; the limit is 4096"),
+    (
+        [TRANSACTION, [], [[INCREMENT, b"k", 2**63]], []],
+        "amount must be an integer from -9223372036854775808 to 9223372036854775807",
+    ),
+    (
+        [TRANSACTION, [], [[INCREMENT, b"k", 1], [PUT, b"k", b""]], []],
+        "a transaction cannot put a key twice, or put and delete it",
+    ),
+    (
+        [TRANSACTION, [], [[INCREMENT, b"padded", 1]], []],
+        "not a 64-bit decimal integer: the value of 'padded'; set it to one, such as 0, or delete it",
+    ),
+    (
+        [TRANSACTION, [], [[INCREMENT, b"largest", 1]], []],
+        "integer overflow: 'largest' holds 9223372036854775807, and adding 1 would exceed 64 bits",
+    ),
+    ([TRANSACTION, [], [[6]], []], "unknown operation 6 in a transaction"),
+    ([GRANT, 1, 1000, False, ""], PROCESS),
+    ([GRANT, 1, 1000, False, "é" * 40 + "p"], PROCESS),
+    ([GRANT, 1, 1000, False, "p", "p"], PROCESS),
+    ([GRANT, 1, 1000, "p"], "a grant takes a lease or 0, ttl_ms and optionally the boolean auto_revoke"),
+]
+QUOTA_REJECTIONS = [
+    ([b"a"], "malformed quota change"),
+    (["a", 1], "the prefix must be bytes, not str"),
+    ([b"", 1], "the prefix must not be empty: the setting `quota_bytes` limits the whole store"),
+    ([b"a" * 1025, 1], "the prefix has 1025 bytes; the limit is 1024"),
+    ([b"a", 0], "the size in bytes must be an integer from 1 to 9007199254740992"),
+    ([b"q/", 1], "the prefix 'q/' overlaps 'q/000', which has a quota: remove that one first"),
+    ([b"a", 1], "at most 1000 prefixes can have a quota: remove one first"),
+]
+
+
+def change_quota(driver, *fields):
+    return driver.raw(b"\xc1P\0\0\0\0" + msgpack.packb(fields))
+
+
+def clients_of(driver, *owners):
+    """Return a function that applies commands for each owner of the prefixes a and b. "" is an unrestricted client."""
+
+    def client(header):
+        _, session = driver.raw(header + msgpack.packb([0, 0, 0, 1]))
+        numbers = itertools.count(1)
+        return lambda *command: driver.raw(header + msgpack.packb([session, n := next(numbers), n - 1, *command]))
+
+    return [client(Permissions(owner, (b"a", b"b"), (b"c",)).header if owner else b"") for owner in owners]
+
+
+def hashes_of(driver, results):
+    """Return the hashes of the state, the results and the snapshot."""
+    parts = (repr(results).encode(), b"".join(chunks_of(driver.machine)))
+    return [driver.machine.state_hash, *(blake2b(part, digest_size=8).hexdigest() for part in parts)]
+
+
+def test_state_and_snapshot_after_level_4_rejections_are_pinned(driver):
+    driver.skip(level=4)
+    (send,) = clients_of(driver, "")
+    results = [send(SET, b"padded", b"01"), send(SET, b"largest", b"%d" % (2**63 - 1))]
+    results += [change_quota(driver, b"q/%03d" % number, 2**53) for number in range(1000)]
+    results.append(send(GRANT, 1, 1000, False, "é" * 40))
+    assert {result[0] for result in results} == {0}
+    for fields, text in LEVEL_4_CACHED:
+        assert send(*fields) == (2, text)
+    for fields, text in QUOTA_REJECTIONS:
+        assert change_quota(driver, *fields) == (2, text)
+    assert hashes_of(driver, results) == ["492bfe25f8f2a9eb", "7aeaa402a9ed3c30", "12c897086f008a4a"]
+
+
+@pytest.mark.slow
+def test_state_and_snapshot_after_random_level_4_commands_are_pinned(driver):
+    """Adds increments, quotas for prefixes, the processes of leases, the limit for an owner, and revision jumps."""
+    driver.skip(level=4)
+    driver.machine.set_quota(4_000)
+    clients, results = clients_of(driver, "", "app"), []
+    for number in range(1, 1001):
+        rng = Random(number)
+        send = clients[number % 2]
+        if number % 300 == 0:
+            machine = driver.machine
+            machine.skip(machine.last_applied + 1, driver.time_ms, 4, base_revision=machine.revision + 1000)
+        elif number % 23 == 0:
+            results.append(change_quota(driver, rng.choice([b"a", b"b"]), rng.choice([None, 100, 300, 600])))
+        elif number % 11 == 0:
+            results.append(send(GRANT, rng.choice([0, *RANDOM_LEASES]), 9_000, rng.random() < 0.5, f"host:{number}"))
+        elif number % 7 == 0:
+            results.append(
+                send(TRANSACTION, [], [[INCREMENT, rng.choice([b"a", b"a1", b"d"]), rng.randint(-9, 9)]], [])
+            )
+        else:
+            results.append(send(*Draw(rng, 0, driver.machine.revision).command()))
+        driver.time_ms += 97
+    texts = ("not a 64-bit", "the prefix 'a' is", "app is limited to", "revoke leases, or")
+    assert [text for text in texts if text not in repr(results)] == []
+    assert hashes_of(driver, results) == ["9a1863ce50f8e15d", "c580b0e40ab4650d", "3b38d40f27b8b966"]
+
+
+@pytest.mark.slow
+def test_the_reserves_of_level_4_are_pinned(driver):
+    """An owner takes locks until the reserve of a prefix is used up, and then its share of the store's reserve."""
+    driver.skip(level=4)
+    driver.machine.set_quota(1 << 20)
+    admin, app = clients_of(driver, "", "app")
+    results = [change_quota(driver, b"a", 1), admin(SET, b"filler", bytes((1 << 20) - 300))]
+    leases = itertools.count(1)
+    for name, text in ((b"a", "the prefix 'a' is limited"), (b"b", "app has used its share of the reserve")):
+        for lease in itertools.islice(leases, 200):
+            results.append(app(GRANT, lease, 9_000))
+            results.append(app(TRANSACTION, [], [[PUT, b"%s/%x" % (name, lease), bytes(4000), lease]], []))
+            if results[-1][0]:
+                break
+        assert text in repr(results[-2:])
+    results.append(admin(TRANSACTION, [], [[PUT, b"queue/claims/without-item", b"", 1]], []))
+    assert "delete keys, or raise `quota_bytes`; `zraft-cli usage` shows" in results[-1][1]
+    assert hashes_of(driver, results) == ["6e82fd7871554ec0", "8c48139e45107a62", "4d96a8d1bd73251a"]
+
+
+@pytest.mark.slow
+def test_the_steps_in_which_a_quota_counts_existing_keys_are_pinned(driver):
+    driver.skip(level=4)
+    session = driver.open()
+    for first in range(1, 18_000, 256):
+        sets = [[SET, b"a%d" % number, b""] for number in range(first, first + 256)]
+        driver.raw(msgpack.packb([session, first, first - 1, BATCH, sets]))
+    results = [change_quota(driver, b"a", 1 << 20), driver.set(session, 20_000, b"b", b"", acknowledged=19_999)]
+    assert results[0][1][-1] is False, "the quota has not counted all keys yet"
+    assert hashes_of(driver, results) == ["da52e3083e544fdd", "7997bb05fc870fd1", "0d43dfbb55056780"]
