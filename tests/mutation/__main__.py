@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from fnmatch import fnmatch
 from importlib.util import cache_from_source
 from pathlib import Path
 from random import Random
@@ -16,7 +17,7 @@ from random import Random
 import click
 
 from tests.mutation.mutants import Mutant, mutants_of
-from tests.mutation.scope import SCOPE
+from tests.mutation.scope import scope_by_file
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_MEMORY_BYTES = 1536 * 1024 * 1024  # a mutated size can be huge
@@ -64,40 +65,35 @@ def replace(path: Path, source: str) -> None:
 def try_mutant(copy: Path, mutant: Mutant, tests: tuple[str, ...]) -> dict[str, str]:
     path = copy / mutant.path
     source = path.read_text("utf-8")
-    mutated = mutant.apply(source)
-    replace(path, mutated)
+    replace(path, mutant.apply(source))
     outcome, test = run_tests(copy, tests)
     replace(path, source)
-    changed = next(new for old, new in zip(source.splitlines(), mutated.splitlines(), strict=False) if old != new)
-    place = f"{mutant.path}:{mutant.line}"
-    return {"name": mutant.name, "place": place, "mutated": changed.strip(), "outcome": outcome, "test": test}
+    place = f"{mutant.path}:{mutant.node.lineno}"
+    return {"name": mutant.name, "place": place, "change": mutant.change, "outcome": outcome, "test": test}
 
 
 @click.command(help=__doc__)
 @click.argument("results", type=Path)
 @click.option("--seed", default=1, show_default=True)
 @click.option("--count", default=50, show_default=True, help="The size of the sample.")
+@click.option("--files", default="*", help="Mutate only the files that match this pattern, such as '*/rotation.py'.")
 @click.option("--exclude", type=Path, multiple=True, help="Do not draw the mutants in this results file.")
 @click.option("--survivors", type=Path, help="Instead of a sample, try the survivors in this results file again.")
-def main(results: Path, seed: int, count: int, exclude: tuple[Path, ...], survivors: Path | None) -> None:
+def main(results: Path, seed: int, count: int, files: str, exclude: tuple[Path, ...], survivors: Path | None) -> None:
     with tempfile.TemporaryDirectory(prefix="zraft-mutation-") as directory:
         copy = Path(directory)
         shutil.copy(ROOT / "setup.cfg", copy)
         for name in ("zraft", "tests"):
             shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
-        tests_of = {
-            path.relative_to(copy).as_posix(): tuple(tests.split())
-            for patterns, tests in SCOPE.items()
-            for pattern in patterns.split()
-            for path in sorted((copy / "zraft").glob(pattern))
-        }
+        tests_of = {path: tests for path, tests in scope_by_file(copy).items() if fnmatch(path, files)}
         mutants = {each.name: each for path in tests_of for each in mutants_of(path, (copy / path).read_text("utf-8"))}
         if survivors:
             earlier = read_results(survivors)
             sample = [name for name in earlier if earlier[name]["outcome"] == "survived" and name in mutants]
         else:
             excluded = {name for path in exclude for name in read_results(path)}
-            sample = Random(seed).sample(sorted(mutants.keys() - excluded), count)
+            candidates = sorted(mutants.keys() - excluded)
+            sample = Random(seed).sample(candidates, min(count, len(candidates)))
         click.echo(f"{len(sample)} of {len(mutants)} mutants")
         done, passing = read_results(results), set()
         for mutant in (mutants[name] for name in sorted(sample) if name not in done):
@@ -108,7 +104,7 @@ def main(results: Path, seed: int, count: int, exclude: tuple[Path, ...], surviv
             done[mutant.name] = result = try_mutant(copy, mutant, tests)
             with results.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(result) + "\n")
-            click.echo("{outcome:8} {place}: {mutated}".format(**result))
+            click.echo("{outcome:8} {place}: {change}".format(**result))
         click.echo(", ".join(f"{n} {word}" for word, n in Counter(done[name]["outcome"] for name in sample).items()))
 
 

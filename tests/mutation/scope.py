@@ -3,6 +3,8 @@
 The first failure ends a run, so fast and specific tests come first. Omitting a test can only lower the score.
 """
 
+from pathlib import Path
+
 SCOPE = {
     # permissions
     "auth/access.py protocol/kinds.py": """
@@ -12,6 +14,7 @@ SCOPE = {
     # quota
     "statemachine/quota.py": """statemachine/test_quota_boundaries.py statemachine/test_quota.py
         statemachine/test_application_quotas.py""",
+    "statemachine/prefix_quotas.py statemachine/usage.py": "statemachine/test_application_quotas.py",
     "actors/consensus/quotas.py": "actors/test_quotas.py actors/test_consensus_members.py",
     # sessions
     "statemachine/sessions.py": """
@@ -21,6 +24,11 @@ SCOPE = {
     "flow/scheduler.py flow/windows.py flow/costs.py flow/fair_queue.py": """
         flow/test_scheduler.py flow/test_peer_window.py actors/test_group_commit.py actors/test_frontend_overload.py
         actors/test_frontend_authorization.py actors/test_long_reads.py client/test_core_backpressure.py""",
+    "flow/admission.py actors/frontend/deferred.py actors/frontend/pending.py actors/frontend/responses.py": """
+        actors/test_frontend_memory.py actors/test_frontend.py actors/test_frontend_overload.py""",
+    # forwarding
+    "actors/frontend/connections.py actors/frontend/forwarder.py flow/tunnel.py": """
+        actors/test_forwarding.py flow/test_tunnel.py""",
     # watchdog
     "bus/watchdog.py bus/supervisor.py": "bus/test_watchdog.py bus/test_supervisor.py",
     # storage recovery
@@ -28,6 +36,22 @@ SCOPE = {
         storage/test_wal_recovery.py storage/test_wal.py storage/test_wal_corruption.py storage/test_wal_compaction.py
         storage/test_wal_faults.py""",
     "storage/snapshots/store.py": "storage/test_snapshot_store.py storage/test_snapshot_crash.py",
+    # repair
+    "raft/repair.py actors/consensus/repair.py": "raft/test_repair.py actors/test_repair.py",
+    "storage/repairs.py": "storage/test_repairs.py actors/test_repair.py",
+    "storage/scrub.py": "storage/test_scrub.py",
+    # backups
+    "cli/client_commands/backup_directory.py cli/client_commands/backup_download.py": """
+        cli/client_commands/test_backup.py""",
+    # the client
+    "client/rotation.py": "client/test_rotation.py",
+    "client/core/denials.py": "client/test_core_denials.py client/test_credentials.py",
+    "client/core/streams.py": "client/test_core_streams.py client/test_core_watches.py client/test_client_watches.py",
+    "client/namespace.py": "client/test_namespaces.py client/test_client_txn.py client/test_client_watches.py",
+    # the etcd gateway
+    "etcd/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
+    # queues
+    "recipes/queue_line.py": "recipes/test_queue_line.py recipes/test_full_quotas.py",
     # replicated objects
     "recipes/replicated/*.py": """
         recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py
@@ -36,3 +60,12 @@ SCOPE = {
         recipes/test_replicated_checkpoints_in_virtual_time.py recipes/test_replicated.py
         recipes/test_replicated_checkpoints.py""",
 }
+
+
+def scope_by_file(root: Path) -> dict[str, tuple[str, ...]]:
+    return {
+        path.relative_to(root).as_posix(): tuple(tests.split())
+        for patterns, tests in SCOPE.items()
+        for pattern in patterns.split()
+        for path in sorted((root / "zraft").glob(pattern))
+    }
