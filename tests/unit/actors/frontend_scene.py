@@ -1,7 +1,10 @@
 """A harness for the frontend, in which the test plays the clients and the other actors."""
 
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
+from tests.unit.leftovers import leftovers
 from zraft.actors.frontend.actor import Frontend
+from zraft.flow.tunnel import TIMEOUT_MS
+from zraft.messages import Responses
 from zraft.node.faults.state import parse_fault
 from zraft.protocol.kinds import KINDS
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
@@ -22,10 +25,32 @@ REASONS = (
 )
 ACTORS = ("log_writer", "consensus", "frontend")
 A, B = b"client A", b"client B"
+KEPT = (
+    "*_ms",
+    "*.last_token",
+    "*._last_token",
+    "*._serial",
+    # statistics
+    "Frontend.counts",
+    "Frontend.forwarder.count",
+    "Frontend.pending.rejected",
+    "Frontend.pending.times",
+    # what does not grow with the clients
+    "Frontend.access",
+    "Frontend.applications",
+    "Frontend.deferred._unflushed_bytes",
+    "Frontend.process_status",
+    "Frontend.statuses._last_of_disks",
+    "Frontend.writes.window",
+)
 
 
 class Scene:
+    created = None  # a list, while `conftest` collects the scenes of a test
+
     def __init__(self, incarnation=1, chaos=True, **options):
+        if self.created is not None:
+            self.created.append(self)
         self.port = FakePort()
         self.context = FakeContext("frontend", incarnation, ports={"clients": self.port})
         self.actor = Frontend(
@@ -61,3 +86,22 @@ class Scene:
         mine = [frame for to, frame in self.port.sent if to == client]
         self.port.sent = [(to, frame) for to, frame in self.port.sent if to != client]
         return [item for frame in mine for item in unpack_responses(frame).items]
+
+    def disconnect_all(self):
+        """Close all connections and silence the peers. The other actors respond to whatever has reached them."""
+        actor = self.actor
+        self.context.spare()
+        self.port.is_connected, self.port.unsent = lambda connection: False, None
+        for _ in range(100):
+            self.wake(self.context.now_ms() + TIMEOUT_MS)
+            self.frames()  # abandoned requests are dropped only when frames arrive
+            held = {*actor.writes.queued, *actor.deferred.waiting}
+            tokens = [token for token, request in actor.pending.by_token.items() if request.kind is not STATUS]
+            self.say("applier", Responses(tuple((token, OK, b"") for token in tokens if token not in held)))
+            if not actor.pending.by_token and actor.wakeup_ms is None:
+                return
+        raise AssertionError("the frontend does not become idle")
+
+    def leftovers(self):
+        new = Frontend(FakeContext("frontend", ports={"clients": FakePort()}), "n1", ACTORS, None, {})
+        return leftovers(self.actor, new, KEPT)

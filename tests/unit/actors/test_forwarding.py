@@ -2,6 +2,7 @@
 
 import logging
 from collections import Counter
+from random import Random
 
 import pytest
 
@@ -84,10 +85,18 @@ class Pair:
                     scene.wake(scene.context.now_ms())
                     self.carry(scene, scene.context.taken())
 
+    def assert_nothing_is_charged(self):
+        """Once the clients have read everything, their responses must not count against any limit of the leader."""
+        self.is_cut, self.follower.port.unsent = False, None
+        self.wait(1_000)
+        assert self.leader.actor.connections.total_unsent_bytes() == 0
+
 
 @pytest.fixture
 def pair():
-    return Pair().open()
+    pair = Pair().open()
+    yield pair
+    pair.assert_nothing_is_charged()
 
 
 def test_the_leader_serves_a_forwarded_request_and_the_follower_the_local_ones(pair):
@@ -190,6 +199,26 @@ def test_the_leader_holds_back_responses_for_a_slow_reader_only(pair):
     pair.follower.port.unsent.clear()
     pair.wait(200)
     assert [type(message) for message in pair.remote][:1] == [Read], "the waiting reads run again"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_clients_that_read_slowly_or_disconnect_leave_nothing_behind(pair, seed):
+    """The fixtures check that every counter and table returns to empty."""
+    rng, port, clients = Random(seed), pair.follower.port, [A, B]
+    port.unsent = Counter()
+    for number in range(1, 60):
+        client = rng.choice(clients)
+        pair.is_cut = rng.random() < 0.1
+        pair.ask((number, Kind.READ, b"q"), client=client)
+        pair.wait(50)
+        pair.respond(bytes(rng.choice([10, 5_000, 50_000])))
+        port.unsent[client] = rng.randint(0, port.unsent[client])
+        if rng.random() < 0.1:
+            port.gone.add(client)
+            clients[clients.index(client)] = b"\0%03d" % number + client[4:]
+    pair.assert_nothing_is_charged()
+    assert pair.leader.actor.status()["client_tunneled"] <= len(clients)
+    assert {*pair.follower.actor.forwarder.uplinks["n2"].undelivered} <= {*clients}
 
 
 def test_a_follower_queues_a_limited_amount_for_each_client(pair):

@@ -4,14 +4,14 @@ import logging
 
 import pytest
 
-from tests.unit.fake_bus import FakeContext, FakePort, run_batch
-from zraft.actors.frontend.actor import Frontend
+from tests.unit.actors import frontend_scene
+from tests.unit.fake_bus import run_batch
 from zraft.auth.access import LOG_EVERY_MS, Access
 from zraft.auth.connection import connection_of
 from zraft.messages import AccessListUpdate, ClientRights, Propose, Read, Responses, StatusResponse, Watch
 from zraft.protocol.codec import Op, pack_batch, pack_command
 from zraft.protocol.kinds import LimitClass, RequestKind, Role
-from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
+from zraft.protocol.wire.clients import ResponseStatus, pack_requests
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
 READER, WRITER = (connection_of(b"\0" + key[:4].encode(), f"{key}10.0.0.1") for key in KEYS.values())
@@ -21,28 +21,19 @@ ROLES = {
 }
 
 
-class Scene:
+class Scene(frontend_scene.Scene):
     def __init__(self):
-        self.port = FakePort()
-        self.context = FakeContext("frontend", 1, ports={"clients": self.port})
-        self.actor = Frontend(self.context, "n1", ("frontend", "consensus"), None, {}, auth=True)
-        self.actor.on_start()
+        super().__init__(auth=True)
 
     def ask(self, client, *kinds):
         requests = [(number, int(kind), b"body") for number, kind in enumerate(kinds, 1)]
-        self.actor.receive_frames("clients", [(client, pack_requests(requests))])
-        self.actor.end_batch()
-        return [message for _, message in self.context.taken()]
+        return [message for _, message in super().ask(*requests, client=client)]
 
     def set_access_list(self, clients):
         run_batch(self.actor, ("authenticator", AccessListUpdate(clients)))
 
     def answers(self, client):
-        mine = [frame for to, frame in self.port.sent if to == client]
-        self.port.sent = [(to, frame) for to, frame in self.port.sent if to != client]
-        return [
-            (number, ResponseStatus(status)) for frame in mine for number, status, _ in unpack_responses(frame).items
-        ]
+        return [(number, status) for number, status, _ in super().answers(client)]
 
 
 @pytest.fixture

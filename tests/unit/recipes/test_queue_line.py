@@ -9,6 +9,8 @@ import pytest
 import zraft
 from tests.unit.recipes.virtual_node import ENDPOINT, in_virtual_time
 from zraft.recipes import AsyncQueue, queue_line, queue_search
+from zraft.recipes.adapters import awaited
+from zraft.recipes.waiting import Deadline
 
 pytestmark = pytest.mark.slow
 
@@ -286,3 +288,18 @@ async def test_a_client_that_has_lost_an_item_leaves_the_next_ones_to_the_winner
         await fleet.run_jobs()
         await asyncio.sleep(0.1)
     assert 20 <= len(claims) < 30, "both lookouts would make 40"
+
+
+@pytest.mark.parametrize("has_joined_again", [False, True])
+@in_virtual_time
+async def test_a_claim_forgets_only_the_place_that_it_deleted(node, has_joined_again):
+    """Another worker of the client can line up again while the response to the claim is on its way."""
+    line = queue_line.Line(awaited(node.client), b"jobs", b"jobs/items/", b"jobs/claims/")
+    await line.wait(1, Deadline(1))
+    deleted = line.key
+    await node.client.delete(deleted)
+    for _ in range(2 * has_joined_again):  # the first call finds that the place is gone
+        await line.wait(2, Deadline(1))
+    line.on_claimed(deleted)
+    assert [place.key for place in await node.client.range(LINE)] == [line.key] * has_joined_again
+    assert (line.key is not None) == has_joined_again

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from tests.unit.statemachine.driver import User, chunks_of, drain, one, restored
+from tests.unit.statemachine.recount import assert_counters_match
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import (
     Op,
@@ -112,10 +113,19 @@ def test_every_kind_of_write_is_limited_under_the_prefix_and_nowhere_else():
     assert admin.do(*writes[0])[0] == 0
 
 
-def test_deleting_elsewhere_makes_no_room():
+@pytest.mark.parametrize("other", [b"b/", b"c/"], ids=["with a quota", "without"])
+@pytest.mark.parametrize("change", ["delete", "lock", "claim"])
+def test_changes_elsewhere_make_no_room(other, change):
     admin = Admin()
-    admin.limit(b"a/", 100), admin.limit(b"b/", 5000), admin.do(Op.SET, b"b/k", bytes(999))
-    assert admin.do(*transaction(Delete(*one(b"b/k")), Put(b"a/k", b""))) == full("a/", 100)
+    admin.limit(b"a/", 100), admin.limit(b"b/", 5000)
+    admin.do(Op.SET, other + b"q/items/1", bytes(999)), admin.do(Op.GRANT, 1, 60_000)
+    operation = {
+        "delete": Delete(*one(other + b"q/items/1")),
+        "lock": Put(other + b"lock/1", bytes(999), 1),
+        "claim": Put(other + b"q/claims/1", bytes(999), 1),
+    }[change]
+    assert admin.do(*transaction(operation, Put(b"a/k", b""))) == full("a/", 100)
+    assert admin.do(*transaction(operation))[0] == 0
 
 
 def test_batches_and_groups_of_sets_stop_at_the_quota():
@@ -371,14 +381,14 @@ def test_a_restricted_client_learns_nothing_about_other_applications():
 
 
 def random_command(rng, name):
-    prefix = name.encode() + b"/" if name else rng.choice([b"a/", b"b/", b"c/"])
+    prefix, other = [name.encode() + b"/"] * 2 if name else rng.choices([b"a/", b"b/", b"c/"], k=2)
     lease = rng.randint(1, 9) + 9 * "_ab".index(name or "_")
     item, value = b"%d" % rng.randrange(5), bytes(rng.choice([0, 0, 900, 2500]))
     put = Put(prefix + rng.choice([b"k" + item, b"l%s/%x" % (item, lease), b"q/claims/" + item]), value, lease)
     others = [
-        Put(prefix + b"q/items/" + item, value),
-        Delete(prefix + b"y", prefix + b"z"),
-        Increment(prefix + b"n", 7),
+        Put(other + b"q/items/" + item, value),
+        Delete(other + b"y", other + b"z"),
+        Increment(other + b"n", 7),
     ]
     frequent = [
         *[transaction(*rng.sample([put, rng.choice(others)], rng.choice([1, 1, 2])))] * 2,
@@ -387,6 +397,24 @@ def random_command(rng, name):
     ]
     rare = [(Op.DELETE, prefix + b"q/items/" + item), (Op.REVOKE, lease), (Op.RENEW, (lease,))]
     return rng.choice(frequent * 4 + rare)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_counters_stay_exact_while_quotas_change_before_their_keys_are_counted(seed, monkeypatch):
+    monkeypatch.setattr(prefix_quotas, "COUNTED_BY_QUOTA_ENTRY", 1)
+    monkeypatch.setattr(prefix_quotas, "COUNTED_BY_WRITE", 1)
+    rng, admin, incomplete = Random(seed), Admin(), 0
+    for step in range(300):
+        admin.time_ms += 200
+        if rng.random() < 0.3:
+            incomplete += not all(is_complete for *_, is_complete in admin.query(Query.QUOTAS)[1])
+            admin.limit(rng.choice([b"a/", b"a/q/", b"b/", b"c/"]), rng.choice([None, 4_000, 15_000]))
+        else:
+            admin.do(*random_command(rng, ""))
+        if step % 50 == 49:
+            admin.reload()
+        assert_counters_match(admin.machine)
+    assert incomplete > 10
 
 
 @pytest.mark.slow
@@ -421,7 +449,7 @@ def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed
             rejections.update(text.split()[3] for text in admin.machine.over_quota)
         reference.take(admin.machine.last_applied, Entry(1, admin.time_ms, kind, data))
         assert (admin.machine.revision, admin.machine.lease_count) == (reference.revision_at[-1], len(reference.leases))
-        assert all(used == admin.query(Query.USAGE, prefix, 0)[2] for prefix, used in admin.used().items())
+        assert_counters_match(admin.machine)
         if step % 50 == 3:
             admin.reload()
     assert rejections >= {"store", "prefix"}

@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.unit.statemachine.naive_model import Model
 from tests.unit.statemachine.random_commands import Draw
+from tests.unit.statemachine.recount import assert_counters_match
 from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query, pack_batch
 from zraft.statemachine import history
 
@@ -118,6 +119,10 @@ class ModelComparison(RuleBasedStateMachine):
         for lease, ttl, left in rows:
             keys = tuple(key for key, entry in sorted(model.keys.items()) if entry[5] == lease)
             assert self.query(Query.LEASE, lease) == (0, ttl, left, keys, model.revision, "")
+
+    @invariant()
+    def counters_match_a_recount(self):
+        assert_counters_match(self.driver.machine)
 
     def query(self, query, *arguments):
         return decode_result(self.driver.machine.query(encode_query(query, *arguments)))

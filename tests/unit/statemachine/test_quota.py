@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
+from tests.unit.statemachine.recount import assert_counters_match
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
 from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
@@ -148,6 +149,7 @@ def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed
             user.machine.set_quota(members.quota_bytes)
         reference.take(user.machine.last_applied, Entry(1, user.time_ms, kind, data))
         assert (user.machine.revision, user.machine.lease_count) == (reference.revision_at[-1], len(reference.leases))
+        assert_counters_match(user.machine)
         if step % 40 == 3:
             reload(user)
     assert rejections > 20

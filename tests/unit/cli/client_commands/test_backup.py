@@ -22,13 +22,14 @@ from zraft.raft import Membership
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 CHUNK_BYTES = 1000
+FIRST_INDEX = 12
 N1, N2 = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
 
 
 def snapshot(index, cluster_id=1):
     encoder = SnapshotEncoder(SnapshotHeader(index, 2, Membership(cluster_id, {}).encode()))
-    chunk = bytes(3000 - 100 * index)  # so that later snapshots are smaller
-    return encoder.begin() + encoder.add(chunk) + encoder.add(b"%d" % index) + encoder.finish()
+    chunks = [b"%d" % index * 300] * (7 if index == FIRST_INDEX else 1)  # so that later snapshots are smaller
+    return encoder.begin() + b"".join(map(encoder.add, chunks)) + encoder.finish()
 
 
 def contents(data):
@@ -43,7 +44,7 @@ class Nodes:
     """Fakes the nodes' snapshot requests. Tests set the hooks `on_snapshot` and `on_read`, which may raise."""
 
     def __init__(self):
-        self.index = 12
+        self.index = FIRST_INDEX
         self.snapshot_requests = []
         self.cluster_id = 1
         self.reads = 0
@@ -231,19 +232,32 @@ def test_a_file_system_without_links(nodes, tmp_path, monkeypatch):
     assert (tmp_path / "c").read_text() == "mine"
 
 
-def test_backup_restarts_after_a_replaced_snapshot_or_actor_crash(nodes, tmp_path):
-    errors = [None, InvalidRequest("gone"), None, OutcomeUnknown("restarted")]
+@pytest.mark.parametrize("offset", range(0, len(snapshot(FIRST_INDEX)), CHUNK_BYTES))
+@pytest.mark.parametrize(
+    "failure", [InvalidRequest("gone"), OutcomeUnknown("restarted"), b"corrupt"], ids=["replaced", "crash", "corrupt"]
+)
+def test_a_download_that_is_interrupted_at_any_chunk_starts_over(nodes, tmp_path, offset, failure):
+    """The second snapshot is smaller, so bytes of the first would remain after its end."""
 
-    def read(offset):
-        error = errors.pop(0) if errors else None
-        if error is not None:
-            nodes.index += 5
-            raise error
+    def read(at):
+        if (nodes.index, at) != (FIRST_INDEX, offset):
+            return None
+        nodes.index += 5
+        if isinstance(failure, Exception):
+            raise failure
+        return failure * 9
 
     nodes.on_read = read
     assert run("backup", str(tmp_path / "b")).exit_code == 0
-    assert contents((tmp_path / "b").read_bytes()) == contents(snapshot(22))
-    assert len(nodes.snapshot_requests) == 3
+    assert [contents(path.read_bytes()) for path in tmp_path.iterdir()] == [contents(snapshot(FIRST_INDEX + 5))]
+    assert len(nodes.snapshot_requests) == 2
+
+
+def test_a_node_is_tried_again_after_a_replaced_snapshot_or_actor_crash(nodes, tmp_path):
+    errors = [InvalidRequest("gone"), OutcomeUnknown("restarted")]
+    nodes.on_read = lambda offset: raising(errors.pop())() if errors else None
+    assert run("backup", str(tmp_path / "b")).exit_code == 0
+    assert [port for port, _ in nodes.snapshot_requests] == ["7102", "7101", "7102"]
 
 
 def test_backup_attempts_are_limited(nodes, tmp_path):
