@@ -1,6 +1,11 @@
 """Splits the cases of an exhaustive test between the default tier and --all."""
 
 import pytest
+from hypothesis import settings
+
+ALL_EXAMPLES = 100
+"""Hypothesis's default number of examples."""
+USUAL_EXAMPLES = 20
 
 
 def sampled(cases, usual=None, *, every=None):
@@ -9,6 +14,17 @@ def sampled(cases, usual=None, *, every=None):
     usual = cases[::every] if usual is None else usual
     assert all(case in cases for case in usual)
     return [case if case in usual else _thorough(case) for case in cases]
+
+
+def examples(count):
+    """Return `count` for Hypothesis's `max_examples`, reduced like its default if the thorough tests are excluded."""
+    return count * settings().max_examples // ALL_EXAMPLES
+
+
+def sample_examples():
+    """Make Hypothesis try fewer examples in the test modules that are imported from now on."""
+    settings.register_profile("sampled", settings(), max_examples=USUAL_EXAMPLES)
+    settings.load_profile("sampled")
 
 
 def _thorough(case):

@@ -45,26 +45,19 @@ def make_cluster(tmp_path):
         assert next(ending, None) is None
 
 
-@pytest.fixture(scope="session")
-def _session_cluster(tmp_path_factory):
-    yield from _make(tmp_path_factory.mktemp("shared") / "cluster", 3, {})
-
-
 @pytest.fixture(scope="module")
 def _module_cluster(request, tmp_path_factory):
-    settings = getattr(request.module, "CLUSTER_SETTINGS", None)
-    if settings is None:
-        yield request.getfixturevalue("_session_cluster")
-    else:
-        yield from _make(tmp_path_factory.mktemp("module") / "cluster", 3, settings)
+    """Starting a cluster for each module takes less CPU time than keeping one idle in every worker."""
+    settings = getattr(request.module, "CLUSTER_SETTINGS", {})
+    yield from _make(tmp_path_factory.mktemp("module") / "cluster", 3, settings)
 
 
 @pytest.fixture
 def cluster(_module_cluster):
-    """A healthy, shared three-node cluster that still holds earlier tests' data. Fails if a node logs an error.
+    """The module's healthy three-node cluster, which still holds earlier tests' data. Fails if a node logs an error.
 
-    A module that defines CLUSTER_SETTINGS gets its own cluster with those settings. A test that removes a node, or
-    leaves one unable to start, must use `make_cluster`.
+    The module may configure it with CLUSTER_SETTINGS. A test that removes a node, or leaves one unable to start, must
+    use `make_cluster`.
     """
     shared = _module_cluster
     shared.heal()

@@ -151,7 +151,6 @@ def leader_status(cluster):
     return cluster.statuses()[cluster.leader().name]
 
 
-@pytest.mark.essential
 def test_revoked_credentials_are_rejected_on_open_connections_and_watches(cluster, clients):
     credentials = clients.add("leaver")
     leader = cluster.leader()

@@ -73,8 +73,7 @@ def serves(node):
         return client.get("alive") == value.encode()
 
 
-@pytest.mark.essential
-@pytest.mark.parametrize("port", ["client", "peer"])
+@pytest.mark.parametrize("port", [pytest.param("client", marks=pytest.mark.essential), "peer"])
 def test_invalid_frames_are_dropped_and_counted(cluster, port):
     node, other = cluster.leader(), cluster.followers()[0]
     if port == "client":

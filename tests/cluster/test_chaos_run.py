@@ -56,7 +56,6 @@ def check_all_holds(done, kinds):
     return verdict
 
 
-@pytest.mark.essential
 def test_a_short_run_with_every_kind_of_fault_but_damage(tmp_path):
     """A repair takes one node out for so long that, on a busy machine, too few other faults would fit into the run."""
     kinds = [kind for kind in KINDS if kind != "damage"]

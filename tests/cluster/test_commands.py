@@ -7,8 +7,6 @@ import pytest
 
 from tests.wording import mentions
 
-pytestmark = pytest.mark.essential
-
 
 @pytest.fixture
 def run(cluster):
@@ -23,6 +21,7 @@ def test_binary_values_round_trip(run):
     assert run("get", "file").stdout_bytes == bytes(range(256))
 
 
+@pytest.mark.essential
 def test_export_and_import(run, tmp_path):
     keys = {f"bulk/{number:04}": f"v{number}\t\n" for number in range(5000)}
     lines = "".join(json.dumps({"key": key, "value": value}) + "\n" for key, value in keys.items())
@@ -72,6 +71,7 @@ def test_reads_at_an_earlier_revision(run):
     assert run("range", "old", "--revision", revision).stdout == "old\t1\n"
 
 
+@pytest.mark.essential
 def test_leases(run):
     lease = run("lease", "grant", "1m").stdout.strip()
     run("set", "--lease", lease, "leased", "1")
@@ -140,6 +140,7 @@ def test_stale_reads_work_without_a_quorum(make_cluster):
     assert (entry["lease"], entry["left"]) == (json.loads(run("export", "--stale", "k").stdout)["lease"], None)
 
 
+@pytest.mark.essential
 def test_a_transaction(run):
     run("set", "stock", "1")
     data = b'{"compare": [{"key": "stock", "value": "1"}], "then": [{"put": "stock", "value": "0"}, {"get": "stock"}]}'
@@ -147,6 +148,7 @@ def test_a_transaction(run):
     run("txn", stdin=data, status=1)
 
 
+@pytest.mark.essential
 def test_watch_runs_a_command_for_each_change(run, tmp_path):
     revision = int(run("set", "site", "one").stdout)
     run("delete", "site")

@@ -57,8 +57,13 @@ def test_no_job_is_lost_when_a_worker_is_killed(start, cluster):
     assert {f"{name}!" for name in names} <= set(greeted)
 
 
-def test_a_running_server_picks_up_configuration_changes(start, cluster):
-    port = PortReservation().take()
+@pytest.fixture
+def port():
+    with closing(PortReservation()) as ports:
+        yield ports.take()
+
+
+def test_a_running_server_picks_up_configuration_changes(start, cluster, port):
     start("live_config.py", str(port))
 
     def page():

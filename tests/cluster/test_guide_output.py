@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-CLUSTER_SETTINGS = {}  # the examples expect that no other test has used their keys
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = ["../README"]
 PAGES += [f"guides/{name}" for name in ("client", "transactions", "watches", "locks", "queues")]
@@ -38,10 +37,11 @@ def run(cluster, code, *arguments):
 
 
 def programs():
-    """Yield every program. The first on each page is essential."""
+    """Yield every program. The README's first is essential."""
     for page in PAGES:
         for number, code in enumerate(blocks(page), 1):
-            yield pytest.param(code, id=f"{page}-{number}", marks=[pytest.mark.essential] if number == 1 else [])
+            marks = [pytest.mark.essential] if (page, number) == (PAGES[0], 1) else []
+            yield pytest.param(code, id=f"{page}-{number}", marks=marks)
 
 
 @pytest.mark.parametrize("code", list(programs()))

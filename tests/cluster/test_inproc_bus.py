@@ -18,8 +18,6 @@ from zraft.node.config import load_config
 from zraft.node.process import NodeRuntime
 from zraft.testing import Cluster
 
-pytestmark = pytest.mark.essential
-
 CORE = ["frontend", "transport", "consensus", "applier", "election_timer", "log_writer"]
 RELEASED_THREADS = [CORE, ["snapshot_writer"], ["json_gateway"]]
 
@@ -77,7 +75,9 @@ def handled(monkeypatch):
     return calls
 
 
-@pytest.mark.parametrize(("settings", "threads"), [({}, 6), ({"threads": RELEASED_THREADS}, 2)])
+@pytest.mark.parametrize(
+    ("settings", "threads"), [pytest.param({}, 6, marks=pytest.mark.essential), ({"threads": RELEASED_THREADS}, 2)]
+)
 def test_every_message_arrives_through_an_inproc_socket(handled, settings, threads):
     with leader_in_this_process(**settings):
         calls = list(handled)
@@ -100,6 +100,7 @@ def reachable_state(actor):
     return {key: value for key, value in seen.items() if not isinstance(value, immutable) and value != {}}
 
 
+@pytest.mark.essential
 def test_actors_share_no_mutable_state():
     with leader_in_this_process(profile=4) as node:
         actors = {name: slot.actor for host in node.hosts for name, slot in host.slots.items() if name in CORE}

@@ -169,7 +169,6 @@ def test_stalled_follower_disks_block_only_writes(cluster):
         assert client.get("k") == b"after"
 
 
-@pytest.mark.essential
 def test_a_failed_fsync_stops_the_node(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         node = cluster.leader()

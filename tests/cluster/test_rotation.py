@@ -123,7 +123,6 @@ class Application:
         assert all(task.result(20) for task in self.tasks[:3])
 
 
-@pytest.mark.essential
 def test_an_application_moves_to_its_new_key_and_the_operator_can_see_that(site, monkeypatch):
     monkeypatch.setattr("zraft.cli.client_commands.old_keys.IDLE_SECONDS", 2)
     with Application(site, "shop") as shop:

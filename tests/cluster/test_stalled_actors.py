@@ -9,19 +9,13 @@ from tests.cluster.recorded_load import RecordedLoad
 from zraft.diagnosis import diagnose
 from zraft.testing import Cluster
 
-CLUSTER_SETTINGS = {}
-
 
 def troubles(cluster):
     with cluster.client() as client:
         return "\n".join(map(str, diagnose(client.status())))
 
 
-@pytest.mark.parametrize(
-    "actor",
-    [pytest.param("applier", marks=pytest.mark.essential), "frontend", "transport", "log_writer", "election_timer",
-     "consensus"],
-)  # fmt: skip
+@pytest.mark.parametrize("actor", ["applier", "frontend", "transport", "log_writer", "election_timer", "consensus"])
 def test_a_stalled_leader_is_reported_and_replaced(cluster, actor):
     with RecordedLoad(cluster.endpoints) as load:
         leader = cluster.leader()

@@ -25,7 +25,6 @@ def run_pytest(folder, *files, options=()):
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100)
 
 
-@pytest.mark.essential
 def test_the_example_in_the_documentation(tmp_path):
     done = run_pytest(tmp_path, ("conftest.py", CONFTEST), ("test_mine.py", "\n".join(TESTS)))
     assert done.returncode == 0 and "2 passed" in done.stdout, done.stdout

@@ -18,6 +18,11 @@ from zraft.testing import Cluster
 REQUIREMENTS = Path(__file__).parent / "clients" / "requirements.txt"
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if "python" in item.fixturenames:
+        item.add_marker("installs")
+
+
 @pytest.fixture
 def gateways() -> Iterator[Gateways]:
     """Three nodes with a leader, and three gateways."""

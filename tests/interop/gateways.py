@@ -22,11 +22,10 @@ class Gateways:
     def __init__(
         self, cluster: Cluster, credentials: Path | None = None, tls: Sequence[str] = (), options: Sequence[str] = ()
     ) -> None:
-        ports = PortReservation()
+        self._ports = PortReservation()
         self.cluster = cluster
         scheme = "https" if tls else "http"
-        self.urls = [f"{scheme}://127.0.0.1:{ports.take()}" for _ in cluster.nodes]
-        ports.close()
+        self.urls = [f"{scheme}://127.0.0.1:{self._ports.take()}" for _ in cluster.nodes]
         auth = [f"--credentials={credentials}"] if credentials else []
         members = [f"--members={node}={url}" for node, url in zip(cluster.nodes, self.urls, strict=True)]
         self.processes = []
@@ -53,6 +52,7 @@ class Gateways:
             process.terminate()
         for process in self.processes:
             process.communicate(timeout=10)
+        self._ports.close()
 
 
 def _first_line(process: subprocess.Popen[str]) -> str:

@@ -12,6 +12,7 @@ HTTP2_TESTS = [f"tests/unit/etcd/test_{name}.py" for name in ("authority", "rpc"
 
 
 @pytest.mark.long
+@pytest.mark.installs
 @pytest.mark.timeout(900)
 def test_the_gateway_works_with_the_newest_ngh2(tmp_path: Path) -> None:
     def python(*arguments: str) -> subprocess.CompletedProcess[str]:

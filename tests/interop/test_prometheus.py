@@ -37,7 +37,8 @@ pytestmark = [
 
 class Prometheus:
     def __init__(self, folder: Path, targets: list[str], rules: Path, intervals: dict[str, str]) -> None:
-        self.address = f"127.0.0.1:{PortReservation().take()}"
+        self.ports = PortReservation()
+        self.address = f"127.0.0.1:{self.ports.take()}"
         config = yaml.safe_load(RULES.with_name("prometheus.yml").read_text())
         config |= {"global": intervals, "rule_files": [str(rules)]}
         config["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
@@ -73,6 +74,7 @@ def run_prometheus(folder: Path, cluster: Cluster, rules: Path, intervals: dict[
     try:
         yield started
     finally:
+        started.ports.close()
         started.process.terminate()
         started.process.wait(20)
 

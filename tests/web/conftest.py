@@ -6,7 +6,6 @@ import pytest
 
 from tests.cluster.conftest import (  # noqa: F401 (fixtures and a hook)
     _module_cluster,
-    _session_cluster,
     cluster,
     make_cluster,
     pytest_runtest_makereport,

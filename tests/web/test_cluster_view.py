@@ -10,9 +10,6 @@ from tests.web.cluster_page import ClusterPage
 from tests.web.console import Console
 from zraft.diagnosis import diagnose
 
-CLUSTER_SETTINGS = {"chaos": True}
-"""A cluster of its own: in the shared one, other tests' expiring leases would change the revision at any time."""
-
 
 def test_shows_the_leader_links_and_logs(cluster, console, page):
     view = ClusterPage(page, console)

@@ -8,8 +8,6 @@ import pytest
 
 from tests.cluster.tutorials.page import ROOT, Command, File, Reader, steps
 
-CLUSTER_SETTINGS = {}  # a cluster of its own, on which the page's keys are the only ones
-
 SKIPPED = ("bin/zraft-cluster", ".venv/bin/python -m pip install")
 """The test has its own cluster on free ports, and pytest."""
 KEEPS_RUNNING = re.compile(r"-m shop (display|raise-prices|worker)")

@@ -111,7 +111,7 @@ def test_requests_from_a_previous_consensus_are_not_counted():
     assert scene.context.taken_for("consensus") == [Applied(30, 130, 1)]
 
 
-@pytest.mark.parametrize("carried", sampled(range(14), every=3))
+@pytest.mark.parametrize("carried", sampled(range(14), every=7))
 def test_loading_survives_a_snapshot_writer_restart(carried):
     scene = Scene(disk=taken(1_500))
     for _ in range(carried):

@@ -7,6 +7,7 @@ import random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.actors.frontend_scene import OK, PARTIAL, STREAM, A
 from tests.unit.actors.frontend_scene import Scene as FrontendScene
 from tests.unit.actors.snapshot_scene import Scene, entries
@@ -144,7 +145,7 @@ def test_the_frontend_keeps_a_stream_until_its_final_response():
 # ---- matching ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sampled(range(5), [0]))
 def test_the_index_finds_exactly_the_affected_ranges(seed):
     rng = random.Random(seed)
 

@@ -80,7 +80,7 @@ class Watcher:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", sampled(range(25), range(6)))
+@pytest.mark.parametrize("seed", sampled(range(25), range(2)))
 def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
     rng = Random(seed)
     monkeypatch.setattr(module, "MAX_REQUESTS", rng.choice([1, 3, 256]))

@@ -208,7 +208,7 @@ def test_the_real_client_reports_an_unreachable_cluster_in_one_line(monkeypatch)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", sampled(["status", "range k", "delete --prefix k", "delete --prefix ''"], every=2))
+@pytest.mark.parametrize("command", sampled(["status", "range k", "delete --prefix k", "delete --prefix ''"], every=4))
 def test_a_script_may_have_closed_the_standard_streams(command):
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))

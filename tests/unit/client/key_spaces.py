@@ -52,7 +52,8 @@ def pytest_generate_tests(metafunc):
     # A wrapped test runs in virtual time, and gets its node from the wrapper.
     has_client = {"client", "node"} & set(metafunc.fixturenames) or hasattr(metafunc.function, "__wrapped__")
     if is_selected and has_client and not is_excluded:
-        tier = pytest.mark.thorough if path.parent.name == "recipes" else pytest.mark.slow
+        is_costly = path.parent.name == "recipes" or metafunc.definition.get_closest_marker("slow")
+        tier = pytest.mark.thorough if is_costly else pytest.mark.slow
         metafunc.parametrize("key_space", ["plain", pytest.param("namespace", marks=tier)], indirect=True)
 
 

@@ -225,7 +225,7 @@ class Simulation:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", sampled(range(100), range(25)))
+@pytest.mark.parametrize("seed", sampled(range(100), range(8)))
 def test_every_call_completes_soon_after_the_cluster_stabilizes(seed, monkeypatch):
     monkeypatch.setattr(term_check, "WORTHWHILE_READS", 1)
     simulation = Simulation(seed)

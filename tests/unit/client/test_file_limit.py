@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.forking import in_forked_child
 from tests.wording import facts
@@ -76,7 +77,9 @@ def with_kind(request):
     return run
 
 
-@pytest.mark.parametrize("free", [0, 4, shared_context.STARTUP_DESCRIPTORS - 1])  # libzmq would abort with 4
+@pytest.mark.parametrize(
+    "free", sampled([0, 4, shared_context.STARTUP_DESCRIPTORS - 1], [4])
+)  # libzmq would abort with 4
 def test_the_first_client_fails_near_the_limit_and_works_afterwards(node, with_kind, free):
     def test(kind):
         client = kind(node.endpoint)
@@ -87,7 +90,7 @@ def test_the_first_client_fails_near_the_limit_and_works_afterwards(node, with_k
     with_kind(test)
 
 
-@pytest.mark.parametrize(("host", "free"), [("127.0.0.1", 3), ("localhost", 0)])
+@pytest.mark.parametrize(("host", "free"), sampled([("127.0.0.1", 3), ("localhost", 0)], every=2))
 def test_a_further_client_fails_at_the_limit_while_the_first_works(node, with_kind, host, free):
     def test(kind):
         first, further = kind(node.endpoint), kind(f"tcp://{host}:{node.port}")
@@ -101,6 +104,7 @@ def test_a_further_client_fails_at_the_limit_while_the_first_works(node, with_ki
     with_kind(test)
 
 
+@pytest.mark.thorough
 def test_a_redirect_at_the_limit_names_it(store, node, with_kind):
     def test(kind):
         client = kind(follower.endpoint)

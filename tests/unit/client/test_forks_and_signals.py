@@ -192,6 +192,7 @@ def test_the_background_thread_can_close_its_own_client(node):
             client.get("k")
 
 
+@pytest.mark.thorough
 def test_timeouts_apply_while_the_background_thread_is_blocked(client):
     client.set("k", "v")
     go_on = threading.Event()

@@ -24,7 +24,7 @@ def requests_with(authority):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("authority", ["http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "", "[::1]:2379"])
-@pytest.mark.parametrize("step", sampled([1, 100, 100_000], [100, 100_000]))
+@pytest.mark.parametrize("step", sampled([1, 100, 100_000], [100]))
 def test_all_requests_arrive_however_the_input_is_split(authority, step):
     data, repair, server = requests_with(authority), AuthorityRepair(), ngh2.Connection(ngh2.Role.SERVER)
     server.initiate_connection()

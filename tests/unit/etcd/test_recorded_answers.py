@@ -27,7 +27,7 @@ def test_responses_match_etcd(new_gateway, group):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("group", sampled(["expiry", "watch", "lock"], ["watch", "lock"]))
+@pytest.mark.parametrize("group", sampled(["expiry", "watch", "lock"], ["lock"]))
 def test_time_dependent_responses_match_etcd(new_gateway, group):
     assert different_cases(new_gateway, group) == set()
 

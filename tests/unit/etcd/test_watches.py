@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.etcd.memory_client import with_api
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft import txn
@@ -20,7 +21,7 @@ def feed_count(api):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", sampled(range(6), every=3))
 @with_api
 async def test_progress_follows_exactly_the_events_that_it_covers(client, api, monkeypatch, seed):
     monkeypatch.setattr(feeds, "MAX_BUFFERED_BYTES", 2000)

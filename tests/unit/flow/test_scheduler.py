@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.sampling import sampled
 from zraft import txn
 from zraft.client.txn import transaction
 from zraft.flow.costs import (
@@ -126,7 +127,7 @@ class FairQueue:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sampled(range(12), every=3))
 def test_the_scheduler_agrees_with_a_reference_model(seed):
     rng, writes, model, samples, expected = Random(seed), WriteScheduler(), FairQueue(10_000), [], []
     writes.window = SimpleNamespace(size=model.size, on_applied=lambda *sample: samples.append(sample))

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 import zmq
 
+from tests.sampling import sampled
 from zraft.net.dealer import Dealer
 from zraft.net.options import set_options
 
@@ -69,14 +70,14 @@ def read_late(kind):
             ours.recv()
 
 
-@pytest.mark.parametrize("kind", ["ROUTER", "DEALER"])
+@pytest.mark.parametrize("kind", sampled(["ROUTER", "DEALER"], every=2))
 def test_a_reset_with_unread_frames_does_not_abort_the_process(kind):
     """A paused process sees this when it resumes. The test uses a subprocess because libzmq could abort."""
     run = subprocess.run([sys.executable, "-c", READ_LATE, kind], capture_output=True, text=True, timeout=30)
     assert (run.returncode, run.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("kind", ["ROUTER", "DEALER"])
+@pytest.mark.parametrize("kind", sampled(["ROUTER", "DEALER"], every=2))
 def test_an_idle_connection_gets_no_heartbeats(kind):
     """PING is invalid before ZMTP 3.1, and its response could be delayed by a large frame."""
     with connected(kind) as (_, other):

@@ -60,6 +60,7 @@ def test_unauthenticated_connections_displace_no_client(scene, accept_queues):
     assert all(map(scene.is_served, (scene.client(), active, silent)))
 
 
+@pytest.mark.thorough
 def test_the_busiest_address_is_trimmed_while_the_actor_is_stalled(scene, accept_queues):
     try:
         other = scene.raw("127.0.0.2")

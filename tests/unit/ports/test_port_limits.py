@@ -49,6 +49,7 @@ def test_the_address_of_a_misdirected_client_is_logged(context, exit_stack, capl
     assert "refused a program at 127.0.0.1: " in caplog.text
 
 
+@pytest.mark.thorough
 def test_a_peer_is_served_when_misdirected_clients_fill_the_port(context, exit_stack, caplog):
     port = exit_stack.enter_context(peer_port(context, connections=4))
     clients = [connect(context, port) for _ in range(12)]

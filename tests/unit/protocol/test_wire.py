@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.sampling import examples
 from tests.unit.message_strategies import ENTRIES, NUMBERS, TEXTS, of_class
 from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.messages import (
@@ -46,8 +47,8 @@ from zraft.protocol.wire.peers import (
 )
 from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError
 
-quick = settings(max_examples=25)
-thorough = settings(max_examples=100)
+quick = settings(max_examples=examples(25))
+thorough = settings(max_examples=examples(100))
 
 BODIES = st.lists(st.binary(max_size=9), max_size=4).map(tuple)
 ITEMS = st.lists(st.tuples(NUMBERS, NUMBERS, st.binary(max_size=20)), max_size=4).map(tuple)

@@ -138,7 +138,7 @@ def test_snapshot_survives_a_crash__a_crash_at_each_step_of_installing_a_snapsho
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("actor", sampled(["consensus", "log_writer", "applier", "snapshot_writer"], every=3))
+@pytest.mark.parametrize("actor", sampled(["consensus", "log_writer", "applier", "snapshot_writer"], every=4))
 @pytest.mark.parametrize("step", ["piece", "saved", "adopted", "reset", "loaded"])
 def test_snapshot_survives_a_crash__an_actor_dies_at_each_step_of_installing_a_snapshot(actor, step):
     cluster = with_snapshots()

@@ -123,15 +123,14 @@ def test_it():
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("arguments", "ending"),
     [
         (["app/program.py"], "if __name__ == '__main__': test_it()"),
-        pytest.param(["app/program.py"], "test_it()", marks=pytest.mark.thorough),
-        pytest.param(["-m", "app.program"], "test_it()", marks=pytest.mark.thorough),
-        pytest.param(
-            ["-I", "-m", "pytest", "--import-mode=importlib", "app/program.py"], "", marks=pytest.mark.thorough
-        ),
+        (["app/program.py"], "test_it()"),
+        (["-m", "app.program"], "test_it()"),
+        (["-I", "-m", "pytest", "--import-mode=importlib", "app/program.py"], ""),
     ],
 )
 def test_classes_in_scripts_and_test_modules_are_found(tmp_path, arguments, ending):

@@ -170,6 +170,7 @@ def test_a_canceled_acquire_with_an_unknown_outcome_leaves_no_key(node, other):
     asyncio.run(run())
 
 
+@pytest.mark.thorough
 def test_observing_an_election_survives_an_outage(node, client, other):
     leaders = Election(client, "a").observe()
     node.intercept = lambda item: FakeNode.DROP if b"a/" in item[2] else None

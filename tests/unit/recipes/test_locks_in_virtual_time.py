@@ -230,7 +230,7 @@ async def test_blocking_and_timeouts(world, is_shared):
     assert await waiter
 
 
-@pytest.mark.parametrize("value", ["", "writer", "10.0.0.7:80"])
+@pytest.mark.parametrize("value", sampled(["", "writer", "10.0.0.7:80"], every=2))
 @simulated
 async def test_readers_wait_for_every_other_kind_of_holder(world, value):
     async with await world.client.lease(10) as lease:
@@ -316,7 +316,7 @@ async def test_only_waits_with_a_timeout_fail_when_they_start_during_an_outage(w
     assert leader.value == b"me" and is_leader and len(await party.members()) == 1
 
 
-@pytest.mark.parametrize("how", sampled(["release", "cancelled release", "cancelled wait", "timeout"], every=2))
+@pytest.mark.parametrize("how", sampled(["release", "cancelled release", "cancelled wait", "timeout"], every=4))
 @simulated
 async def test_a_key_given_up_during_an_outage_is_deleted_afterwards(world, how):
     holder, waiter = (AsyncLock(world.client, "a", ttl=600) for _ in range(2))
@@ -357,7 +357,7 @@ async def test_members_rejoin_after_every_loss_unless_they_have_left(world):
         await break_lock(world.client, stays)
 
 
-@pytest.mark.parametrize("error", [PermissionDenied, QuotaExceeded])
+@pytest.mark.parametrize("error", sampled([PermissionDenied, QuotaExceeded], every=2))
 @simulated
 async def test_members_rejoin_after_a_rejection_unless_they_have_left(world, error):
     async def reject(*_, **__):
@@ -378,7 +378,7 @@ async def test_members_rejoin_after_a_rejection_unless_they_have_left(world, err
     assert await stays.members() == [(stays.key, b"stays")] and not stays.lost
 
 
-@pytest.mark.parametrize("delay", [0, 0.002, 0.005, 0.01, 0.02, 1])
+@pytest.mark.parametrize("delay", sampled([0, 0.002, 0.005, 0.01, 0.02, 1], every=3))
 @simulated
 async def test_a_manual_rejoin_can_race_with_the_automatic_one(world, delay):
     lost = asyncio.Event()

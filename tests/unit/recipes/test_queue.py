@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.client.batches import count_commands
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.eventually import eventually
@@ -105,7 +106,7 @@ def test_delays_run_on_the_clock_of_the_cluster(client, advance):
         assert drain(queue) == due
 
 
-@pytest.mark.parametrize("delayed", [1, 100])
+@pytest.mark.parametrize("delayed", sampled([1, 100], every=2))
 def test_waiting_workers_see_every_way_in_which_an_item_becomes_available(node, client, other, advance, delayed):
     queue, producer = filled(client, ""), filled(other, "g")
     held = producer.take()

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from tests.unit.recipes.journal import Journal
@@ -251,7 +252,7 @@ def test_a_replica_never_writes_to_a_recreated_object(client):
             assert new.call.read() == []
 
 
-@pytest.mark.parametrize("item_bytes", [10, 2000, 20_000])
+@pytest.mark.parametrize("item_bytes", sampled([10, 2000, 20_000], [2000]))
 def test_a_full_store_is_trimmed(item_bytes):
     store = Store(level=3)
     with FakeNode(store) as node, zraft.Client([node.endpoint]) as client:
@@ -279,6 +280,7 @@ def test_a_forked_child_has_its_own_replica(client):
         assert journal.call.add("parent") == 3
 
 
+@pytest.mark.thorough
 def test_a_full_store_is_trimmed_although_the_log_continues(monkeypatch):
     store, upload = Store(level=3), checkpoints.Checkpointer._upload
 

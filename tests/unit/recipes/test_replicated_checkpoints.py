@@ -60,9 +60,8 @@ def assert_trimmed(client, items):
         assert late.call.read() == items
 
 
-@pytest.mark.parametrize(
-    ("size", "count", "replicas"), sampled([(999_000, 3, 1), (100_000, 20, 3), (400, 120, 1)], every=2)
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize(("size", "count", "replicas"), [(999_000, 3, 1), (100_000, 20, 3), (400, 120, 1)])
 def test_a_backlog_is_trimmed_each_time_the_store_is_full(store, client, size, count, replicas):
     rng, items = Random(1), []
     with ExitStack() as stack:
@@ -81,6 +80,7 @@ def test_a_backlog_is_trimmed_each_time_the_store_is_full(store, client, size, c
             eventually(lambda: not client.range("j/reserve/", keys_only=True))
 
 
+@pytest.mark.thorough
 def test_an_interrupted_exchange_loses_neither_space_nor_data(store, client, monkeypatch):
     create = Reserve._create
 
@@ -102,7 +102,7 @@ def test_an_interrupted_exchange_loses_neither_space_nor_data(store, client, mon
             assert_trimmed(client, items[:end])
 
 
-@pytest.mark.parametrize("size", [500_000, 3_000_000])
+@pytest.mark.parametrize("size", sampled([500_000, 3_000_000], every=2))
 @pytest.mark.parametrize("shrinks", [True, False])
 def test_a_state_that_cannot_fit_is_reported_and_recovers(store, client, size, shrinks):
     with Replicated(client, "j", Inflating) as journal:
@@ -138,6 +138,7 @@ def test_a_state_that_shrinks_releases_its_space(client):
     assert sum(len(each.value) for each in client.range("j/")) < 150_000
 
 
+@pytest.mark.thorough
 def test_slow_writers_back_off_until_one_finishes(store, monkeypatch):
     publish, attempts = Checkpointer._publish, []
 

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.recipes.replicated_scene import (
     FULL,
     about,
@@ -263,7 +264,7 @@ async def test_each_entry_reserves_its_size_and_a_margin(node):
 
 @pytest.mark.parametrize(
     ("size", "count", "chunk_bytes", "replicas"),
-    [(40_000, 6, 32768, 1), (40_000, 6, 32768, 3), (700_000, 1, 32768, 1), (9_000, 12, 20_000, 1)],
+    sampled([(40_000, 6, 32768, 1), (40_000, 6, 32768, 3), (700_000, 1, 32768, 1), (9_000, 12, 20_000, 1)], every=3),
 )
 @in_virtual_time
 async def test_a_full_store_is_trimmed_with_the_space_that_its_commands_reserved(
@@ -289,7 +290,7 @@ async def test_a_full_store_is_trimmed_with_the_space_that_its_commands_reserved
         assert await loaded(node) == items
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", sampled(range(10), every=3))
 @in_virtual_time
 async def test_an_exchange_turns_obsolete_keys_into_as_many_chunks_as_they_pay_for(node, seed):
     rng, machine = Random(seed), node.store.machine

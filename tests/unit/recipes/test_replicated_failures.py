@@ -7,6 +7,7 @@ import logging
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.recipes.journal import Journal
 from tests.unit.recipes.replicated_scene import (
     before_writes_to,
@@ -73,7 +74,7 @@ async def failure_of(call):
         return type(error)
 
 
-@pytest.mark.parametrize("item", ERRORS)
+@pytest.mark.parametrize("item", sampled(ERRORS, every=3))
 @in_virtual_time
 async def test_an_error_that_repeats_everywhere_is_the_result_and_has_no_effect(node, caplog, item):
     async with opened(node, EVERYWHERE) as caller, opened(node, EVERYWHERE) as other:
@@ -133,7 +134,7 @@ async def test_a_local_failure_is_not_recorded_and_its_replica_continues_from_a_
 
 
 @pytest.mark.parametrize("sign", ["checksum", "later entry"])
-@pytest.mark.parametrize("recover", [False, True])
+@pytest.mark.parametrize("recover", sampled([False, True], [True]))
 @in_virtual_time
 async def test_an_acknowledged_command_is_never_skipped(node, sign, recover):
     healthy = await opened(node, NOWHERE).start()
@@ -171,7 +172,10 @@ async def test_a_replica_does_not_skip_what_it_has_applied_before(node):
 
 @pytest.mark.parametrize(
     ("item", "needs"),
-    [("overflow", None), ("recursion", None), ("memory", "recover"), ("file", "recover"), ("import", "a fix")],
+    sampled(
+        [("overflow", None), ("recursion", None), ("memory", "recover"), ("file", "recover"), ("import", "a fix")],
+        every=2,
+    ),
 )
 @in_virtual_time
 async def test_without_its_caller_only_an_error_that_arguments_cause_is_recorded(node, item, needs):

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.recipes.journal import Journal
 from tests.unit.recipes.replicated_scene import (
     Inflating,
@@ -429,7 +430,7 @@ async def test_a_replica_that_detects_a_divergence_at_its_start_fails_alone(node
         assert (recovered.stale.read(), await entries(node)) == ([], [])
 
 
-@pytest.mark.parametrize("size", [0, 1, 5, 6, 7, 40])
+@pytest.mark.parametrize("size", sampled([0, 1, 5, 6, 7, 40], every=2))
 @in_virtual_time
 async def test_a_checkpoint_is_loaded_in_bounded_reads_and_verified(node, size):
     with pytest.MonkeyPatch.context() as patch:

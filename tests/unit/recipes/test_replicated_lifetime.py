@@ -278,7 +278,7 @@ def live(seed, steps, monkeypatch):
     return lifetime.counts
 
 
-@pytest.mark.parametrize("seed", sampled(range(30), [0, 1]))
+@pytest.mark.parametrize("seed", sampled(range(30), [0]))
 def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch):
     counts = live(seed, 60, monkeypatch)
     assert counts["call"] and counts["mistake"]

@@ -51,7 +51,7 @@ async def load(node, dump, name=b"j", replace=False):
 # ---- plain copies of the keys --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("count", "checkpoint_every"), [(1, 1000), (3, 1000), (4, 2), (5, 2)])
+@pytest.mark.parametrize(("count", "checkpoint_every"), sampled([(1, 1000), (3, 1000), (4, 2), (5, 2)], every=3))
 @pytest.mark.parametrize("order", ["at once", "ascending", "descending"])
 @pytest.mark.parametrize("has_checksum", [True, False])
 @in_virtual_time
@@ -190,7 +190,7 @@ async def test_a_load_replaces_nothing_unless_told_to(node):
     assert node.store.machine.revision == revision
 
 
-@pytest.mark.parametrize("transactions", sampled(range(1, 14), every=6))
+@pytest.mark.parametrize("transactions", sampled(range(1, 14), [7]))
 @in_virtual_time
 async def test_an_interrupted_load_cannot_be_opened_and_can_be_repeated(node, transactions):
     async def fail():

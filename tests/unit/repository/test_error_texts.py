@@ -104,7 +104,7 @@ def violations(source):
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_only_the_classifier_matches_the_text_of_errors():
     sources = {path.relative_to(PACKAGE).as_posix(): path for path in PACKAGE.rglob("*.py")}
     checked = sorted(sources.keys() - {CLASSIFIER})

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.sampling import sampled
+from tests.sampling import examples, sampled
 from tests.unit.statemachine.batch_driver import Pair, send
 from tests.unit.statemachine.driver import Driver
 from zraft.protocol.codec import (
@@ -107,7 +107,7 @@ nearly_commands = st.lists(st.integers(3, 5) | st.sampled_from([3.0, 4.0, True])
 
 @pytest.mark.thorough
 @given(st.lists(st.lists(nearly_commands | anything, max_size=3), max_size=4))
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 def test_arbitrary_batch_is_rejected_or_has_one_result_per_command(batches):
     driver = Driver()
     session = driver.open()
@@ -129,7 +129,7 @@ BOUNDARIES = [1, 127, 128, 255, 256, 65_535, 65_536, 2**32 - 1, 2**32]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("boundary", BOUNDARIES)
-@pytest.mark.parametrize("count", sampled([1, 2, 3, MAX_BATCH_COMMANDS], every=3))
+@pytest.mark.parametrize("count", sampled([1, 2, 3, MAX_BATCH_COMMANDS], [3]))
 def test_encode_revisions_matches_encode_result(boundary, count):
     for first in {
         *range(max(1, boundary - 300), boundary + 301, 37),

@@ -49,7 +49,7 @@ def run(seed, pair):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", sampled(range(30), range(12)))
+@pytest.mark.parametrize("seed", sampled(range(30), range(3)))
 def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
     # Small limits, so that result caches are often full or have room for only part of a batch.
     monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 16)
@@ -62,7 +62,7 @@ def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", sampled(range(8), every=2))
+@pytest.mark.parametrize("seed", sampled(range(8), every=4))
 def test_set_fast_path_matches_the_general_path(seed, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 40)
     pair = Pair()

@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import Driver, User, chunks_of, restored
 from tests.wording import facts
 from zraft.protocol.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
@@ -202,7 +203,7 @@ def test_previous_values_count_toward_the_response_size(monkeypatch):
     assert len(user.query(Query.CHANGES, begin, b"", None, True, True)[1]) == 10, "without values"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), every=3))
 def test_skipping_blocks_of_other_keys_misses_no_change(monkeypatch, seed):
     monkeypatch.setattr(history, "MAX_SCANNED_CHANGES", 150)
     rng, user = random.Random(seed), User(level=3)

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import Driver, chunks_of, drain
 from zraft.errors import ImpossibleState
 from zraft.protocol import codec
@@ -118,7 +119,7 @@ CHANGES = {
 @pytest.mark.slow
 @pytest.mark.parametrize("breaks", BREAKS)
 @pytest.mark.parametrize("name", CHANGES)
-@pytest.mark.parametrize("keys", [0, 60], ids=["few keys", "many keys"])
+@pytest.mark.parametrize("keys", sampled([0, 60], [0]), ids=["few keys", "many keys"])
 def test_state_and_index_move_together__exception_leaves_both_unchanged(driver, breaks, name, keys):
     session = driver.open()
     driver.set(session, 1, b"k", b"v")

@@ -7,6 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from tests.sampling import examples
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.unit.statemachine.naive_model import Model
 from tests.unit.statemachine.random_commands import Draw
@@ -134,4 +135,4 @@ class ModelComparison(RuleBasedStateMachine):
 
 
 TestModelComparison = ModelComparison.TestCase
-TestModelComparison.settings = settings(max_examples=60, stateful_step_count=30)
+TestModelComparison.settings = settings(max_examples=examples(60), stateful_step_count=30)

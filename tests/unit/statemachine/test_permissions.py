@@ -9,6 +9,7 @@ from random import Random
 import msgpack
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
@@ -120,7 +121,7 @@ def test_a_range_is_permitted_exactly_if_all_its_keys_are():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_the_reference_model_and_restored_snapshots_agree(seed):
     rng, driver, reference = Random(seed), Driver(3), Reference()
     reference.level = 3

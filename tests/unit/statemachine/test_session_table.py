@@ -8,6 +8,7 @@ from struct import pack
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.protocol.codec import MAX_CHUNK_ROWS
 from zraft.statemachine import sessions
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS, Sessions
@@ -77,7 +78,7 @@ class Model:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
-@pytest.mark.parametrize("max_bytes", [0, 800, 1000, 1600, 2401])
+@pytest.mark.parametrize("max_bytes", sampled([0, 800, 1000, 1600, 2401], every=2))
 def test_the_table_and_its_snapshots_agree_with_a_reference_model(monkeypatch, level, max_bytes):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", MAX_SESSIONS)
     monkeypatch.setattr(sessions, "MAX_EXPIRED_SESSIONS", MAX_EXPIRED)

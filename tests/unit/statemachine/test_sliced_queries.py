@@ -54,7 +54,7 @@ def batch(user, commands):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", sampled([2, 3], every=2))
-@pytest.mark.parametrize("step", [1, 3])
+@pytest.mark.parametrize("step", sampled([1, 3], [3]))
 def test_writes_and_compaction_between_steps_do_not_change_the_result(level, step):
     rng, user, suspensions = Random(level * 10 + step), User(level), 0
     machine = user.machine

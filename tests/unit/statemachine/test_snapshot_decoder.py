@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.sampling import examples
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.wording import facts
 from zraft.errors import ZraftError
@@ -140,7 +141,7 @@ def test_truncated_chunk_or_trailing_data_is_rejected(driver):
 
 
 @given(st.data())
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_a_changed_byte_is_rejected_or_changes_nothing(data):
     driver = Driver()
     session = driver.open()
@@ -182,7 +183,7 @@ shaped = st.tuples(st.integers(0, 5), st.lists(columns, max_size=7)).map(
 
 @pytest.mark.thorough
 @given(st.lists(st.binary(max_size=40) | shaped, max_size=3))
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_arbitrary_bytes_raise_a_one_line_snapshot_error(garbage):
     decoder = StateDecoder()
     decoder.feed(encode_chunk(*GOOD_HEAD))

@@ -7,6 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from tests.sampling import examples
 from tests.unit.statemachine.driver import Driver, chunks_of
 from tests.unit.statemachine.random_commands import Draw
 from zraft.protocol.codec import Op, encode_command, pack_batch
@@ -178,4 +179,4 @@ class Snapshots(RuleBasedStateMachine):
 
 
 TestSnapshots = Snapshots.TestCase
-TestSnapshots.settings = settings(max_examples=60, stateful_step_count=50)
+TestSnapshots.settings = settings(max_examples=examples(60), stateful_step_count=50)

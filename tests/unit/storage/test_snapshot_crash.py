@@ -67,7 +67,7 @@ def test_crash_at_every_disk_operation(moments, mode):
         check_survivor(moment.image.after_crash(mode), moment.newest)
 
 
-@pytest.mark.parametrize("mode", ["lost", "kept", "torn-1"])
+@pytest.mark.parametrize("mode", sampled(["lost", "kept", "torn-1"], ["torn-1"]))
 def test_crash_at_every_disk_operation_of_recovery(moments, mode):
     for moment in moments:
         disk = moment.image.after_crash("torn-3")

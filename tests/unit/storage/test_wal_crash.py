@@ -33,13 +33,14 @@ def check_survivor(disk, contents, cluster_ids):
     return found
 
 
-@pytest.mark.parametrize("mode", sampled(CRASH_MODES, CRASH_MODES[:5]))
+@pytest.mark.parametrize("mode", sampled(CRASH_MODES, ["lost", "torn-0"]))
 def test_crash_at_every_disk_operation(moments, mode):
     for moment in moments:
         check_survivor(moment.image.after_crash(mode), moment.contents, moment.cluster_ids)
 
 
-@pytest.mark.parametrize("mode", sampled(["lost", "kept", "torn-1", "torn-2"], ["torn-1"]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("mode", ["lost", "kept", "torn-1", "torn-2"])
 def test_crash_at_every_disk_operation_of_the_recovery_from_a_crash(moments, mode):
     for moment in moments:
         disk = moment.image.after_crash("torn-3")
@@ -50,6 +51,7 @@ def test_crash_at_every_disk_operation_of_the_recovery_from_a_crash(moments, mod
             check_survivor(image.after_crash(mode), moment.contents, moment.cluster_ids)
 
 
+@pytest.mark.thorough
 def test_both_outcomes_of_a_crash_in_an_append_occur(moments):
     """The tests above would prove nothing if the disk model never lost data, or never kept any."""
     outcomes = set()

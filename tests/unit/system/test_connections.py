@@ -67,6 +67,7 @@ def test_sockets_of_other_libraries_stay_blocking(ends):
     assert os.get_blocking(client.fileno()) and os.get_blocking(other.fileno())
 
 
+@pytest.mark.thorough
 def test_a_large_unacknowledged_transfer_gets_more_time(ends):
     """The network may be dropping only large packets."""
     client, other, connections = ends
@@ -96,6 +97,7 @@ def test_clients_share_one_scan_and_one_inspection(ends, monkeypatch):
     assert 0 < opened.call_count < 2 * len(os.listdir("/proc/self/fd"))
 
 
+@pytest.mark.thorough
 def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
     assert not ends[2].are_black_holed()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.sampling import examples, sampled
 from tests.unit.chaos.checker.history_maker import execute, make_history
 from zraft.chaos.checker import search
 from zraft.chaos.checker.history import RecordedOperation
@@ -157,7 +158,7 @@ def small_histories(draw):
 
 @pytest.mark.thorough
 @given(small_histories())
-@settings(max_examples=600)
+@settings(max_examples=examples(600))
 def test_verdict_matches_brute_force(history):
     report = check(history, frozen_clock, 1.0)
     assert (report.verdict is YES) == brute_force(history)
@@ -165,7 +166,7 @@ def test_verdict_matches_brute_force(history):
 
 
 @given(st.integers(0, 10**9), st.integers(2, 5), st.sampled_from([0, 1, 3]), st.data())
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 def test_verdict_on_a_corrupted_history_matches_brute_force(seed, clients, values, data):
     history = make_history(seed, clients=clients, operations=9, values=values, unknown=0.15)
     assert verdict(*history) is YES
@@ -223,7 +224,9 @@ def explains(order, value):
     return True
 
 
-@pytest.mark.parametrize(("width", "batch_steps"), [(1, 512), (3, 512), (1000, 512), (1, 1), (32, 1), (1000, 7)])
+@pytest.mark.parametrize(
+    ("width", "batch_steps"), sampled([(1, 512), (3, 512), (1000, 512), (1, 1), (32, 1), (1000, 7)], every=3)
+)
 def test_batch_sizes_do_not_affect_the_verdict(width, batch_steps, monkeypatch):
     monkeypatch.setattr(search, "_WIDTH", width)
     monkeypatch.setattr(search, "_BATCH_STEPS", batch_steps)

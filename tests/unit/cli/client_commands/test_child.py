@@ -47,13 +47,15 @@ def finish(process):
     return process.communicate(timeout=30)[0], process.returncode
 
 
-@pytest.mark.parametrize("name", sampled(["INT", "TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"], every=3))
+@pytest.mark.parametrize("name", sampled(["INT", "TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"], ["TERM"]))
 def test_a_signal_is_forwarded(name):
     script = f"ulimit -c 0; trap 'exit 9' {name}; kill -{name} $PPID; for _ in $(seq 200); do sleep 0.1; done"
     assert finish(start(script, f"signal.signal(signal.SIG{name}, signal.SIG_DFL)")) == ("", 9)
 
 
-@pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 143), (signal.SIGALRM, 142), (signal.SIGKILL, -9)])
+@pytest.mark.parametrize(
+    ("number", "status"), sampled([(signal.SIGTERM, 143), (signal.SIGALRM, 142), (signal.SIGKILL, -9)], every=3)
+)
 def test_the_children_of_a_script_end_with_the_job(number, status):
     process = start(SLEEPER)
     assert process.stdout.readline() == "ready\n"
@@ -77,6 +79,7 @@ def test_ignored_signals_stay_ignored():
     assert finish(start("kill -HUP $$ $PPID; sleep 0.3; exit 7", setup)) == ("", 7)
 
 
+@pytest.mark.thorough
 def test_background_processes_end_with_the_command():
     assert finish(start("sleep 60 & exit 7")) == ("", 7)
 

@@ -8,6 +8,7 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.sampling import examples
 from tests.wording import facts, mentions
 from zraft.errors import ConfigError
 from zraft.node.config import ACTORS, Addresses, Config, load_config
@@ -396,7 +397,7 @@ _FIELDS = (
 
 
 @pytest.mark.thorough
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(key=st.sampled_from(_FIELDS.split()), value=_VALUES)
 def test_any_value_is_accepted_or_gets_a_one_line_error(tmp_path_factory, key, value):
     path = tmp_path_factory.getbasetemp() / "any.yaml"
@@ -410,7 +411,7 @@ def test_any_value_is_accepted_or_gets_a_one_line_error(tmp_path_factory, key, v
         assert isinstance(config, Config)
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(data=st.binary(max_size=60) | st.text("{}[]:,-&*!?|> \n\tabn1'\"#%@", max_size=60).map(str.encode))
 def test_any_bytes_are_refused_in_one_line(tmp_path_factory, data):
     path = tmp_path_factory.getbasetemp() / "any-bytes.yaml"
