@@ -216,6 +216,7 @@ def test_members_have_changed_since_the_configurations_were_written(configs, scr
     assert result.stdout.endswith("zraft-cluster: stopping n1, n4\nzraft-cluster: ended\n")
 
 
+@pytest.mark.thorough
 def test_closing_the_output_stops_the_nodes(tmp_path):
     run("--init", str(tmp_path), "--port", str(PortReservation().take()))
     command = [sys.executable, "-m", "zraft.cli.cluster", "--configs", str(tmp_path / "n1.yaml")]

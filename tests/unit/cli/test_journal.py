@@ -41,7 +41,7 @@ def test_an_error_before_logging_is_configured(tmp_path, monkeypatch, program, a
     assert line.startswith(f"<3>zraft-{program}: ") and reason in line
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_the_gateway_starts_at_info_and_warns_at_warning(tmp_path):
     certificate = tmp_path / "server.pem"
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(certificate)

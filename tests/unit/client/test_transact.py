@@ -81,6 +81,7 @@ def test_a_read_only_transaction_sends_no_write(node, client):
     assert {item[1] for item in node.items} <= {RequestKind.READ, RequestKind.READ_IN_TERM}
 
 
+@pytest.mark.thorough
 def test_persistent_conflicts_raise_unavailable_at_the_deadline(client):
     calls = []
 

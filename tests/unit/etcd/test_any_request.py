@@ -39,7 +39,7 @@ def fill(message, rng, depth=0):
                 setattr(message, field.name, value)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_any_request_is_answered_or_refused():
     rng = random.Random(1)
 

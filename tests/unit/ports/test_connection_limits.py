@@ -71,6 +71,7 @@ def test_the_busiest_address_is_trimmed_while_the_actor_is_stalled(scene, accept
     assert not is_closed(other)
 
 
+@pytest.mark.thorough
 def test_the_accept_queue_is_short_only_while_connections_are_evicted(scene, monkeypatch, accept_queues):
     monkeypatch.setattr(guard, "FULL_SECONDS", 0.1)
     fill(scene)

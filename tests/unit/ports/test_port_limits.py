@@ -135,6 +135,7 @@ def test_the_file_limit_is_raised_as_far_as_the_system_accepts(monkeypatch, hard
     assert limits[-1] == (expected, hard)
 
 
+@pytest.mark.thorough
 def test_a_low_open_file_limit_is_reported_at_startup(tmp_path):
     address = {"client": "tcp://127.0.0.1:7101", "peer": "tcp://127.0.0.1:7201"}
     (tmp_path / "n1.yaml").write_text(json.dumps({"node": "n1", "data_dir": "data", "cluster": {"n1": address}}))

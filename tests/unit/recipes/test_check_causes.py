@@ -130,7 +130,7 @@ def test_logging_libraries_and_queries_may_read_the_clock_and_sets_may_be_stored
     assert check(HoldsV2, [RECORD, (Holds.seconds_left,), "upgrade", RECORD], previous=Holds) is None
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_read_of_the_clock_is_located_although_it_changes_no_result():
     with pytest.raises(AssertionError, match=rf"^call 1, .*time\.time\(\) at {place(Holds.hold, 'time()')}"):
         check(Holds, [(Holds.hold, "12A", 100.0)])

@@ -74,10 +74,10 @@ def test_deterministic_calls_pass_even_if_they_raise():
         pytest.param([("give", "day")], r"reads the clock with time.time\(\)", marks=pytest.mark.thorough),
         pytest.param([("give", "year")], r"reads the clock with datetime.now\(\)", marks=pytest.mark.thorough),
         pytest.param([("give", "time zone")], r"differs \(0 != 13\) between processes", marks=pytest.mark.thorough),
-        ([("store", "random")], "random values"),
+        pytest.param([("store", "random")], "random values", marks=pytest.mark.thorough),
         pytest.param([("give", "rare")], "random values", marks=pytest.mark.thorough),
         pytest.param([("give", "global")], r"\(0 != 1\) .* global variables", marks=pytest.mark.thorough),
-        ([("share",), ("add", 1)], "^call 2, .* after a restore"),
+        pytest.param([("share",), ("add", 1)], "^call 2, .* after a restore", marks=pytest.mark.thorough),
         ([("add", 2), ("add", 1), ("smallest",)], "^call 3, .* the query changed the state"),
         pytest.param(
             [("store", "object"), ("pop",)], "^call 1, .* Sample.items cannot be replicated", marks=pytest.mark.thorough

@@ -243,7 +243,7 @@ async def test_readers_wait_for_every_other_kind_of_holder(world, value):
 # ---- losses and outages ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", sampled(KINDS, every=3))
 @pytest.mark.parametrize("cause", ["deleted", "revoked", "overwritten"])
 @simulated
 async def test_a_holder_learns_of_a_loss_long_before_its_next_renewal(world, kind, cause):
@@ -288,6 +288,7 @@ async def test_a_waiter_whose_key_is_deleted_lines_up_again(world):
     assert calls == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", sampled(KINDS, every=3))
 @simulated
 async def test_a_waiter_takes_over_after_a_long_outage(world, kind):
@@ -342,6 +343,7 @@ async def test_leaving_a_party_ends_a_join_that_waits_for_the_cluster(world):
     assert await party.members() == [] and await world.client.leases() == []
 
 
+@pytest.mark.thorough
 @simulated
 async def test_members_rejoin_after_every_loss_unless_they_have_left(world):
     stays, leaves = (AsyncParty(world.client, "a", ttl=2) for _ in range(2))

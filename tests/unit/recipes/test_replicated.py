@@ -58,6 +58,7 @@ def test_each_thread_gets_its_own_result(client):
     assert [items[length - 1] for length in lengths] == sorted(items) == list(range(200))
 
 
+@pytest.mark.thorough
 def test_short_lived_replicas_trim_the_log(client):
     for n in range(20):
         with Replicated(client, "j", Journal, checkpoint_every=3) as journal:

@@ -129,17 +129,17 @@ def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
     assert set(expected) == set(SAMPLES)
 
 
-def test_the_essential_cluster_tests_run_in_parallel(run):
+def test_the_essential_cluster_tests_run_in_parallel_with_the_unit_tests(run):
     run()
-    assert run.selected()[-1] == {"essential"}
-    assert "-n" in run.pytest[-1]
+    assert run.selected() == [{"unit", "slow", "property", "essential"}]
+    assert "-n" in run.pytest[0]
 
 
 def test_each_directory_is_collected_in_the_phase_that_selects_its_tests(run):
-    run()
+    run("--all", isolation=[1])
     directories = {path.parent.name for path in BIN.parent.glob("tests/[a-z]*/__init__.py")}
-    other, cluster = ({name for name in directories if f"--ignore=tests/{name}" not in words} for words in run.pytest)
-    assert (other, cluster) == (directories - set(CLUSTER_DIRECTORIES), set(CLUSTER_DIRECTORIES))
+    other, *clusters = ({name for name in directories if f"--ignore=tests/{name}" not in words} for words in run.pytest)
+    assert (other, clusters) == (directories - set(CLUSTER_DIRECTORIES), [set(CLUSTER_DIRECTORIES)] * 2)
 
 
 def test_a_fresh_clone_compiles_its_tests_in_one_process_first(run, monkeypatch, tmp_path):
@@ -182,10 +182,10 @@ def test_the_linters_are_pinned():
         (["-k", "config", "-x"], [UNIT | {"installing"}, CLUSTER, {"exclusive"}]),
         (["-m", "slow"], [{"slow"}, set(), set()]),
         (["tests/unit/raft", "-x"], [UNIT | {"installing"}]),
-        (["tests/cluster/test_crash.py::test_x"], [CLUSTER | {"exclusive"}]),
+        (["tests/cluster/test_crash.py::test_x"], [UNIT | CLUSTER | {"exclusive", "installing"}]),
         (
             ["--long", "tests/cluster"],
-            [CLUSTER | {"long cluster"}, {"exclusive"}, {"installing", "installing cluster"}],
+            [CLUSTER, {"exclusive", "long cluster"}, {"installing", "installing cluster"}],
         ),
         (["tests"], [UNIT | {"installing"}, CLUSTER, {"exclusive"}]),
     ],

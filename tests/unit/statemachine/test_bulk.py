@@ -69,7 +69,7 @@ def test_level_2_keeps_its_value_limit():
 @pytest.mark.parametrize(
     ("keys", "value"), sampled([(KEYS, b"v"), (KEYS[:7], LARGEST)], every=2), ids=["many", "large"]
 )
-@pytest.mark.parametrize("cause", ["delete", "revoke", "expiry"])
+@pytest.mark.parametrize("cause", sampled(["delete", "revoke", "expiry"], every=3))
 def test_a_bulk_delete_is_one_revision_that_a_watch_delivers_whole(cause, keys, value):
     user = filled(keys, value)
     before = user.machine.revision

@@ -191,7 +191,7 @@ def test_state_hash_after_level_2_rejections_is_pinned(driver):
     assert driver.machine.state_hash == "2ef4296ef751dd1d"
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_state_and_snapshot_after_random_level_2_commands_are_pinned(driver):
     driver.skip(level=2)
     session = driver.open()

@@ -65,6 +65,7 @@ def test_both_outcomes_of_a_crash_in_an_append_occur(moments):
     assert any(mode.startswith("torn") and position in (1, 2) for mode, position in outcomes)
 
 
+@pytest.mark.thorough
 def test_log_reopens_after_a_kill_at_every_disk_operation():
 
     for disk, script in each_failure(Script, STEPS, Killed(), least=80):

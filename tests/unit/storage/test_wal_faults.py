@@ -85,7 +85,7 @@ def test_failed_sync_is_not_retried(disk, error):
     assert script.log.last_index == 0
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_retry_succeeds_after_a_full_disk_at_every_write():
     """Some bytes are written before ENOSPC. The call has no effect, and the same call succeeds later."""
     position = 0
