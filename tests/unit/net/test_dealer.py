@@ -13,6 +13,7 @@ from contextlib import suppress
 import pytest
 import zmq
 
+from tests.loopback import needs_ipv6
 from tests.unit.eventually import eventually
 from zraft.local.ports import PortReservation
 from zraft.net import dealer as module
@@ -137,14 +138,14 @@ def test_a_changed_address_is_followed(context):
     assert router.recv_multipart()[1] == b"2"
 
 
-def test_an_ip_address_needs_no_thread(context, monkeypatch):
+@pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("[::1]", marks=needs_ipv6)])
+def test_an_ip_address_needs_no_thread(context, monkeypatch, host):
     started = []
     monkeypatch.setattr(native, "start_new_thread", lambda *call: started.append(call))
-    for host in ("127.0.0.1", "[::1]"):
-        router, port = listen(context, host)
-        dealer = Dealer(context, f"tcp://{host}:{port}", 10)
-        eventually(lambda dealer=dealer: dealer.send(b"x"))
-        assert router.recv_multipart()[1] == b"x"
+    router, port = listen(context, host)
+    dealer = Dealer(context, f"tcp://{host}:{port}", 10)
+    eventually(lambda: dealer.send(b"x"))
+    assert router.recv_multipart()[1] == b"x"
     assert started == []
     Dealer(context, f"tcp://n1.test:{port}", 10)
     assert len(started) == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -122,11 +123,12 @@ def process_of(report: Mapping[str, Any]) -> NodeOnThisMachine:
 
 def is_this_machine(endpoint: str) -> bool:
     """Return whether an endpoint is local, by trying to bind a socket to its host."""
-    with socket.socket() as probe:
-        try:
-            probe.bind((urlsplit(endpoint).hostname or "", 0))
-        except OSError:
-            return False
+    host = urlsplit(endpoint).hostname or ""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError:
+        return False
     return True
 
 
@@ -151,6 +153,17 @@ def _command_of(pid: int) -> tuple[list[str], Path]:
             return [os.fsdecode(argument) for argument in command], Path(os.readlink(process / "cwd"))
         except OSError:
             return [], Path()
-    # Without /proc, fall back to ps. It loses argument boundaries and the working directory, so assume ours.
+    # Without /proc, fall back to ps, although it loses argument boundaries.
     shown = subprocess.run(["ps", "-ww", "-o", "command=", "-p", str(pid)], capture_output=True, text=True, check=False)
-    return shown.stdout.split(), Path()
+    return shown.stdout.split(), _directory_from_lsof(pid)
+
+
+def _directory_from_lsof(pid: int) -> Path:
+    """Return a process's working directory, or ours if lsof cannot tell."""
+    lsof = shutil.which("lsof") or "/usr/sbin/lsof"  # its place on macOS, which is not on the PATH of a cron job
+    with suppress(OSError):
+        shown = subprocess.run([lsof, "-a", "-d", "cwd", "-p", str(pid), "-F", "n"], capture_output=True, check=False)
+        for field in shown.stdout.splitlines():
+            if field.startswith(b"n/"):
+                return Path(os.fsdecode(field[1:]))
+    return Path()

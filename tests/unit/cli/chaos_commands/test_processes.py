@@ -3,6 +3,7 @@
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.loopback import needs_ipv6
 from tests.sampling import sampled
 from tests.unit.cli.programs import run_chaos as run
 from tests.wording import facts, mentions
@@ -207,8 +209,20 @@ def test_a_remote_node_is_not_signaled(client, sleepers):
     assert process.poll() is None
 
 
-def test_ps_is_used_without_proc(client, sleepers, monkeypatch):
-    process = sleepers.start("zraft.cli.node", str(sleepers.directory / "n2.yaml"))
+@needs_ipv6
+def test_an_ipv6_address_can_be_local():
+    assert chaos_processes.is_this_machine("tcp://[::1]:7102")
+    assert not chaos_processes.is_this_machine("tcp://[2001:db8::7]:7102")
+
+
+@pytest.mark.parametrize("has_lsof", [True, False])
+def test_a_node_is_found_without_proc(client, sleepers, monkeypatch, has_lsof):
+    """Only lsof knows the directory that a relative path starts from."""
+    if not has_lsof:
+        monkeypatch.setattr(shutil, "which", {"lsof": "/missing/lsof"}.get)
+    elif not shutil.which("lsof"):
+        pytest.skip("requires lsof")
+    process = sleepers.start("zraft.cli.node", "n2.yaml" if has_lsof else str(sleepers.directory / "n2.yaml"))
     report_as_n2(client, process)
     monkeypatch.setattr(chaos_processes, "PROC", Path("/there is no such folder"))
     assert run("kill-node", "n2").exit_code == 0
