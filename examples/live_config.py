@@ -5,10 +5,18 @@ zraft-cli set config/greeting "Good morning"
 """
 
 import sys
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 
 import zraft
 from zraft.recipes import Mirror
+
+
+class Server(ThreadingTCPServer):
+    """Unlike http.server's, this server does not look up its own host name, which can take half a minute on macOS."""
+
+    allow_reuse_address = True
+    daemon_threads = True
 
 
 def main() -> None:
@@ -20,7 +28,7 @@ def main() -> None:
                 self.end_headers()
                 self.wfile.write(config.get("config/greeting", b"Hello") + b"\n")  # from memory: no request to zraft
 
-        ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+        Server(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 
 
 if __name__ == "__main__":

@@ -5,13 +5,26 @@ import gc
 import inspect
 import os
 import signal
+import sys
 from collections import Counter
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+
+LACKS_MODULE = "the tests need the module {}: run bin/test, or first pip install -e '.[test]'"
+
+try:
+    import pytest_timeout  # noqa: F401 (setup.cfg has its settings)
+    import zmq  # noqa: F401 (missing if zraft is not installed)
+    from hypothesis import HealthCheck, settings
+
+    from zraft.system.open_files import raise_limit
+except ModuleNotFoundError as error:
+    sys.exit(LACKS_MODULE.format(error.name))
 
 TESTS = Path(__file__).parent
+NO_PROXY_VARIABLES = ("no_proxy", "NO_PROXY")
+LOOPBACK_HOSTS = "localhost,127.0.0.1,::1"
 CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop", "web")
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -20,6 +33,12 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 # Otherwise, a test that runs a script in bin/ with another PATH could rebuild the .venv that the tests run in.
 os.environ.pop("ZRAFT_PYTHON", None)
+
+# A proxy cannot reach the tests' servers, but the tests that install packages may need it.
+if (direct := next(filter(None, map(os.environ.get, NO_PROXY_VARIABLES)), "")) != "*":
+    os.environ.update(dict.fromkeys(NO_PROXY_VARIABLES, f"{LOOPBACK_HOSTS},{direct}".rstrip(",")))
+
+raise_limit()  # macOS allows only 256 open files by default
 
 # Use the same examples in every run, and do not fail just because the machine is busy.
 settings.register_profile("zraft", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
@@ -37,6 +56,13 @@ def pytest_collection():
         gc.freeze()
         gc.set_threshold(10_000)
         gc.enable()
+
+
+def pytest_exception_interact(call):
+    """Stop at the first test file that imports a missing package, instead of printing a traceback for each."""
+    error = call.excinfo.value.__cause__ or call.excinfo.value
+    if call.when == "collect" and isinstance(error, ModuleNotFoundError) and error.name and "." not in error.name:
+        pytest.exit(LACKS_MODULE.format(error.name))
 
 
 @pytest.hookimpl(tryfirst=True)

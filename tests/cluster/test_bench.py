@@ -107,8 +107,8 @@ def test_a_terminated_run_cleans_up():
         folder = Path(run.stderr.readline().split(" in ")[1].strip())
         while "warm-up" not in run.stderr.readline():
             pass
-        children = subprocess.check_output(["ps", "-o", "pid=", "--ppid", str(run.pid)], text=True).split()
-        assert len(children) >= 4, "three nodes and a client (and ps itself)"
+        children = subprocess.check_output(["pgrep", "-P", str(run.pid)], text=True).split()
+        assert len(children) >= 4, "three nodes and a client"
         run.terminate()
         assert run.wait(20) == 130
         assert "interrupted" in run.stderr.read()

@@ -3,7 +3,8 @@
 import base64
 import re
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from http.server import SimpleHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 from threading import Thread
 
 import pytest
@@ -46,9 +47,10 @@ def console(cluster):
 @pytest.fixture
 def other_origin(tmp_path):
     """An unrelated site on another port of the same host."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+    with ThreadingTCPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+        server.daemon_threads = True  # the browser may keep a connection open
         Thread(target=server.serve_forever).start()
-        yield f"http://127.0.0.1:{server.server_port}"
+        yield f"http://127.0.0.1:{server.server_address[1]}"
         server.shutdown()
 
 
