@@ -82,6 +82,7 @@ def test_the_leader_is_partitioned_away(cluster):
     load.check(cluster)
 
 
+@pytest.mark.exclusive
 def test_link_delay_adds_to_write_latency(cluster):
     with Client(cluster.endpoints) as client:
         assert fastest_write_ms(client) < 60

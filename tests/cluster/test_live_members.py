@@ -99,6 +99,7 @@ def compact_all_logs(cluster):
     raise AssertionError("a log was never compacted")
 
 
+@pytest.mark.exclusive
 @pytest.mark.timeout(240)
 def test_every_node_is_replaced_under_load(make_cluster):
     """Replace the initial members one by one, then all three members at once.
@@ -264,6 +265,7 @@ def test_a_node_that_lost_its_disk_is_replaced_under_the_same_name(cluster):
 # --- leadership transfer
 
 
+@pytest.mark.exclusive
 def test_leadership_is_handed_over_under_load(cluster):
     """The longest time without an acknowledged write is under 100 ms (the median of 10 transfers).
 
