@@ -12,7 +12,7 @@ import pytest
 
 from tests.compatibility import warehouse
 from tests.compatibility.archives import extract
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter
 from tests.compatibility.warehouse_data import (
     ARCHIVES,
     FIRST_REVISION,
@@ -44,9 +44,8 @@ class Opened(NamedTuple):
     """What was read before any test wrote."""
 
     def cli(self, *arguments: object) -> str:
-        result = run_cli("-e", self.cluster.endpoints[0], "--credentials", self.cluster.credentials, *arguments)
-        assert result.exit_code == 0, result.output
-        return result.stdout
+        """Run zraft-cli in a process of its own, because --credentials changes the environment."""
+        return cli(CURRENT_CODE, "-e", self.cluster.endpoints[0], "--credentials", self.cluster.credentials, *arguments)
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)

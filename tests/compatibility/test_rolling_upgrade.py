@@ -207,16 +207,15 @@ def test_either_version_can_add_a_node_of_the_other(released_code: Path) -> None
 
     The results of rejected commands are replicated state, and must be identical on both versions.
     """
-    with Cluster(released_code, snapshot={"entries": 50, "keep": 1}) as cluster:
+    # The raw commands are sent only once, so the leader must not change on a busy machine.
+    with Cluster(released_code, snapshot={"entries": 50, "keep": 1}, election_timeout_ms=[1500, 3000]) as cluster:
         cluster.nodes["n2"].code = CURRENT_CODE
         cluster.start()
         with cluster.client(timeout=15.0) as client:
             for number in range(300):
                 client.set(f"k{number % 10}", str(number))
             for leader, joining, code in (("n1", "n4", CURRENT_CODE), ("n2", "n5", released_code)):
-                if cluster.wait_for_leader() != leader:
-                    client.transfer_leadership(leader)
-                    eventually(f"{leader} leads", lambda leader=leader: cluster.wait_for_leader() == leader)
+                cluster.lead(leader)
                 assert cluster.statuses()[leader]["compacted_index"] > 0
                 cluster.code = code
                 node = cluster.start_joining(joining)
