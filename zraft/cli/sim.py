@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import multiprocessing
+import os
+import signal
 import sys
 import time
+import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import partial
+from itertools import islice
+from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
+from typing import Any, NamedTuple
 
 import click
 
@@ -18,9 +26,19 @@ from zraft.sim.options import FAULTS
 from zraft.sim.profiles import PROFILES
 from zraft.sim.runner import SimPlan, SimResult, run, transcript_tail
 from zraft.sim.transcript import Trace
+from zraft.system.platforms import IS_UNIX
+
+if IS_UNIX:
+    import resource
+
+    from zraft.system.memory import MIB, usable_memory_bytes
 
 PROGRAM = "zraft-sim"
 SHOWN_LINES = 60
+# The limits of one seed, for each minute of faults. They are many times what the largest correct runs need.
+MAX_MEMORY_MIB = 1024
+MAX_CPU_SECONDS = 600.0
+CHECK_INTERVAL_SECONDS = 0.05  # of CPU time
 EFFECTS = (
     *FAULTS, "actor-deaths", "lost-frames", "doubled-frames", "reordered-frames", "cut-frames", "held-frames",
     "slow-frames", "torn-or-lost-writes", "snapshots-local", "snapshots-received", "joiners-wiped", "learners-added",
@@ -29,6 +47,21 @@ EFFECTS = (
     "damage-removed", "stores-replaced", "forwarded-calls",
 )  # fmt: skip
 """The counters in the summary: injected faults and their effects on frames, writes, members and recipes."""
+
+
+class Aborted(NamedTuple):
+    """A seed that ended without a result. `details` is the traceback, if there is one."""
+
+    plan: SimPlan
+    reason: str
+    details: str = ""
+
+    def line(self) -> str:
+        return f"seed {self.plan.seed}: ABORTED; {self.reason}"
+
+
+class LimitExceeded(BaseException):
+    """A seed used too much memory or CPU time. This is a BaseException, so that it is not handled as an actor crash."""
 
 
 @click.command(cls=Command, context_settings=SETTINGS)
@@ -79,7 +112,9 @@ def cli(
 ) -> None:
     """Run zraft's real actors in a deterministic simulation with virtual time and faulty networks, disks and clocks.
 
-    The same seed reproduces the same run. Exit status: 0 all invariants held; 1 violation; 2 usage error.
+    The same seed reproduces the same run. Exit status: 0 all invariants held; 1 violation, or a seed was aborted;
+    2 usage error. A seed is aborted if it crashes, or needs more than 1 GiB of memory or 10 minutes of CPU time per
+    virtual minute.
     """
     if scenario == "naive":
         _show_naive(seed or 0)
@@ -91,7 +126,7 @@ def cli(
     if seed is not None:
         _run_one(plan, lines, transcript)
     else:
-        _run_many([plan._replace(seed=number) for number in _parse_range(seeds or "")])
+        _run_many(plan, _parse_range(seeds or ""))
 
 
 def _parse_range(text: str) -> range:
@@ -109,10 +144,16 @@ def _show_naive(seed: int) -> None:
 
 def _run_one(plan: SimPlan, lines: int, transcript: bool) -> None:
     started = time.monotonic()
-    result = run(plan, time.monotonic)
-    if result.invariant or transcript:
+    trace = Trace(recording=transcript)
+    result = _run_within_limits(plan, trace)
+    if isinstance(result, SimResult) and result.invariant and not transcript:
         trace = Trace(recording=True)
-        run(plan, time.monotonic, trace)
+        _run_within_limits(plan, trace)
+    if isinstance(result, Aborted):
+        click.echo("\n".join([*trace.lines, result.line()]))
+        click.echo(result.details, err=True, nl=False)
+        raise Failure(f"{result.reason}\nreplay: {plan.command()}", ExitStatus.FAILED)
+    if trace.recording:
         click.echo("\n".join(transcript_tail(trace.lines, lines) if lines and result.invariant else trace.lines))
     click.echo(f"{time.monotonic() - started:.1f} s of wall time", err=True)
     click.echo(result.line())
@@ -120,41 +161,143 @@ def _run_one(plan: SimPlan, lines: int, transcript: bool) -> None:
         raise Failure(f"{result.what}\nreplay: {plan.command()}", ExitStatus.FAILED)
 
 
-def _run_many(plans: list[SimPlan]) -> None:
+def _run_many(plan: SimPlan, seeds: range) -> None:
     started = time.monotonic()
-    failed: list[SimResult] = []
     counts: Counter[str] = Counter()
-    virtual_us = 0
-    for done, result in enumerate(_results(plans), 1):
-        counts.update(result.counts)
-        virtual_us += result.virtual_us
-        if result.invariant:
-            failed.append(result)
-            click.echo(f"\r{result.line()}\n  {result.what.splitlines()[0]}\n  replay: {result.plan.command()}")
-        if sys.stderr.isatty() or done == len(plans):
-            bar = "#" * (30 * done // len(plans))
-            click.echo(f"\r[{bar:<30}] {done}/{len(plans)} seeds, {len(failed)} failed", err=True, nl=False)
+    failed = virtual_us = 0
+    with closing(_results(plan._replace(seed=seed) for seed in seeds)) as results:
+        for done, result in enumerate(results, 1):
+            if isinstance(result, Aborted):
+                problem = result.line()
+            else:
+                counts.update(result.counts)
+                virtual_us += result.virtual_us
+                problem = result.invariant and f"{result.line()}\n  {result.what.splitlines()[0]}"
+            if problem:
+                failed += 1
+                click.echo(f"\r{problem}\n  replay: {result.plan.command()}")
+            if sys.stderr.isatty() or done == len(seeds):
+                bar = "#" * (30 * done // len(seeds))
+                click.echo(f"\r[{bar:<30}] {done}/{len(seeds)} seeds, {failed} failed", err=True, nl=False)
     wall_seconds = time.monotonic() - started
     click.echo("", err=True)
     click.echo(f"{'took effect':<22}{'times':>12}")
-    for name in sorted(counts) if plans[0].histories or plans[0].replicated else EFFECTS:
+    for name in sorted(counts) if plan.histories or plan.replicated else EFFECTS:
         click.echo(f"{name:<22}{counts[name]:>12,}")
     click.echo(
         f"{wall_seconds:.0f} s of wall time, {virtual_us / 1_000_000 / wall_seconds:.1f} virtual seconds per second",
         err=True,
     )
-    click.echo(f"{len(plans)} seeds, {virtual_us / 3_600_000_000:.2f} virtual hours: {len(failed)} failed")
+    click.echo(f"{len(seeds)} seeds, {virtual_us / 3_600_000_000:.2f} virtual hours: {failed} failed")
     if failed:
-        raise Failure(f"{len(failed)} of {len(plans)} seeds failed", ExitStatus.FAILED)
+        raise Failure(f"{failed} of {len(seeds)} seeds failed", ExitStatus.FAILED)
 
 
-def _results(plans: list[SimPlan]) -> Iterator[SimResult]:
-    """Run the plans with one process per CPU, and yield the results in order."""
-    if len(plans) == 1:
-        yield run(plans[0], time.monotonic)
+# --- limits
+
+
+def _run_within_limits(plan: SimPlan, trace: Trace | None = None) -> SimResult | Aborted:
+    try:
+        with _limits(max(1.0, plan.faults_ms / 60_000)):
+            return run(plan, time.monotonic, trace)
+    except (LimitExceeded, Exception) as error:
+        traceback.clear_frames(error.__traceback__)  # after a MemoryError, formatting needs the memory that they hold
+        reason = str(error) if isinstance(error, LimitExceeded) else f"it raised {error!r}"
+        return Aborted(plan, reason, traceback.format_exc())
+
+
+@contextmanager
+def _limits(minutes: float) -> Iterator[None]:
+    """Raise LimitExceeded in the block when it has used too much. This polls, because macOS ignores RLIMIT_AS."""
+    if not IS_UNIX:
+        yield
         return
-    with multiprocessing.get_context("spawn").Pool() as pool:
-        yield from pool.imap(partial(run, clock=time.monotonic), plans)
+    max_mib, max_seconds = min(int(MAX_MEMORY_MIB * minutes), usable_memory_bytes() // MIB), MAX_CPU_SECONDS * minutes
+    start_mib, start_seconds = _peak_memory_mib(), time.process_time()
+
+    def check(*_: object) -> None:
+        if _peak_memory_mib() - start_mib > max_mib:
+            raise LimitExceeded(f"it used more than {max_mib} MiB of memory")
+        if time.process_time() - start_seconds > max_seconds:
+            raise LimitExceeded(f"it used more than {max_seconds:g} s of CPU time")
+
+    previous = signal.signal(signal.SIGVTALRM, check)
+    signal.setitimer(signal.ITIMER_VIRTUAL, CHECK_INTERVAL_SECONDS, CHECK_INTERVAL_SECONDS)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
+
+
+def _peak_memory_mib() -> int:
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // (MIB if sys.platform == "darwin" else 1024)
+
+
+# --- worker processes
+
+
+def _results(plans: Iterable[SimPlan]) -> Generator[SimResult | Aborted]:
+    """Run the plans on all CPUs, and yield the results in order.
+
+    Each plan gets its own process, so a dead worker costs only its seed. `multiprocessing.Pool` would wait forever.
+    """
+    context: Any = multiprocessing.get_context("fork" if IS_UNIX else "spawn")  # a fork saves the imports
+    waiting, next_number = enumerate(plans), 0
+    running: dict[Any, tuple[int, SimPlan, BaseProcess]] = {}  # by the pipe for its result
+    finished: dict[int, SimResult | Aborted] = {}
+    try:
+        while True:
+            for number, plan in islice(waiting, (os.cpu_count() or 1) - len(running)):
+                reader, writer = context.Pipe(duplex=False)
+                worker = context.Process(target=_work, args=(plan, reader, writer), daemon=True)
+                with writer, _interrupts_deferred():
+                    worker.start()
+                    running[reader] = number, plan, worker
+            if not running:
+                return
+            ready: list[Any] = wait(running)
+            for reader in ready:
+                number, plan, worker = running[reader]
+                finished[number] = _receive(plan, worker, reader)
+                del running[reader]
+            while next_number in finished:
+                yield finished.pop(next_number)
+                next_number += 1
+    finally:
+        for reader, (_, _, worker) in running.items():
+            worker.kill()
+            worker.join()
+            reader.close()
+
+
+@contextmanager
+def _interrupts_deferred() -> Iterator[None]:
+    """Keep Ctrl-C from arriving before a new worker ignores it, and before the parent has recorded that worker."""
+    previous = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT]) if IS_UNIX else None
+    try:
+        yield
+    finally:
+        if previous is not None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+
+
+def _work(plan: SimPlan, reader: Connection, writer: Connection) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole process group, and the parent handles it
+    reader.close()
+    result = _run_within_limits(plan)
+    with suppress(BrokenPipeError):  # the parent was killed
+        writer.send(result)
+
+
+def _receive(plan: SimPlan, worker: BaseProcess, reader: Connection) -> SimResult | Aborted:
+    result: SimResult | Aborted | None = None
+    with reader, suppress(EOFError, OSError):
+        result = reader.recv()
+    worker.join()
+    status = worker.exitcode or 0
+    ending = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+    return result or Aborted(plan, f"its worker process {ending}")
 
 
 main = partial(cli.main, prog_name=PROGRAM)

@@ -38,7 +38,7 @@ class SimNetwork:
         self._bulk_bytes_per_second = options.bulk_bytes_per_second
         self._keeps_order = options.large_bytes > 0  # fragments share one connection, so they arrive in order
         self._free_us: dict[tuple[str, str], int] = {}  # pair -> when the link has carried all the bulky frames so far
-        self._queued: list[list[tuple[str, bytes]]] = []  # frames on throttled links; each is emptied on arrival
+        self._queued: dict[int, tuple[str, bytes]] = {}  # number -> (receiver, frame) on a throttled link
         self._min_delay_us = options.delay_us[0]
         self._spread_us = options.delay_us[1] - options.delay_us[0]
         self._deliver_response = deliver_response
@@ -88,8 +88,8 @@ class SimNetwork:
         self._cut_from_leader.clear()
         self._bulk_bytes_per_second = 0
         self._latest |= dict.fromkeys(self._free_us, self._scheduler.now_us)
-        for queued in self._queued:
-            self._scheduler.at(self._scheduler.now_us, self._arrive_from_queue, queued)
+        for number in self._queued:
+            self._scheduler.at(self._scheduler.now_us, self._arrive_from_queue, number)
         for sender, receiver in list(self.cut):
             self.heal_link(sender, receiver)
 
@@ -143,7 +143,6 @@ class SimNetwork:
             self._free_us[pair] = begin_us + len(frame) * 1_000_000 // self._bulk_bytes_per_second
             arrival_us += self._free_us[pair] - scheduler.now_us
             self._counts["slow-frames"] += 1
-            self._queued.append([(pair[1], frame)])
         if bulky and (self._keeps_order or not peek_bodies(frame)):  # a frame without bodies is a fragment
             arrival_us = max(arrival_us, self._latest.get(pair, 0))
         if arrival_us < self._latest.get(pair, 0):
@@ -151,13 +150,15 @@ class SimNetwork:
         else:
             self._latest[pair] = arrival_us
         if bulky and self._bulk_bytes_per_second:
-            scheduler.at(arrival_us, self._arrive_from_queue, self._queued[-1])
+            number = self._counts["slow-frames"]
+            self._queued[number] = pair[1], frame
+            scheduler.at(arrival_us, self._arrive_from_queue, number)
         else:
             scheduler.at(arrival_us, self._arrive_at_peer, pair[1], frame)
 
-    def _arrive_from_queue(self, queued: list[tuple[str, bytes]]) -> None:
-        if queued:  # otherwise it arrived when the link was healed
-            self._arrive_at_peer(*queued.pop())
+    def _arrive_from_queue(self, number: int) -> None:
+        if number in self._queued:  # otherwise it arrived when the link was healed
+            self._arrive_at_peer(*self._queued.pop(number))
 
     def _arrive_at_peer(self, receiver: str, frame: bytes) -> None:
         self.deliver(receiver, "transport", "peers", frame)

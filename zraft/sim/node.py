@@ -70,11 +70,10 @@ class SimProcess:
         self.alive = True
         self.paused_until_us = 0
         self.broken_hosts: set[str] = set()
-        self._deferred_control: list[tuple[SimSlot, BusMessage]] = []  # for hosts that are busy or paused
         self._shared = shared
         self._observer = observer
         self._reads = ReadChecker(machine.name)
-        self._rng = shared.actor_rng
+        self._random = shared.actor_rng.random
         self._delay_us = shared.options.actor_delay_us
         self.slots: dict[str, SimSlot] = {}
         for spec in specs:
@@ -144,12 +143,19 @@ class SimProcess:
 
     def wake(self, slot: SimSlot) -> None:
         """Schedule an actor that has pending work to run after a random delay."""
-        self._run_at(slot, self.scheduler.now_us + 10 + int(self._rng.random() * self._delay_us))
-
-    def _run_at(self, slot: SimSlot, time_us: int) -> None:
+        scheduler = self.scheduler
+        time_us = scheduler.now_us + 10 + int(self._random() * self._delay_us)
         if time_us < slot.next_run_us:
             slot.next_run_us = time_us
-            self.scheduler.at(time_us, self._run, slot)
+            scheduler.at(time_us, self._run, slot)
+
+    def _run_at(self, slot: SimSlot, time_us: int) -> None:
+        """Schedule an actor to run at a future time, unless it runs earlier."""
+        if time_us < slot.next_run_us:
+            slot.next_run_us = time_us
+            if time_us != slot.timer_us:  # most batches leave the timer unchanged, and its event is still pending
+                slot.timer_us = time_us
+                self.scheduler.at(time_us, self._run, slot)
 
     def _run(self, slot: SimSlot) -> None:
         now_us = self.scheduler.now_us
@@ -163,7 +169,8 @@ class SimProcess:
             self._run_at(slot, max(slot.busy_until_us, slot.paused_until_us, self.paused_until_us))
             return
         self._shared.trace.step(now_us, slot.label, slot.waiting, slot.machine)
-        self._begin_work(slot)
+        if slot.disk is not None:
+            self._begin_work(slot)
         try:
             if slot.waiting:
                 self._read_mailbox(slot, actor, context)
@@ -180,7 +187,8 @@ class SimProcess:
                     actor.end_batch()
         except (Exception, ActorKilled) as error:  # as in bus.thread, only this actor crashes
             self._died(slot, error)
-        self._end_work(slot)
+        if slot.disk is not None:
+            self._end_work(slot)
         self._reschedule(slot)
         if slot.name in WATCHED:
             self._observer.after_run(self, actor)
@@ -207,33 +215,44 @@ class SimProcess:
         if slot.waiting or (slot.port is not None and slot.port.inbox):
             self.wake(slot)
         if actor.wakeup_ms is not None:
-            self._run_at(slot, max(self.scheduler.now_us + 1, self.machine.time_of_us(actor.wakeup_ms)))
+            time_us, now_us = self.machine.time_of_us(actor.wakeup_ms), self.scheduler.now_us
+            self._run_at(slot, time_us if time_us > now_us else now_us + 1)
 
     def _read_mailbox(self, slot: SimSlot, actor: Actor, context: SimContext) -> None:
-        queues = [queue for queue in slot.mailbox.values() if queue]
-        for _ in range(MAX_BATCH):
-            if not queues:
-                return
-            queue = queues[0] if len(queues) == 1 else self._rng.choice(queues)
-            envelope = queue.popleft()
-            if not queue:
-                queues.remove(queue)
+        queues = [*filter(None, slot.mailbox.values())]
+        handled = 0
+        while queues and handled < MAX_BATCH:
+            position = int(self._random() * len(queues)) if len(queues) > 1 else 0
+            envelope = queues[position].popleft()
+            if not queues[position]:
+                del queues[position]
+            handled += 1
             slot.waiting -= 1
             context.deliver(actor, envelope)
 
     # --- actor lifecycle
 
     def _on_control(self, slot: SimSlot, message: BusMessage) -> None:
-        if not self.alive:
-            return
-        resume_us = max(slot.busy_until_us, slot.paused_until_us, self.paused_until_us)
-        if resume_us > self.scheduler.now_us:
-            self._deferred_control.append((slot, message))
-            self.scheduler.at(resume_us, self._retry_control)
-            return
-        if slot.name in self.broken_hosts:
-            self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, slot, message)
-            return
+        slot.control.append(message)
+        self._read_control(slot)
+
+    def _read_control(self, slot: SimSlot) -> None:
+        """Handle the messages for an actor's host in order. A busy or paused host gets one retry for all of them."""
+        while self.alive and slot.control:
+            resume_us = max(slot.busy_until_us, slot.paused_until_us, self.paused_until_us)
+            if resume_us > self.scheduler.now_us:
+                if resume_us < slot.retry_control_us:
+                    slot.retry_control_us = resume_us
+                    self.scheduler.at(resume_us, self._retry_control, slot)
+                return
+            self._handle_control(slot, slot.control.popleft())
+
+    def _retry_control(self, slot: SimSlot) -> None:
+        if slot.retry_control_us == self.scheduler.now_us:  # otherwise an earlier retry has superseded this one
+            slot.retry_control_us = NEVER_US
+            self._read_control(slot)
+
+    def _handle_control(self, slot: SimSlot, message: BusMessage) -> None:
         if type(message) is StartActor:
             self._start_actor(slot, message)
         elif type(message) is Probe:
@@ -245,11 +264,6 @@ class SimProcess:
                 slot.actor.on_stop()
             slot.actor = slot.context = None
             self.notify_supervisor(slot, HostStopped(f"host of {slot.name}"))
-
-    def _retry_control(self) -> None:
-        deferred, self._deferred_control = self._deferred_control, []
-        for slot, message in deferred:
-            self._on_control(slot, message)
 
     def _start_actor(self, slot: SimSlot, message: StartActor) -> None:
         now_ms = self.machine.now_ms if slot.disk is None else partial(self._time_of_disk_owner_ms, slot)
@@ -305,6 +319,7 @@ class SimProcess:
         slot.paused_until_us = 0
         if slot.actor is not None:
             self._died(slot, ActorKilled())
+        self._read_control(slot)
 
     def is_paused(self) -> bool:
         """Return whether the process, or one of its actors, is paused."""
@@ -317,7 +332,7 @@ class SimProcess:
             if slot.name not in self.broken_hosts:
                 slot.paused_until_us = 0
             self.wake(slot)
-        self._retry_control()  # an outstanding probe would count as a stall
+            self._read_control(slot)  # an outstanding probe would count as a stall
 
     def stop(self, reason: str) -> None:
         """Ask for a clean stop, as a signal does."""

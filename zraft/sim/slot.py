@@ -10,16 +10,18 @@ from typing import Any
 from zraft.bus.actor import Actor, ActorSpec
 from zraft.bus.delivery import Envelope, Incarnation
 from zraft.flow import limits
-from zraft.messages import Read, ReadAt, ReadInTerm, StartActor
+from zraft.messages import BusMessage, Read, ReadAt, ReadInTerm, StartActor
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
+
+READS = frozenset((Read, ReadInTerm, ReadAt))
 
 
 class SimPort:
     """A simulated port. Incoming frames wait in `inbox`, and outgoing ones are passed to `carry`."""
 
     def __init__(self, carry: Callable[[Any, bytes], bool], limit: int) -> None:
-        self.inbox: deque[Any] = deque()
+        self.inbox: list[Any] = []
         self.surplus_parts = self.auth_failures = 0
         self.surplus_connections: set[bytes] = set()
         self.limit = limit
@@ -36,7 +38,9 @@ class SimPort:
         return 0
 
     def drain(self, limit: int) -> list[Any]:
-        return [self.inbox.popleft() for _ in range(min(limit, len(self.inbox)))]
+        frames = self.inbox[:limit]
+        del self.inbox[:limit]
+        return frames
 
     def set_peers(self, addresses: dict[str, str]) -> None:
         self.peers = addresses
@@ -67,8 +71,8 @@ class SimContext(Incarnation):
         self._slots = slots
 
     def _push(self, to: str, envelope: Envelope) -> None:
-        message = envelope.message
-        if type(message) is Read or type(message) is ReadInTerm or type(message) is ReadAt:
+        message: Any = envelope.message
+        if type(message) in READS:
             self._watch_reads(message)
         self._slot.send(to, envelope)
 
@@ -87,7 +91,7 @@ class SimSlot:
     ) -> None:
         self.machine = machine
         self.name, self.factory, ports = spec
-        self.label = f" {machine} {spec.name} "  # for the transcript
+        self.label = f" {machine} {spec.name} ".encode()  # for the transcript
         self._deliver = deliver
         self.ports = ports
         self.port_name = next(iter(ports), "")  # no actor has more than one
@@ -95,9 +99,12 @@ class SimSlot:
         self.disk = disk
         self.mailbox: defaultdict[str, deque[Envelope]] = defaultdict(deque)  # by sender
         self.waiting = 0  # messages in the mailbox
+        self.control: deque[BusMessage] = deque()  # messages for the host, which wait while it is busy or paused
+        self.retry_control_us = NEVER_US
         self.actor: Actor | None = None
         self.context: SimContext | None = None
         self.next_run_us = NEVER_US
+        self.timer_us = 0  # the time of the event that was last scheduled for a timer, or for the end of a pause
         self.began_us = 0  # when the actor's most recent disk operations began
         self.busy_until_us = 0
         self.paused_until_us = 0

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import struct
 from collections.abc import Callable
 from typing import Any
 
 from zraft.messages import AppendEntries
 from zraft.protocol.wire.peers import unpack_peer, unpack_peer_frame
+
+_pack_step = struct.Struct("<QI").pack  # formatting the numbers would cost more than hashing them
 
 
 class Trace:
@@ -27,9 +30,9 @@ class Trace:
         """Return the SHA-256 of all events so far, in hexadecimal digits."""
         return self._hash.hexdigest()
 
-    def step(self, now_us: int, label: str, waiting: int, machine: str) -> None:
+    def step(self, now_us: int, label: bytes, waiting: int, machine: str) -> None:
         """Record that the actor `label` runs with `waiting` messages in its mailbox."""
-        self._hash.update(f"{now_us}{label}{waiting}\n".encode())
+        self._hash.update(_pack_step(now_us, waiting) + label)
         self.where = machine
 
     def frame(self, now_us: int, sender: str, receiver: str, fate: str, frame: bytes) -> None:

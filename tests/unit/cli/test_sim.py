@@ -1,11 +1,19 @@
 """zraft-sim: summaries, exit statuses, and the transcript and replay command of a failing seed."""
 
+import multiprocessing
+import os
 import re
+import signal
+import subprocess
+import sys
+import time
 
 import pytest
 from click.testing import CliRunner, Result
 
+from zraft.cli import sim
 from zraft.cli.sim import cli
+from zraft.sim.cluster import SimCluster
 from zraft.system.commands import how_to_run
 
 pytestmark = pytest.mark.slow
@@ -81,3 +89,87 @@ def test_naive_shows_how_a_write_is_lost() -> None:
 )
 def test_invalid_options_are_rejected(arguments: tuple[str, ...]) -> None:
     assert invoke(*arguments).exit_code == 2
+
+
+# --- seeds that do not finish
+
+
+def run_away(cluster):
+    def multiply():
+        for _ in range(100):
+            cluster.scheduler.at(0, multiply)
+
+    multiply()
+    cluster.advance(1)
+
+
+def allocate(cluster):
+    blocks = []
+    while len(blocks) < 200:
+        blocks.append(b"x" * 1024 * 1024)
+    spin(cluster)
+
+
+def spin(cluster):
+    end = time.process_time() + 5
+    while time.process_time() < end:
+        sum(range(10_000))
+
+
+def break_seed_1(monkeypatch, bug):
+    """Make seed 1 call `bug`, and all other seeds succeed at once. Forked workers inherit this."""
+    monkeypatch.setattr(SimCluster, "finish", lambda cluster: cluster.shared.seed == 1 and bug(cluster))
+
+
+@pytest.mark.parametrize(
+    ("bug", "report"),
+    [
+        (run_away, "VIOLATION of 'the number of events is bounded'"),
+        (allocate, "ABORTED; it used more than 50 MiB of memory"),
+        (lambda cluster: 1 / 0, "ABORTED; it raised ZeroDivisionError"),
+        (lambda cluster: os.kill(os.getpid(), signal.SIGKILL), "ABORTED; its worker process was killed by signal 9"),
+        (lambda cluster: os._exit(3), "ABORTED; its worker process exited with status 3"),
+    ],
+    ids=["events", "memory", "exception", "SIGKILL", "exit"],
+)
+def test_a_seed_that_does_not_finish_is_reported_and_the_others_finish(monkeypatch, bug, report):
+    monkeypatch.setattr("zraft.sim.scheduler.MAX_EVENTS", 1_000)
+    monkeypatch.setattr(sim, "MAX_MEMORY_MIB", 50)
+    break_seed_1(monkeypatch, bug)
+    result = invoke("--seeds", "0:4", "--seconds", "0")
+    assert result.exit_code == 1
+    assert f"seed 1: {report}" in result.stdout and f"replay: {SIM} --seed 1 " in result.stdout
+    assert "4/4 seeds, 1 failed" in result.stderr
+    assert not multiprocessing.active_children()
+
+
+@pytest.mark.parametrize(
+    ("bug", "report", "place"),
+    [(spin, "it used more than 0.1 s of CPU time", "in spin"), (lambda cluster: 1 / 0, "it raised Zero", "1 / 0")],
+    ids=["endless loop", "exception"],
+)
+def test_a_single_seed_that_does_not_finish_shows_where_it_was(monkeypatch, bug, report, place):
+    monkeypatch.setattr(sim, "MAX_CPU_SECONDS", 0.1)
+    break_seed_1(monkeypatch, bug)
+    result = invoke("--seed", "1", "--seconds", "0")
+    assert result.exit_code == 1
+    assert result.stdout.startswith(f"seed 1: ABORTED; {report}")
+    assert place in result.stderr and f"replay: {SIM} --seed 1 " in result.stderr
+    assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+
+WAITING_WORKERS = """
+import os, time
+from zraft.cli import sim
+sim.run = lambda *arguments: (os.write(1, b"started\\n"), time.sleep(100))
+sim.main(["--seeds", "0:100"])
+"""
+
+
+def test_ctrl_c_stops_all_workers_with_one_line():
+    command = [sys.executable, "-c", WAITING_WORKERS]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True) as process:
+        assert process.stdout.readline() == b"started\n"
+        os.killpg(process.pid, signal.SIGINT)
+        _, errors = process.communicate(timeout=60)  # a surviving worker would keep the pipes open
+    assert (process.returncode, errors) == (130, b"zraft-sim: interrupted\n")
