@@ -3,10 +3,10 @@
 .venv/bin/python -m tests.simulation.detection [MUTANT...]
 """
 
-import multiprocessing
 import sys
 import time
 from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import yaml
@@ -22,24 +22,23 @@ def plan_for(name, seed):
     return SimPlan(seed, faults_ms=FAULTS_MS, mutant=name, profile=EXPECTED[name]["profile"])
 
 
-def violated_invariant(plan):
-    """Run a mutant, and return the invariant that it violates or ""."""
+def run_mutant(plan):
     result = run(plan, time.monotonic)
     # A mutant that no longer fits the code that it patches crashes its actor, which would pass for a detection.
     if any(error in result.what for error in ("AttributeError", "NameError", "TypeError")):
         raise RuntimeError(f"the mutant {plan.mutant} is out of date: {result.what}")
-    return result.invariant
+    return result
 
 
 def measure(name):
     """Return a line with the mutant's detection rate, and any other invariants that it violates."""
-    found = Counter(violated_invariant(plan_for(name, seed)) for seed in MEASURED_SEEDS)
+    found = Counter(run_mutant(plan_for(name, seed)).invariant for seed in MEASURED_SEEDS)
     detected = found.pop(EXPECTED[name]["invariant"], 0)
     others = "".join(f"; {count} '{invariant}'" for invariant, count in found.items() if invariant)
     return f"{name}: {detected} of {len(MEASURED_SEEDS)} seeds{others}"
 
 
 if __name__ == "__main__":
-    with multiprocessing.get_context("spawn").Pool() as pool:
-        for line in pool.imap(measure, sys.argv[1:] or EXPECTED):
+    with ProcessPoolExecutor() as pool:
+        for line in pool.map(measure, sys.argv[1:] or EXPECTED):
             print(line, flush=True)

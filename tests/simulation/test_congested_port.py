@@ -15,11 +15,20 @@ from zraft.sim.runner import SimPlan, run
 
 pytestmark = pytest.mark.slow
 
-MORE_SEEDS = [pytest.param(range(first, first + 9), marks=pytest.mark.thorough) for first in (3, 12, 21)]
+
+def plans_for(seeds):
+    return [SimPlan(seed, faults_ms=5_000) for seed in seeds]
 
 
-@pytest.mark.parametrize("seeds", [range(3), *MORE_SEEDS])
-def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
+@pytest.mark.parametrize(
+    "plans",
+    [
+        [SimPlan(0, faults_ms=2_000, profile="watches")],
+        pytest.param(plans_for(range(12)), marks=pytest.mark.thorough),
+        pytest.param(plans_for(range(12, 30)), marks=[pytest.mark.long, pytest.mark.timeout(900)]),
+    ],
+)
+def test_reads_that_run_again_violate_no_invariant(monkeypatch, plans):
     rng, kinds, resume = Random(1), set(), Frontend.resume
 
     def record(frontend, token):
@@ -30,7 +39,7 @@ def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
     for module in (actor, deferred):
         monkeypatch.setattr(module, "limits", SimpleNamespace(**vars(limits) | {"SMALL_BYTES": 0}))
     monkeypatch.setattr(UnsentLimit, "has_room", lambda *_: rng.random() < 0.3)
-    for seed in seeds:
-        result = run(SimPlan(seed, faults_ms=5_000), time.monotonic)
+    for plan in plans:
+        result = run(plan, time.monotonic)
         assert not result.invariant, result.what
     assert kinds >= {RequestKind.READ, RequestKind.WATCH}

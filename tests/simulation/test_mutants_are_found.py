@@ -1,11 +1,12 @@
 """The simulator detects each mutant with its profile, in a run that is clean without the mutant."""
 
+import math
 import time
 from functools import cache
 
 import pytest
 
-from tests.simulation.detection import EXPECTED, plan_for, violated_invariant
+from tests.simulation.detection import EXPECTED, FAULTS_MS, plan_for, run_mutant
 from zraft.sim.mutants import MUTANTS, mutated
 from zraft.sim.runner import SimPlan, run
 
@@ -25,10 +26,10 @@ def run_once(plan):
     return run(plan, time.monotonic)
 
 
-def detecting_plan(name):
-    """Return the first plan that violates the mutant's invariant, or None."""
-    plans = (plan_for(name, seed) for seed in SEEDS)
-    return next((plan for plan in plans if violated_invariant(plan) == EXPECTED[name]["invariant"]), None)
+def detecting_run(name):
+    """Return the result of the first run that violates the mutant's invariant, or None."""
+    results = (run_mutant(plan_for(name, seed)) for seed in SEEDS)
+    return next((result for result in results if result.invariant == EXPECTED[name]["invariant"]), None)
 
 
 def test_each_mutant_has_a_profile():
@@ -37,15 +38,19 @@ def test_each_mutant_has_a_profile():
 
 @pytest.mark.parametrize("name", USUAL)
 def test_mutant_is_found(name):
-    assert detecting_plan(name)
+    assert detecting_run(name)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", EXPECTED)
 def test_mutant_is_found_in_a_run_that_is_clean_without_it(name):
-    plan, scenario = detecting_plan(name), MUTANTS[name].scenario
-    assert plan, f"no seed violates '{EXPECTED[name]['invariant']}'; try: {plan_for(name, 0).command()}"
-    plan = plan._replace(mutant="", histories=scenario == "histories", replicated=scenario == "replicated")
+    found, scenario = detecting_run(name), MUTANTS[name].scenario
+    assert found, f"no seed violates '{EXPECTED[name]['invariant']}'; try: {plan_for(name, 0).command()}"
+    # Later faults cannot have caused the violation, but a scenario depends on the length of its run.
+    faults_ms = FAULTS_MS if scenario else min(1000 * math.ceil(found.virtual_us / 1_000_000), FAULTS_MS)
+    plan = found.plan._replace(
+        mutant="", faults_ms=faults_ms, histories=scenario == "histories", replicated=scenario == "replicated"
+    )
     result = run_once(plan)
     assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"
 

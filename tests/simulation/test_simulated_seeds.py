@@ -1,4 +1,4 @@
-"""Clusters in virtual time: each profile briefly, a hundred short runs with `--all`, and long runs with `--long`."""
+"""Clusters in virtual time: each profile briefly, fifty short runs with `--all`, and long runs with `--long`."""
 
 import time
 
@@ -13,7 +13,7 @@ from zraft.sim.runner import SimPlan, SimResult, run
 
 pytestmark = pytest.mark.slow
 
-SHORT_SEEDS = range(100)
+SHORT_SEEDS = range(50)
 SHORT_MS = 10_000
 BATCH = 5
 
@@ -25,13 +25,15 @@ def run_or_fail(plan: SimPlan) -> SimResult:
     return result
 
 
-@pytest.mark.parametrize("profile", sampled(PROFILES, every=2))
+@pytest.mark.parametrize("profile", sampled(PROFILES, every=4))
 def test_no_invariant_is_violated_with_a_profile(profile: str) -> None:
     assert run_or_fail(SimPlan(0, faults_ms=2_000, profile=profile)).acknowledged > 0
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("first", SHORT_SEEDS[::BATCH])
+@pytest.mark.parametrize(
+    "first", [*SHORT_SEEDS[::BATCH], *(pytest.param(first, marks=pytest.mark.long) for first in range(50, 100, BATCH))]
+)
 def test_no_invariant_is_violated(first: int) -> None:
     results = [run_or_fail(SimPlan(seed, faults_ms=SHORT_MS)) for seed in range(first, first + BATCH)]
     assert sum(result.acknowledged for result in results) > 0

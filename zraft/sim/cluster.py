@@ -122,11 +122,14 @@ class SimCluster:
     """One simulated cluster. Tests can override `classes` to substitute actor implementations."""
 
     classes = ActorClasses(applier=TinyStepApplier)
+    wait_us = SLICE_US
+    """How often `finish` checks whether its current phase is over."""
 
     def __init__(self, seed: int, options: Options, trace: Trace) -> None:
         self.shared = shared = Shared(seed, options, trace)
         self.options, self.trace, self.scheduler = options, trace, shared.scheduler
         self.counts, self.invariants = shared.counts, shared.invariants
+        self._poll_us = 0  # when the periodic checks are due
         self.clients: dict[str, SimClient] = {}
         self.operators: dict[str, SimOperator] = {}
         self.network = SimNetwork(shared, self._deliver_response, lambda: self.availability.unsettle())
@@ -267,6 +270,12 @@ class SimCluster:
     def advance(self, duration_us: int) -> None:
         """Advance virtual time by `duration_us`, which should not exceed `SLICE_US`."""
         self.scheduler.run_until(self.scheduler.now_us + duration_us)
+        if self.scheduler.now_us >= self._poll_us:
+            self.poll()
+
+    def poll(self) -> None:
+        """Run the periodic checks. `advance` does so once per `SLICE_US`, however small its steps are."""
+        self._poll_us = self.scheduler.now_us + SLICE_US
         self.availability.poll()
         self.coordination.poll()
 
@@ -277,7 +286,7 @@ class SimCluster:
         be canceled.
         """
         self.faults.end()
-        self.availability.poll()
+        self.poll()
         self.trace.event(self.scheduler.now_us, "all faults are healed")
         self.faults.forget_repaired()
         if self.faults.is_majority_lost():
@@ -315,7 +324,7 @@ class SimCluster:
         repaired_us = self.scheduler.now_us + self.options.calm_ms * 1000
         while self._has_damage():
             self._wait("all damage is repaired", repaired_us)
-            deadline_us += SLICE_US
+            deadline_us += self.wait_us
         while not self._is_converged():
             self._wait("all nodes converge", deadline_us)
         watches = [client.watch for client in self.clients.values() if client.watch is not None]
@@ -328,7 +337,7 @@ class SimCluster:
             raise Violation(
                 "liveness", f"expected within {self.options.calm_ms} ms of healing: {what}; {self.describe()}"
             )
-        self.advance(SLICE_US)
+        self.advance(self.wait_us)
 
     def _is_changing(self) -> bool:
         """Return whether a membership change is in progress or there is no leader."""

@@ -9,7 +9,6 @@ and unsynced directory entries may be lost too.
 from __future__ import annotations
 
 import errno
-import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -128,7 +127,8 @@ class SimDisk:
         """Do nothing: the only directory of a node exists from the start."""
 
     def list_directory(self, path: str) -> list[str]:
-        return [os.path.basename(name) for name in self._names if os.path.dirname(name) == path]
+        parts = (name.rpartition("/") for name in self._names)
+        return [name for directory, _, name in parts if directory == path]
 
     def sync_directory(self, path: str) -> None:
         began_us = self.now_us

@@ -92,7 +92,7 @@ class SimFaults(DamageFaults, SlowFaults):
         """Start all nodes, at slightly different times, and the schedule."""
         self._active = True
         for machine in self._network.machines.values():
-            self._scheduler.at(self._rng.randrange(300_000), self._start, machine)
+            self._scheduler.at(self._rng.randrange(self._shared.options.start_spread_us), self._start, machine)
         self._schedule_next(self._shared.options.first_fault_ms * 1000)
         if self._shared.options.finalizes_upgrade:
             self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from hashlib import blake2b
+from hashlib import sha256
 from typing import Any
 
 from zraft.messages import Entry, EntryKind
@@ -388,8 +388,9 @@ class Invariants:
 
     def on_snapshot_saved(self, name: str, index: int, contents: bytes) -> None:
         """Check that all snapshots at the same index are byte-identical, since they depend only on the log."""
-        other, first = self._snapshot_at.setdefault(index, (name, blake2b(contents).digest()))
-        if blake2b(contents).digest() != first:
+        digest = sha256(contents).digest()
+        other, first = self._snapshot_at.setdefault(index, (name, digest))
+        if digest != first:
             raise Violation("equal snapshots", f"{name}'s snapshot of {index} entries differs from that of {other}")
 
     def on_damage_found(self, name: str, reason: str) -> None:

@@ -160,6 +160,7 @@ class Options(NamedTuple):
     faults: tuple[str, ...] = ()
     fault_interval_ms: int = 1_000  # mean
     first_fault_ms: int = 0  # no fault is injected before this much time has passed
+    start_spread_us: int = 300_000  # the nodes first start at random times within this period
 
 
 def nodes_of(seed: int) -> int:

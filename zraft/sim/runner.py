@@ -206,14 +206,12 @@ def _quiet_log(trace: Trace, now_us: Callable[[], int]) -> Iterator[None]:
     package_log.setLevel(logging.INFO if trace.recording else logging.CRITICAL)
     was_enabled = gc.isenabled()
     gc.disable()
-    gc.freeze()  # limits `collect` to the objects that the run creates
     try:
         yield
     finally:
         if was_enabled:
+            gc.collect(0)  # all objects of the run are still in the youngest generation
             gc.enable()
-            gc.collect()
-        gc.unfreeze()
         package_log.handlers, package_log.propagate = handlers, propagate
         package_log.setLevel(level)
 

@@ -10,9 +10,10 @@ from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.chaos.statistics import is_write
 from zraft.client.core.core import ClientCore
 from zraft.sim.availability import raft_of
-from zraft.sim.cluster import SimCluster
+from zraft.sim.cluster import SLICE_US, SimCluster
 from zraft.sim.options import Options
 from zraft.sim.runner import judge, small_sizes
+from zraft.sim.scheduler import NEVER_US
 from zraft.sim.slot import SimContext
 from zraft.sim.transcript import Trace
 
@@ -24,6 +25,7 @@ PIECE_BYTES = 150
 OPTIONS = Options(
     spares=0, clients=2, think_ms=4, read_ratios=(0.3,), client_timeout_ms=(20_000, 20_000), faults=("kill-actor",),
     fault_interval_ms=NEVER_MS, segment_bytes=9_000, snapshot_entries=6, snapshot_keep=2, chunk_bytes=PIECE_BYTES,
+    start_spread_us=100,  # a client whose first request is lost waits for most of a second
 )  # fmt: skip
 
 
@@ -36,6 +38,7 @@ class ScriptedClient:
         self.answers = []
         self._cluster = cluster
         self._core = ClientCore(list(cluster.shared.endpoint_of.values()), Random(1))
+        self._wakeup_us = NEVER_US
         cluster.operators["asker"] = self
 
     def ask(self, *wanted, node=""):
@@ -43,24 +46,31 @@ class ScriptedClient:
         endpoint = self._cluster.shared.endpoint_of[node] if node else None
         for request in wanted:
             self._core.submit(request, self._now() + 60, lambda *answer: self.answers.append(answer), endpoint)
-        self._run(None)
+        self._run()
 
     def take(self, node, frame):
         """Handle a frame from a node."""
         self._core.on_frame(self._cluster.shared.endpoint_of[node], frame, self._now())
-        self._run(None)
+        self._run()
 
     def _now(self):
         return self._cluster.scheduler.now_us / 1_000_000
 
-    def _run(self, _argument):
+    def _run(self):
         now, node_at = self._now(), self._cluster.shared.node_at
         self._core.tick(now)
         for outgoing in self._core.frames_to_send(now):
             self._cluster.network.send_client("asker", node_at[outgoing.endpoint], outgoing.frame, is_response=False)
         wakeup = self._core.next_wakeup(now)
-        if wakeup is not None:
-            self._cluster.scheduler.at(int(max(wakeup, now + 0.001) * 1_000_000) + 1, self._run, None)
+        wakeup_us = NEVER_US if wakeup is None else int(max(wakeup, now + 0.001) * 1_000_000) + 1
+        if wakeup_us < self._wakeup_us:
+            self._wakeup_us = wakeup_us
+            self._cluster.scheduler.at(wakeup_us, self._wake)
+
+    def _wake(self):
+        if self._wakeup_us == self._cluster.scheduler.now_us:  # otherwise an earlier wakeup has superseded this one
+            self._wakeup_us = NEVER_US
+            self._run()
 
 
 class Scene:
@@ -68,6 +78,7 @@ class Scene:
 
     def __init__(self, seed, options=OPTIONS):
         self.cluster = SimCluster(seed, options, Trace())
+        self.cluster.wait_us = 10 * STEP_US  # the clients are so busy that every needless millisecond is expensive
         self.machines = self.cluster.machines
 
     def begin(self):
@@ -81,14 +92,17 @@ class Scene:
         return self.cluster.scheduler.now_us / 1000
 
     def run_until(self, condition, within_ms=5_000):
-        end_ms = self.now_ms + within_ms
+        """Advance until `condition` holds. It is checked within `STEP_US` of each event."""
+        scheduler, end_us = self.cluster.scheduler, self.cluster.scheduler.now_us + within_ms * 1000
+        self.cluster.poll()  # the availability checks must see the fault that the test has just injected
         while not condition():
-            assert self.now_ms <= end_ms, f"not within {within_ms} ms: {self.cluster.describe()}"
-            self.cluster.advance(STEP_US)
+            assert scheduler.now_us <= end_us, f"not within {within_ms} ms: {self.cluster.describe()}"
+            self.cluster.advance(min(min(scheduler.next_us, end_us) - scheduler.now_us + STEP_US, SLICE_US))
 
     def run_for(self, duration_ms):
-        end_ms = self.now_ms + duration_ms
-        self.run_until(lambda: self.now_ms >= end_ms, duration_ms + 1)
+        self.cluster.poll()
+        for left_us in range(int(duration_ms * 1000), 0, -SLICE_US):
+            self.cluster.advance(min(left_us, SLICE_US))
 
     @property
     def history(self):
@@ -96,12 +110,20 @@ class Scene:
 
     def acknowledged_ms(self):
         """Return the times at which writes were acknowledged."""
-        return sorted(1000 * each.ret for each in self.history if each.ret and each.outcome == "ok" and is_write(each))
+        return sorted(1000 * each.ret for each in self.history if is_acknowledged_write(each))
 
     def serve(self, writes):
         """Wait until this many more writes are acknowledged."""
-        target = len(self.acknowledged_ms()) + writes
-        self.run_until(lambda: len(self.acknowledged_ms()) >= target)
+        seen = {client: len(client.history) for client in self.cluster.clients.values()}
+
+        def is_served():
+            nonlocal writes
+            for client, first in seen.items():
+                writes -= sum(map(is_acknowledged_write, client.history[first:]))
+                seen[client] = len(client.history)
+            return writes <= 0
+
+        self.run_until(is_served)
 
     def finish(self):
         """Check that every client is served, all nodes become equal, and the history is linearizable."""
@@ -135,6 +157,10 @@ class Scene:
             if other != machine.name:
                 self.cluster.network.cut_link(machine.name, other, hold=False)
                 self.cluster.network.cut_link(other, machine.name, hold=False)
+
+
+def is_acknowledged_write(operation):
+    return operation.outcome == "ok" and is_write(operation)
 
 
 def process_of(machine):

@@ -100,7 +100,7 @@ def test_kill_between_the_parts_of_a_message(role, places, monkeypatch):
 def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
     """The kill happens during startup, before there is a leader, a cluster ID or a full set of actors."""
     for kill_points in places:
-        scene = Scene(f"{name} {kill_points}")
+        scene = Scene(f"{name} {kill_points}", OPTIONS._replace(start_spread_us=300_000))
         machine = scene.machines["n1"]
         machine.kill_at_start[name] = kill_points
         scene.begin()

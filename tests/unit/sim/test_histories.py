@@ -78,7 +78,9 @@ def test_three_nodes_that_are_restored_at_different_times_form_one_cluster(scene
     assert "was dropped" not in caplog.text
 
 
-@pytest.mark.parametrize("first", [ALL, ("n2", "n3")], ids=["all seats bound", "a vacant seat"])
+@pytest.mark.parametrize(
+    "first", [pytest.param(ALL, marks=pytest.mark.thorough), ("n2", "n3")], ids=["all seats bound", "a vacant seat"]
+)
 def test_restores_do_not_mix__a_survivor_stays_out_until_it_is_restored(scene, caplog, first):
     scene.restore_on(*first)
     old_token, old_id = scene.write(), scene.settled_ids()[2]
@@ -223,7 +225,7 @@ def test_a_member_that_was_never_restored_is_replaced_like_a_dead_one(scene):
     assert scene.write() == token + 1
 
 
-@pytest.mark.parametrize("error_years", [-57, -1, 500])
+@pytest.mark.parametrize("error_years", sampled([-57, -1, 500], [-57]))
 def test_with_a_wrong_clock_revisions_still_differ_and_exceed_those_of_the_backup(scene, caplog, error_years):
     scene.restore_on(*ALL)
     in_backup = scene.write()

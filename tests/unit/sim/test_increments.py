@@ -12,9 +12,9 @@ pytestmark = pytest.mark.slow
 
 
 def run_history():
-    cluster = SimCluster(1, Options(bootstrap_level=4, spares=0, fault_interval_ms=10**9), Trace())
+    cluster = SimCluster(1, Options(bootstrap_level=4, spares=0, fault_interval_ms=10**9, start_spread_us=100), Trace())
     cluster.begin()
-    cluster.advance(4_000_000)
+    cluster.advance(2_000_000)
     for client in cluster.clients.values():
         client.stop()
     cluster.advance(200_000)

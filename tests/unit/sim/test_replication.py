@@ -5,13 +5,14 @@ from collections import Counter
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.sim.runner import SimPlan, SimResult, run
 
 pytestmark = pytest.mark.slow
 
 
-def run_or_fail(seed: int, profile: str = "") -> SimResult:
-    result = run(SimPlan(seed, faults_ms=5_000, replicated=True, profile=profile), time.monotonic)
+def run_or_fail(seed: int, profile: str = "", faults_ms: int = 5_000) -> SimResult:
+    result = run(SimPlan(seed, faults_ms=faults_ms, replicated=True, profile=profile), time.monotonic)
     assert not result.invariant, f"{result.what}\nreplay: {result.plan.command()}"
     return result
 
@@ -29,10 +30,10 @@ def test_no_invariant_is_violated(seeds: range) -> None:
         assert counts[f"replica-{event}"], event
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_no_invariant_is_violated_on_one_node(seed: int) -> None:
+@pytest.mark.parametrize(("seed", "faults_ms"), sampled([(0, 2_000), (1, 5_000)], [(0, 2_000)]))
+def test_no_invariant_is_violated_on_one_node(seed: int, faults_ms: int) -> None:
     """A single node leaves most of the time to the replicas."""
-    assert run_or_fail(seed, "recipes").counts["replica-commands"]
+    assert run_or_fail(seed, "recipes", faults_ms).counts["replica-commands"]
 
 
 @pytest.mark.thorough

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.profiles import PROFILES
@@ -11,11 +12,15 @@ from zraft.sim.transcript import Trace
 
 
 @pytest.mark.slow
-def test_all_replicas_decide_as_the_model_does_while_access_lists_differ():
+@pytest.mark.parametrize("min_seeds", sampled([1, 3], [1]))
+def test_all_replicas_decide_as_the_model_does_while_access_lists_differ(min_seeds):
     counts = Counter()
     for seed in (1, 2, 3):
         cluster = SimCluster(seed, PROFILES["tenants"]._replace(faults_ms=4_000), Trace())
         with recipes_in_virtual_time():
             cluster.run()
         counts += cluster.counts
-    assert min(counts[name] for name in ("quotas-set", "quota-rejections", "permission-denials")) > 0
+        missing = [name for name in ("quotas-set", "quota-rejections", "permission-denials") if not counts[name]]
+        if seed >= min_seeds and not missing:
+            break
+    assert not missing

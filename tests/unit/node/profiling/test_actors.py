@@ -41,15 +41,15 @@ def times(recorder):
     return {name: Histogram.from_json(report[name]) for name in STAGES}
 
 
-def load(seed):
+def load(seed, options=OPTIONS):
     """Return a cluster with eight concurrent writes, and its leader."""
-    scene = Scene(seed, OPTIONS._replace(clients=4, client_window=2)).begin()
+    scene = Scene(seed, options._replace(clients=4, client_window=2)).begin()
     return scene, scene.pick("leader")
 
 
 @pytest.mark.slow
 def test_stages_add_up_to_the_total_time(recorders):
-    scene, leader = load(0)
+    scene, leader = load(0, OPTIONS._replace(snapshot_entries=100, segment_bytes=64 * 1024))
     scene.serve(500)
     scene.finish()
     found = times(recorders[leader.name])
