@@ -39,6 +39,7 @@ def measure(*arguments):
     return found
 
 
+@pytest.mark.exclusive
 def test_profile_starts_a_cluster_and_plots_the_results(tmp_path):
     plot = tmp_path / "put.html"
     found = measure("profile", *SHORT, "-n", "32", "--plot", str(plot))
@@ -53,6 +54,7 @@ def test_profile_starts_a_cluster_and_plots_the_results(tmp_path):
     assert plot.read_text().count("polyline") == 3
 
 
+@pytest.mark.exclusive
 def test_benchmarks_an_existing_cluster(cluster):
     endpoints = [word for endpoint in cluster.endpoints for word in ("-e", endpoint)]
     found = measure(*endpoints, "mixed", *SHORT, "--clients", "2", "--rate", "200")
@@ -88,6 +90,7 @@ def test_prints_a_table_by_default(cluster):
     assert any(line.startswith("client 1") for line in lines) is cpu.can_measure()
 
 
+@pytest.mark.exclusive
 def test_throughput_has_no_major_regression(cluster):
     endpoints = [word for endpoint in cluster.endpoints for word in ("-e", endpoint)]
     best = {"put": 0.0, "get": 0.0}

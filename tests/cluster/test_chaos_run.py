@@ -76,6 +76,7 @@ def test_a_run_with_every_kind_of_fault():
     check_all_holds(chaos("run", "--duration", "30", "--seed", "5", "--faults", "all", "-o", "json"), KINDS)
 
 
+@pytest.mark.exclusive
 def test_lost_fsyncs_are_detected(tmp_path):
     """Nodes acknowledge before they sync, and are all killed at once, so the last acknowledged writes are lost."""
     seed = seed_that_begins_with("nodes", "kill", "all", 4)

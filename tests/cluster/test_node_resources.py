@@ -69,7 +69,6 @@ def peak_memory(node):
     return int(line.split()[1]) * 1024
 
 
-@pytest.mark.essential
 def test_a_node_works_without_a_free_descriptor(tmp_path):
     with limited_node(tmp_path, "-n 256", has_auth=True, chaos=True) as node:
         limits = resource.prlimit(node.pid, resource.RLIMIT_NOFILE)
@@ -108,7 +107,6 @@ def test_a_running_node_opens_no_inproc_socket(tmp_path):
         assert count_mailbox_descriptors() == before
 
 
-@pytest.mark.essential
 def test_encrypted_clients_do_not_share_an_io_thread_with_the_peers(tmp_path):
     def io_threads():
         """Return how often each has been woken."""
@@ -151,6 +149,7 @@ async def mirror(client, revision):
         return copy["large/value"]
 
 
+@pytest.mark.exclusive
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("read", [watch, get, mirror])
 @pytest.mark.parametrize(

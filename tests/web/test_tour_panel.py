@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from zraft.local.cluster import eventually
@@ -22,6 +23,7 @@ def open_tour(page, console):
     return page.locator("#tour")
 
 
+@pytest.mark.timeout(300)  # each of the six steps has its own limit
 def test_every_step_by_keyboard(page, console, cluster):
     panel = open_tour(page, console)
     for action, result in RESULTS.items():
