@@ -5,6 +5,7 @@ import os
 import re
 import resource
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -21,12 +22,9 @@ from tests.mutation.scope import scope_by_file
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_MEMORY_BYTES = 1536 * 1024 * 1024  # a mutated size can be huge
-TEST_SECONDS = 20
-RUN_SECONDS = 120  # for a mutant that hangs outside a test
+BASELINE_CPU_SECONDS = 300
 PYTEST = ["-m", "pytest", "-x", "-q", "--tb=no", "-p", "pytest_timeout", "-p", "no:cacheprovider"]
 PYTEST += ["-m", "not thorough and not long"]
-# Unlike pytest-timeout, faulthandler also ends a huge power or shift, which holds the GIL.
-PYTEST += ["-o", f"faulthandler_timeout={TEST_SECONDS}", "-o", "faulthandler_exit_on_timeout=true"]
 
 
 def read_results(path: Path) -> dict[str, dict[str, str]]:
@@ -34,26 +32,39 @@ def read_results(path: Path) -> dict[str, dict[str, str]]:
     return {result["name"]: result for result in map(json.loads, lines)}
 
 
-def run_tests(copy: Path, tests: tuple[str, ...]) -> tuple[str, str]:
-    """Return "survived", "timeout" or "killed", and the test that failed."""
-    try:
-        run = subprocess.run(
-            [sys.executable, *PYTEST, *(f"tests/unit/{name}" for name in tests)],
-            cwd=copy,
-            env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": ""},
-            capture_output=True,
-            text=True,
-            timeout=RUN_SECONDS,
-            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)),
-        )
-    except subprocess.TimeoutExpired:
-        return "timeout", ""
+def run_tests(copy: Path, tests: tuple[str, ...], cpu_seconds: int) -> tuple[str, str]:
+    """Return "survived", "timeout" or "killed", and the test that failed.
+
+    An endless loop is detected by its CPU time, so that a busy machine does not raise the score.
+    """
+
+    def set_limits() -> None:
+        resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
+        resource.setrlimit(resource.RLIMIT_CPU, (cpu_seconds, cpu_seconds))
+
+    run = subprocess.run(
+        [sys.executable, *PYTEST, *(f"tests/unit/{name}" for name in tests)],
+        cwd=copy,
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": ""},
+        capture_output=True,
+        text=True,
+        preexec_fn=set_limits,
+    )
     if run.returncode == 0:
         return "survived", ""
-    if "Timeout (" in run.stderr:
-        return "timeout", "".join(re.findall(r" in (test_\w+)", run.stderr)[:1])
+    if -run.returncode in (signal.SIGKILL, signal.SIGXCPU):
+        return "timeout", ""
     failed = re.search(r"^(?:FAILED|ERROR) (.*)", run.stdout, re.MULTILINE)
     return "killed", failed[1] if failed else run.stderr.strip()[-200:]
+
+
+def measure_cpu_limit(copy: Path, tests: tuple[str, ...]) -> int:
+    """Run the tests without a mutant, and return the CPU seconds that they may take with one."""
+    before = os.times().children_user
+    outcome, test = run_tests(copy, tests, BASELINE_CPU_SECONDS)
+    if outcome != "survived":
+        raise click.ClickException(f"the tests fail without a mutant: {test or ' '.join(tests)}")
+    return 10 + int(2 * (os.times().children_user - before))
 
 
 def replace(path: Path, source: str) -> None:
@@ -62,11 +73,11 @@ def replace(path: Path, source: str) -> None:
     Path(cache_from_source(str(path))).unlink(missing_ok=True)
 
 
-def try_mutant(copy: Path, mutant: Mutant, tests: tuple[str, ...]) -> dict[str, str]:
+def try_mutant(copy: Path, mutant: Mutant, tests: tuple[str, ...], cpu_seconds: int) -> dict[str, str]:
     path = copy / mutant.path
     source = path.read_text("utf-8")
     replace(path, mutant.apply(source))
-    outcome, test = run_tests(copy, tests)
+    outcome, test = run_tests(copy, tests, cpu_seconds)
     replace(path, source)
     place = f"{mutant.path}:{mutant.node.lineno}"
     return {"name": mutant.name, "place": place, "change": mutant.change, "outcome": outcome, "test": test}
@@ -95,13 +106,12 @@ def main(results: Path, seed: int, count: int, files: str, exclude: tuple[Path, 
             candidates = sorted(mutants.keys() - excluded)
             sample = Random(seed).sample(candidates, min(count, len(candidates)))
         click.echo(f"{len(sample)} of {len(mutants)} mutants")
-        done, passing = read_results(results), set()
+        done, cpu_limits = read_results(results), {}
         for mutant in (mutants[name] for name in sorted(sample) if name not in done):
             tests = tests_of[mutant.path]
-            if tests not in passing and (failure := run_tests(copy, tests))[0] != "survived":
-                raise click.ClickException(f"the tests of {mutant.path} fail without a mutant: {' '.join(failure)}")
-            passing.add(tests)
-            done[mutant.name] = result = try_mutant(copy, mutant, tests)
+            if tests not in cpu_limits:
+                cpu_limits[tests] = measure_cpu_limit(copy, tests)
+            done[mutant.name] = result = try_mutant(copy, mutant, tests, cpu_limits[tests])
             with results.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(result) + "\n")
             click.echo("{outcome:8} {place}: {change}".format(**result))
