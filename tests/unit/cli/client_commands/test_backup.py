@@ -178,6 +178,12 @@ def test_backup_prefers_the_most_current_loaded_follower(client, nodes, tmp_path
     assert [port for port, _ in nodes.snapshot_requests] == ["7103", "7101"]
 
 
+@pytest.mark.parametrize("fault", [{"last_applied": None}, {"loading": True}, {"disk_full": True}, {"leader": ""}])
+def test_backup_prefers_the_leader_to_an_impaired_follower(client, nodes, tmp_path, fault):
+    client.reports[:] = [report("n1", 1, role="leader"), report("n2", 2, **fault)]
+    assert (run("backup", str(tmp_path / "b")).exit_code, nodes.source) == (0, N1)
+
+
 def test_a_stale_backup_needs_no_quorum(client, nodes, tmp_path):
     client.error = Unavailable("no leader")
     assert outcome(run("backup", str(tmp_path / "b"))) == (3, "", "zraft-cli: no leader\n")
