@@ -33,7 +33,7 @@ from zraft.protocol.kinds import Role
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.protocol.wire.clients import LEADER_ONLY, cluster_text
 from zraft.protocol.wire.clients import ResponseStatus as Status
-from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame
+from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer
 
 HEADING = (0, Kind.CLUSTER, cluster_text(7).encode()), (0, Kind.FORWARD, b"")
 A, B = (b"\0con" + name + name * 40 + b"10.0.0.9" for name in (b"a", b"b"))
@@ -307,3 +307,33 @@ def test_a_stalled_leader_does_not_attract_the_clients_of_its_successor():
     assert not scene.answers(A)
     scene.say("supervisor", Stalled(()))
     assert scene.answers(A) == [(1, Status.OK, LEADER_ONLY)]
+
+
+@pytest.mark.parametrize("receiver", ["leader", "follower"])
+@pytest.mark.parametrize("data", [b"\xc1", b"\x91\x01"], ids=["not msgpack", "not items"])
+def test_a_corrupt_packet_closes_its_tunnel(pair, receiver, data, caplog):
+    pair.ask((1, Kind.READ, b"q"))
+    scene, peer = (pair.leader, "n3") if receiver == "leader" else (pair.follower, "n2")
+    tunnel = (
+        scene.actor.connections.tunnels[peer] if receiver == "leader" else scene.actor.forwarder.uplinks[peer].tunnel
+    )
+    packet = TunnelPacket(tunnel.opener_id, tunnel.acceptor_id, receiver == "leader", tunnel._received, 0, False, data)
+    scene.say("transport", Tunneled(peer, pack_peer(packet, EntriesCache())))
+    pair.wait(1_000)
+    assert "closed the tunnel" in caplog.text and pair.follower.answers(A) == [RETRY]
+
+
+@pytest.mark.parametrize("body", [b"\xc1", pack_peer(Heartbeat(4, 0, 1), EntriesCache())], ids=["corrupt", "heartbeat"])
+def test_a_message_that_is_not_a_packet_is_dropped(pair, body):
+    assert pair.leader.say("transport", Tunneled("n3", body)) == []
+    pair.ask((1, Kind.READ, b"q"))
+    assert [type(message) for message in pair.remote] == [Read]
+
+
+def test_the_tunnel_of_a_restarted_follower_replaces_its_old_one(pair):
+    pair.ask((1, Kind.WATCH, b"q"))
+    assert pair.leader.actor.status()["client_tunneled"] == 1
+    ((_, accepted),) = pair.leader.say(
+        "transport", Tunneled("n3", pack_peer(TunnelPacket(5, 0, True, 0, 0, False, b""), EntriesCache()))
+    )
+    assert (unpack_peer(accepted.body).opener_id, pair.leader.actor.status()["client_tunneled"]) == (5, 0)

@@ -1,0 +1,41 @@
+"""Setting a quota takes several requests, each of which can fail."""
+
+import pytest
+
+from zraft.client.quota_changes import set_quota
+from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable, Unsupported
+from zraft.protocol.codec import ResultCode
+
+INCOMPLETE, COMPLETE = ((ResultCode.OK, (b"a/", 9, 5, is_counted)) for is_counted in (False, True))
+
+
+def run(size_bytes, responses):
+    steps = set_quota("a/", size_bytes)
+    next(steps)
+    try:
+        for response in responses:
+            steps.throw(response) if isinstance(response, Exception) else steps.send(response)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("another request was sent")
+
+
+def test_the_request_is_repeated_until_all_keys_are_counted():
+    assert run(9, [INCOMPLETE, INCOMPLETE, COMPLETE]).is_counted
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "responses", "error", "word"),
+    [
+        (None, [], TypeError, "remove_quota"),
+        (-1, [], InvalidRequest, "set quota"),
+        (9, [Unavailable("no leader")], Unavailable, "no leader"),
+        (9, [INCOMPLETE, Unavailable("no leader")], OutcomeUnknown, "repeat"),
+        (9, [(ResultCode.BAD_COMMAND, "a quota for a prefix needs feature level 4")], Unsupported, "level 4"),
+        (9, [(ResultCode.BAD_COMMAND, "overlaps")], InvalidRequest, "overlaps"),
+    ],
+)
+def test_the_error_says_whether_the_quota_was_set(size_bytes, responses, error, word):
+    with pytest.raises(error, match=word) as raised:
+        run(size_bytes, responses)
+    assert type(raised.value) is error
