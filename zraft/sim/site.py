@@ -76,7 +76,7 @@ class Site:
     def cluster_id(self, name: str) -> int:
         """Return the cluster ID that a node reports to clients, or 0 if it is not serving."""
         consensus = self.actor(name, "consensus")
-        return 0 if consensus is None else int(consensus.announcer.cluster_id)
+        return 0 if consensus is None or consensus.raft is None else int(consensus.phase.announcer.cluster_id)
 
     # --- the operator's commands; each leaves its node stopped
 

@@ -124,7 +124,7 @@ class Scene:
 
     def elect(self, *voters):
         """Win the next election with these votes, or with all votes if none are given."""
-        voters = voters or [name for name in self.actor.initial_membership.voters if name != "n1"]
+        voters = voters or [name for name in self.actor.parts.initial_membership.voters if name != "n1"]
         self.tick()
         while self.raft.role is RaftRole.FOLLOWER:
             self.tick()
@@ -144,7 +144,7 @@ class Scene:
     def commit_all(self):
         """Make all entries durable, replicate them to n2 and apply them."""
         self.sync()
-        if len(self.actor.initial_membership.voters) > 1:
+        if len(self.actor.parts.initial_membership.voters) > 1:
             self.peers_say(("n2", AppendResponse(1, True, self.raft.log.last_index, 0, 0)))
         self.apply()
 

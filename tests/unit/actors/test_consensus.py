@@ -192,9 +192,9 @@ def test_the_tick_rate_doubles_without_a_leader():
         scene.tick()
         assert scene.context.taken_for("election_timer") == []
     scene.lead()
-    assert scene.actor.tick_ms == 50
+    assert scene.actor.phase.tick_ms == 50
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
-    assert scene.actor.tick_ms == 50
+    assert scene.actor.phase.tick_ms == 50
     scene.taken()
     scene.tick(50)
     assert scene.context.taken_for("election_timer") == []
@@ -252,7 +252,7 @@ def test_the_cluster_id_is_saved_once_it_is_committed():
     assert ("log_writer", SaveClusterId(9)) in other.taken()
     other.tick()
     assert SaveClusterId(9) not in other.context.taken_for("log_writer")
-    assert scene.actor.announcer.cluster_id == scene.raft.membership.cluster_id
+    assert scene.actor.phase.announcer.cluster_id == scene.raft.membership.cluster_id
 
 
 def test_entries_not_in_memory_are_read_from_disk_for_the_applier():

@@ -210,7 +210,7 @@ def test_transport_and_frontend_follow_the_members():
 def test_configured_addresses_override_those_in_the_log(caplog):
     """This supports proxies and NAT."""
     scene = Scene(recovered=stored(5))
-    scene.actor.addresses.overrides = {"n2": Address("proxy c", "proxy p")}
+    scene.actor.phase.addresses.overrides = {"n2": Address("proxy c", "proxy p")}
     scene.taken()
     for name in ("transport", "frontend", "frontend"):
         scene.restarted(name)
@@ -228,7 +228,7 @@ def test_responses_go_to_the_requesting_store_and_requests_to_the_configured_sto
     scene = Scene(recovered=stored(5))
     scene.raft.unknown_stores["n2"] = 99
     answer, request = VoteResponse(5, False, False), RequestVote(5, 1, 1, True, False)
-    packed = scene.actor.packed([("n2", answer), ("n2", Removed(4, 3)), ("n2", request), ("n3", answer)])
+    packed = scene.actor.phase.packed([("n2", answer), ("n2", Removed(4, 3)), ("n2", request), ("n3", answer)])
     assert [(peer, store_id) for peer, store_id, _ in packed] == [("n2", 99), ("n2", 99), ("n2", 0), ("n3", 0)]
 
 
@@ -239,9 +239,9 @@ def test_a_departing_leader_stays_connected_until_its_removal_commits():
     entry = Entry(5, 0, EntryKind.CONFIG, scene.raft.membership._replace(voters=others).encode())
     scene.peers_say(("n2", AppendEntries(5, 5, 3, 0, (entry,))))
     scene.sync()
-    assert "n2" not in scene.raft.membership.members and set(scene.actor.announcer.identity.peers) == {"n2", "n3"}
+    assert "n2" not in scene.raft.membership.members and set(scene.actor.phase.announcer.identity.peers) == {"n2", "n3"}
     scene.peers_say(("n2", AppendEntries(5, 6, 5, 6, ())))
-    assert set(scene.actor.announcer.identity.peers) == {"n3"}
+    assert set(scene.actor.phase.announcer.identity.peers) == {"n3"}
 
 
 def test_a_change_during_a_quota_update_is_retried_instead_of_refused():

@@ -157,7 +157,7 @@ def test_a_member_that_missed_a_move_follows_the_notice_until_its_log_changes():
 
 def test_a_member_that_has_moved_notifies_the_others_while_it_has_no_leader():
     scene = Scene(recovered=stored(5))
-    scene.actor.addresses.overrides = {"n1": NEW}
+    scene.actor.phase.addresses.overrides = {"n1": NEW}
     scene.tick()
     append_config(scene, at(THREE, n1=NEW))
     scene.tick()

@@ -42,7 +42,7 @@ def test_a_heartbeat_that_repeats_the_round_of_a_read_measures_nothing():
 def test_a_deposed_leader_stops_measuring():
     scene = Scene().lead()
     heartbeat(scene)
-    assert scene.actor.round_trips.waiting == {"n2", "n3"}
+    assert scene.actor.phase.round_trips.waiting == {"n2", "n3"}
     for _ in range(2 * Settings().election_timeout_ms[1] // 12):
         scene.tick()
-    assert scene.raft.leader is None and not scene.actor.round_trips.waiting
+    assert scene.raft.leader is None and not scene.actor.phase.round_trips.waiting

@@ -22,7 +22,7 @@ def leading(size=3, commit=True):
 
 
 def condition(scene, *stores):
-    return pack_condition(TermCondition(scene.actor.announcer.cluster_id, 1, stores))
+    return pack_condition(TermCondition(scene.actor.phase.announcer.cluster_id, 1, stores))
 
 
 def test_with_three_voters_either_follower_can_confirm_the_term():
@@ -54,10 +54,10 @@ def test_reads_wait_for_the_first_commit_of_the_term():
 
 def test_term_reads_require_the_cluster_id():
     scene = leading()
-    cluster_id, scene.actor.announcer.cluster_id = scene.actor.announcer.cluster_id, 0
+    cluster_id, scene.actor.phase.announcer.cluster_id = scene.actor.phase.announcer.cluster_id, 0
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == []
-    scene.actor.announcer.cluster_id = cluster_id
+    scene.actor.phase.announcer.cluster_id = cluster_id
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == [ReadAt(1, READS.reads, condition(scene, 22, 33))]
 
@@ -80,7 +80,7 @@ def test_in_joint_consensus_the_confirming_voter_must_complete_both_quorums():
     voters = scene.raft.membership.voters
     stores = {"n1": 77, **STORES}
     both = {node: members(4)[node] for node in ("n1", "n2", "n4")}
-    joint = Membership(scene.actor.announcer.cluster_id, both, outgoing=voters, stores=stores)
+    joint = Membership(scene.actor.phase.announcer.cluster_id, both, outgoing=voters, stores=stores)
     scene.raft.configs.append((scene.raft.log.last_index, joint))
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == [ReadAt(1, READS.reads, condition(scene, 22))]
@@ -95,7 +95,7 @@ def test_a_recovering_node_rejects_term_reads():
 def test_a_follower_states_its_term():
     scene = leading()
     scene.say("frontend", TermRequest((8, 9)))
-    statement = pack_term_report(TermReport(scene.actor.announcer.cluster_id, 77, 1))
+    statement = pack_term_report(TermReport(scene.actor.phase.announcer.cluster_id, 77, 1))
     assert scene.responses() == [(8, OK, statement), (9, OK, statement)]
     scene.peers_say(("n3", Heartbeat(4, 0, 0)))
     scene.sync()

@@ -76,9 +76,9 @@ class AddressBook:
         self.moves[peer] = Address(notice.client, notice.peer), set(notice.former.splitlines())
         return self.of(membership, peer) != before
 
-    def of_leader(self, raft: Raft | None) -> str:
+    def of_leader(self, raft: Raft) -> str:
         """Return the leader's client endpoint, or "" if it is unknown."""
-        if raft is None or raft.leader_id is None or raft.leader_id not in raft.membership.members:
+        if raft.leader_id is None or raft.leader_id not in raft.membership.members:
             return ""
         return self.of(raft.membership, raft.leader_id).client
 
@@ -98,11 +98,13 @@ class Announcer:
     `initial_membership` is the bootstrap membership. `cluster_id` is 0 until the ID is final.
     """
 
-    def __init__(self, context: Context, addresses: AddressBook, initial_membership: Membership) -> None:
+    def __init__(
+        self, context: Context, addresses: AddressBook, initial_membership: Membership, store_id: int, cluster_id: int
+    ) -> None:
         self.context = context
         self.addresses = addresses
         self.initial_membership = initial_membership
-        self.store_id = self.cluster_id = 0
+        self.store_id, self.cluster_id = store_id, cluster_id
         self.identity: Identity | None = None  # last sent to transport
         self.membership: Membership | None = None  # last sent to the frontend
         self.leader = NO_LEADER  # last sent to the frontend

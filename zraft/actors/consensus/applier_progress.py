@@ -34,16 +34,21 @@ class ApplierProgress:
         self.outstanding = 0
         self.ask(Recover())
 
-    def on_applied(self, message: Applied, raft: Raft | None) -> None:
-        """Handle a response or an unsolicited progress report from the applier."""
+    def record(self, message: Applied) -> bool:
+        """Keep a message if it is the response to the last request, and return whether it is."""
         self.outstanding -= message.responds_to
-        if not message.responds_to:
-            if raft is not None and self.is_known:
-                raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms, message.snapshot_index)
-        elif not self.outstanding:
+        is_last = bool(message.responds_to) and not self.outstanding
+        if is_last:
             self.response = message
-            if raft is not None and not raft.output.restore:  # a pending restore makes this response stale
-                self.check_response(raft)
+        return is_last
+
+    def on_applied(self, message: Applied, raft: Raft) -> None:
+        """Handle a response or an unsolicited progress report from the applier."""
+        if not message.responds_to:
+            if self.is_known:
+                raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms, message.snapshot_index)
+        elif self.record(message) and not raft.output.restore:  # a pending restore makes this response stale
+            self.check_response(raft)
 
     def check_response(self, raft: Raft) -> None:
         """Deliver the applier's response, unless it has applied entries beyond the commit index.

@@ -31,10 +31,10 @@ class MemberChanges:
         self.responder = responder
         self.waiting: list[JoinCheck | ProposedChange] = []
 
-    def request(self, raft: Raft | None, message: ChangeMembers) -> None:
+    def request(self, raft: Raft, message: ChangeMembers) -> None:
         """Handle a request. An invalid change is rejected immediately, without contacting any node."""
-        leader = None if raft is None else raft.leader
-        if raft is None or leader is None or leader.transferee or not leader.knows_commit_index:
+        leader = raft.leader
+        if leader is None or leader.transferee or not leader.knows_commit_index:
             self.responder.reject(raft, [message.token])
             return
         if is_finalize_upgrade(message.change):

@@ -27,9 +27,9 @@ class Responder:
     def add(self, status: ResponseStatus, tokens: Iterable[int], body: bytes = b"") -> None:
         self.rows += [(token, status, body) for token in tokens]
 
-    def reject(self, raft: Raft | None, tokens: Iterable[int]) -> None:
+    def reject(self, raft: Raft, tokens: Iterable[int]) -> None:
         """Reject requests with BUSY if this node is the leader, otherwise with a redirect to the leader."""
-        if raft is not None and raft.leader is not None:
+        if raft.leader is not None:
             self.add(ResponseStatus.BUSY, tokens)
         else:
             self.add(ResponseStatus.NOT_LEADER, tokens, self.addresses.of_leader(raft).encode())
@@ -80,9 +80,9 @@ class Watchers:
         self.responder = responder
         self.waiting = False
 
-    def add(self, raft: Raft | None, message: Watch) -> None:
+    def add(self, raft: Raft, message: Watch) -> None:
         """Forward watch requests to the applier, or reject them if this node is not the leader."""
-        if raft is None or raft.leader is None:
+        if raft.leader is None:
             self.responder.reject(raft, [token for token, _ in message.watches])
         else:
             self.waiting = True
@@ -102,9 +102,9 @@ class Transfers:
         self.responder = responder
         self.waiting: list[int] = []
 
-    def begin(self, raft: Raft | None, token: int, target: str) -> None:
+    def begin(self, raft: Raft, token: int, target: str) -> None:
         """Start a leadership transfer to `target`, or to the most up-to-date peer if `target` is empty."""
-        if raft is None or raft.leader is None:
+        if raft.leader is None:
             self.responder.reject(raft, [token])
         elif rejection := raft.transfer_leadership(target):
             self.responder.add(ResponseStatus.REFUSED, [token], rejection.encode())
@@ -134,9 +134,9 @@ class HandOverRequest:
         self.context = context
         self.waiting = False
 
-    def begin(self, raft: Raft | None) -> None:
+    def begin(self, raft: Raft) -> None:
         """Start the transfer. Respond immediately if this node is not the leader or has no successor."""
-        if raft is None or raft.transfer_leadership(""):
+        if raft.transfer_leadership(""):
             self.context.send("supervisor", HandedOver())
         else:
             self.waiting = True

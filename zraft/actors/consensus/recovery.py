@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from zraft.messages import EncodedRun, Entry, EntryKind, Recovered
+from zraft.messages import EncodedRun, Entry, EntryKind, Recovered, SnapshotSaved
 from zraft.protocol.wire.peers import unpack_entries
 from zraft.raft import Durable, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
@@ -22,6 +22,10 @@ def log_from(recovered: Recovered) -> RaftLog:
     """Return the log as it is on the disk."""
     tail = unpack_runs(recovered.tail, recovered.base.index + 1)
     return RaftLog(recovered.term_runs, recovered.last_index, tail, recovered.base)
+
+
+def saved_from(message: SnapshotSaved) -> SavedSnapshot:
+    return SavedSnapshot(message.index, message.term, message.config, message.size, message.older_index)
 
 
 def configs_from(runs: Sequence[EncodedRun]) -> Iterator[tuple[int, Membership]]:

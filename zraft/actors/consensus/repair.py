@@ -9,10 +9,9 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from zraft.actors.consensus.addresses import AddressBook
+from zraft.actors.consensus.phase import Handlers, Inactive, Parts
 from zraft.actors.consensus.recovery import configs_from
-from zraft.bus.actor import Context
-from zraft.errors import NodeMustStop
+from zraft.errors import DataDamaged, NodeMustStop
 from zraft.messages import (
     Arm,
     Damaged,
@@ -20,15 +19,17 @@ from zraft.messages import (
     Inbound,
     Outbound,
     Peer,
+    Recovered,
     RepairApproved,
     RepairRequest,
     ReplaceStore,
+    Tick,
 )
 from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.protocol.status import ConsensusStatus
 from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 from zraft.protocol.wire.values import WireError
-from zraft.raft import Membership, SavedSnapshot, Settings
+from zraft.raft import Membership, SavedSnapshot
 from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 from zraft.raft.identity import FROM_LEADERS
 
@@ -48,24 +49,24 @@ def known_members(damaged: Damaged, snapshot: SavedSnapshot, initial_membership:
     return configs[-1][1]
 
 
-class Repair:
+class Repair(Inactive):
     """The wait for the cluster to commit this node's new store id."""
 
-    def __init__(
-        self, context: Context, node: str, damaged: Damaged, members: Membership, settings: Settings, book: AddressBook
-    ) -> None:
-        self.context = context
-        self.node = node
+    def __init__(self, parts: Parts, damaged: Damaged, snapshot: SavedSnapshot) -> None:
+        super().__init__(parts)
+        self.node = parts.node
         self.damaged = damaged
-        self.members = members
-        self.book = book
-        self.patience_ms = max(MIN_PATIENCE_MS, 3 * settings.election_timeout_ms[1])
-        self.began_ms = self.heard_ms = self.logged_ms = context.now_ms()
+        self.members = known_members(damaged, snapshot, parts.initial_membership)
+        self.patience_ms = max(MIN_PATIENCE_MS, 3 * parts.settings.election_timeout_ms[1])
+        self.began_ms = self.heard_ms = self.logged_ms = self.context.now_ms()
         self.leader = ""  # the last one that was heard
         self.expected_store_id = 0  # the store that this leader has in its configuration for this node
         self.levels: dict[str, int] = {}
         self.logged = ""
         log.error("this node's data is damaged: %s", damaged.reason)
+
+    def handlers(self) -> Handlers:
+        return super().handlers() | {Recovered: self.on_recovered, Inbound: self.on_inbound, Tick: self.on_tick}
 
     def start(self) -> None:
         """Tell transport the identity of the new store, and start the timer. Repeat this if either restarts."""
@@ -73,11 +74,18 @@ class Repair:
         members, damaged = self.members, self.damaged
         others = [node for node in members.members if node != self.node]
         # The lost entries may have moved a member. Without its store id, transport also uses the address in its frames.
-        peers = {node: Peer(self.book.of(members, node).peer, 0) for node in others}
+        peers = {node: Peer(self.parts.addresses.of(members, node).peer, 0) for node in others}
         identity = Identity(damaged.cluster_id, damaged.new_store_id, True, peers, 0, damaged.store_id)
         self.context.send("transport", identity)
 
-    def on_inbound(self, message: Inbound) -> None:
+    def on_neighbour_restarted(self, name: str) -> None:
+        super().on_neighbour_restarted(name)
+        self.start()
+
+    def on_recovered(self, sender: str, message: Recovered) -> None:
+        raise DataDamaged(self.damaged.reason)  # the log alone does not show this damage
+
+    def on_inbound(self, sender: str, message: Inbound) -> None:
         """Respond to each leader with a request, and have the store replaced once one approves."""
         self.levels |= message.levels
         leaders = {}
@@ -110,7 +118,7 @@ class Repair:
     def has_timed_out(self) -> bool:
         return self.context.now_ms() - self.heard_ms >= self.patience_ms
 
-    def on_tick(self) -> None:
+    def on_tick(self, sender: str, message: Tick) -> None:
         """Log what the node is waiting for. Raises NodeMustStop if peers cannot repair it."""
         now_ms = self.context.now_ms()
         if now_ms - self.began_ms < self.patience_ms:
@@ -146,5 +154,5 @@ class Repair:
 
     def status(self) -> ConsensusStatus:
         if self.is_hopeless:
-            return {"role": "recovering"}  # the node is about to stop, so it must not report that it has started
+            return super().status()  # the node is about to stop, so it must not report that it has started
         return {"role": "damaged", "repair": {"reason": self.damaged.reason, "waiting": self.advice()}}

@@ -19,9 +19,7 @@ class Stalls:
         self._context = context
         self._notices: dict[str, tuple[list[str], int]] = {}  # peer -> (its stalled actors, expiry time)
 
-    def on_stalled(self, raft: Raft | None, message: Stalled) -> None:
-        if raft is None:
-            return
+    def on_stalled(self, raft: Raft, message: Stalled) -> None:
         raft.on_stalled([name for name in message.actors if name in NEEDED_TO_LEAD])
         for peer in raft.peers:
             if raft.level_of(peer) >= LEVEL_3:  # older nodes would log it as malformed

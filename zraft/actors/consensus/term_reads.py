@@ -26,13 +26,13 @@ class Conditions:
         self._cluster_and_term = (0, 0)
         self._packed = b""
 
-    def read_at(self, raft: Raft | None, cluster_id: int, reads: tuple[RequestRow, ...]) -> ReadAt | None:
+    def read_at(self, raft: Raft, cluster_id: int, reads: tuple[RequestRow, ...]) -> ReadAt | None:
         """Return the message that makes the applier serve these reads conditionally at the current commit index.
 
         Return None if this node is not the leader, or if no single voter with a known store ID can confirm its term
         (new-disk-is-a-new-node).
         """
-        if raft is None or raft.leader is None or not raft.leader.knows_commit_index:
+        if raft.leader is None or not raft.leader.knows_commit_index:
             return None
         condition = self._pack(raft, cluster_id)
         return ReadAt(raft.commit_index, reads, condition, raft.leader.log_now_ms) if condition else None
@@ -47,8 +47,8 @@ class Conditions:
         return self._packed
 
 
-def state_term(raft: Raft | None, cluster_id: int, store_id: int) -> bytes:
+def state_term(raft: Raft, cluster_id: int, store_id: int) -> bytes:
     """Encode this node's term for a client. The result is empty unless the node has a durable term."""
-    if raft is None or raft.fresh or not cluster_id or not raft.hard_state_durable:
+    if raft.fresh or not cluster_id or not raft.hard_state_durable:
         return b""
     return pack_term_report(TermReport(cluster_id, store_id, raft.current_term))

@@ -10,19 +10,22 @@ from typing import Any
 
 from zraft.actors.applier.actor import Applier
 from zraft.actors.consensus.actor import Consensus
+from zraft.actors.consensus.running import Running
 from zraft.actors.frontend.actor import Frontend
-from zraft.bus.actor import Actor
-from zraft.messages import Appended, Apply, Propose, Responses, Timestamps
+from zraft.bus.actor import Context
+from zraft.messages import Appended, Apply, Propose, Recovered, Responses, Timestamps
 from zraft.node.profiling import stages
 from zraft.node.profiling.stages import Stages, Stopwatch
 from zraft.protocol.status import FrontendStatus
-from zraft.raft import Output, Write
+from zraft.raft import Output, SavedSnapshot, Write
 
 SEND_INTERVAL_MS = 50
 """Timestamps are sent in batches, because a message per write would distort the measurement."""
 
 
-class _Profiled(Actor):
+class _Profiled:
+    context: Context
+
     def __init__(self, stopwatch: Stopwatch, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.stopwatch = stopwatch
@@ -70,7 +73,12 @@ class ProfiledFrontend(_Profiled, Frontend):
 
 
 class ProfiledConsensus(_Profiled, Consensus):
-    """A consensus actor that times sampled proposals and every log write, including those on followers."""
+    def make_running(self, recovered: Recovered, snapshot: SavedSnapshot) -> Running:
+        return ProfiledRunning(self.stopwatch, self.parts, recovered, snapshot)
+
+
+class ProfiledRunning(_Profiled, Running):
+    """Times sampled proposals and every log write, including those on followers."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -80,9 +88,9 @@ class ProfiledConsensus(_Profiled, Consensus):
         self._writing: deque[tuple[int, int]] = deque(maxlen=stages.MAX_OPEN)  # (sequence, start time)
 
     def on_propose(self, sender: str, message: Propose) -> None:
-        last = self.raft.log.last_index if self.raft is not None else 0
+        last = self.raft.log.last_index
         super().on_propose(sender, message)
-        if self.raft is not None and self.raft.log.last_index > last:
+        if self.raft.log.last_index > last:
             indices = {token: index for index, (token, _) in enumerate(message.proposals, last + 1)}
             for token in self.stopwatch.mark(stages.TAKEN, indices):
                 self._unsent.append(token)
@@ -106,9 +114,8 @@ class ProfiledConsensus(_Profiled, Consensus):
         super().send_output(output)
 
     def mark_progress(self) -> None:
-        if self.raft is not None:
-            self.stopwatch.mark(stages.DURABLE, _pop_up_to(self._not_durable, self.raft.log.durable_index))
-            self.stopwatch.mark(stages.COMMITTED, _pop_up_to(self._not_committed, self.raft.commit_index))
+        self.stopwatch.mark(stages.DURABLE, _pop_up_to(self._not_durable, self.raft.log.durable_index))
+        self.stopwatch.mark(stages.COMMITTED, _pop_up_to(self._not_committed, self.raft.commit_index))
 
     def send_write(self, write: Write) -> None:
         self._writing.append((write.sequence, self.stopwatch.now_us()))

@@ -35,8 +35,8 @@ def _change_before_noop(patch: Any) -> None:
 
     original_request = MemberChanges.request
 
-    def request(self: MemberChanges, raft: Raft | None, message: Any) -> None:
-        leader = None if raft is None else raft.leader
+    def request(self: MemberChanges, raft: Raft, message: Any) -> None:
+        leader = raft.leader
         if leader is None:
             original_request(self, raft, message)
             return
