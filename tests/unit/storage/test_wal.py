@@ -13,7 +13,7 @@ from zraft.errors import ImpossibleState, StorageError, ZraftError
 from zraft.storage.disk import RealDisk
 from zraft.storage.errors import DirectoryInUse, SyncFailed, WrongCluster, WrongNode
 from zraft.storage.log import format as layout
-from zraft.storage.log.format import MAX_PAYLOAD_BYTES, Batch, HardState
+from zraft.storage.log.format import DATA_START, MAX_PAYLOAD_BYTES, Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
 
 
@@ -144,6 +144,22 @@ def test_sealed_segment_is_evicted_from_the_page_cache(disk):
     assert uncached == []
     log.append([Batch(2, 1, 1, bytes(5000))], None)
     assert uncached == [first]
+
+
+@pytest.mark.parametrize("size", [1, 4040, 4041, 3000, 9000])
+def test_the_first_write_to_a_page_covers_it_so_that_the_kernel_need_not_read_it(disk, size):
+    log, write, written_to = open_log(disk, segment_bytes=50_000), disk.write, [DATA_START]
+
+    def recording_write(handle, offset, parts):
+        if handle == log._tail.handle and offset >= DATA_START:
+            written_to.append(max(written_to[-1], offset + sum(map(len, parts))))
+        write(handle, offset, parts)
+
+    disk.write = recording_write
+    while log._tail.end + size + 100 < 50_000 and log.last_index < 100:
+        log.append([Batch(log.last_index + 1, 1, 1, b"x" * size)], None)
+    assert len(written_to) > 4 and all(end % 4096 == 0 or end == 50_000 for end in written_to)
+    assert disk.size(log._tail.handle) == 50_000
 
 
 def test_spare_is_prepared_in_slices_at_the_pace_of_the_appends(disk):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 
+from zraft.storage.checksums import PAGE_BYTES
 from zraft.storage.log.format import DATA_START, identity_of
 
 _NAME = re.compile(r"[0-9]{16}\.wal")
@@ -37,3 +38,11 @@ class Tail:
         self.capacity = capacity
         self.end = DATA_START
         self.crc = crc
+
+    def padding(self, new_end: int) -> bytes:
+        """Return the zeros that complete the last page of a write, if it is the first write to that page.
+
+        The scrub evicts the segment from the page cache, and the kernel must read a page to overwrite only a part.
+        """
+        page_start = new_end - new_end % PAGE_BYTES
+        return bytes(min(-new_end % PAGE_BYTES, self.capacity - new_end)) if page_start >= self.end else b""

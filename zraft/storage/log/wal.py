@@ -403,7 +403,7 @@ class WriteAheadLog:
             encoder.add_batch(batch, level)
         data = b"".join(encoder.parts)
         try:
-            self._disk.write(tail.handle, tail.end, [data])
+            self._disk.write(tail.handle, tail.end, [data, tail.padding(encoder.end)])
         except OSError as error:
             self._attempt += 1
             raise self._guard.failure(error, "writing", tail.path, _NOTHING_APPENDED) from error
