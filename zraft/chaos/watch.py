@@ -133,6 +133,7 @@ class NodeMonitor:
         if wanted == self._active or (self._active is None and not self.rules and not self.disk):
             self._active = wanted
             return
+        self._active = object()  # unknown: a request that fails may still be applied, and must then be undone
         try:
             await self._inject({"op": "links", "rules": self.rules})
             await self._inject({"op": "disk", **self.disk})
