@@ -91,10 +91,17 @@ class Mailbox:
         self._outbox = outbox
         self._owed_credit: defaultdict[str, int] = defaultdict(int)
 
-    def receive(self) -> Envelope | None:
-        """Return the next message, or None if the mailbox is empty."""
-        while is_readable(self.socket):
-            frame = self.socket.recv(NOBLOCK)
+    def receive(self, is_expected: bool = False) -> Envelope | None:
+        """Return the next message, or None if the mailbox is empty.
+
+        Asking first costs system calls, and a failed read costs more. So it does not ask if a message `is_expected`.
+        """
+        while is_expected or is_readable(self.socket):
+            try:
+                frame = self.socket.recv(NOBLOCK)
+            except zmq.Again:
+                return None
+            is_expected = False
             envelope = unpack_bus(frame)
             sender, message = envelope.sender, envelope.message
             if type(message) is Credit:

@@ -160,8 +160,8 @@ class Slot:
     def _deliver_messages(self) -> None:
         assert self.actor is not None and self.context is not None
         deadline = time.monotonic() + MAX_BATCH_SECONDS
-        for _ in range(MAX_BATCH):
-            envelope = self.mailbox.receive()
+        for count in range(MAX_BATCH):
+            envelope = self.mailbox.receive(is_expected=count == 0)
             if envelope is None:
                 return
             self.context.deliver(self.actor, envelope)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 import zmq
+import zmq.backend
 
 from zraft.net.addresses import parse_ip, split_endpoint
 from zraft.net.handshakes import Handshakes
@@ -18,6 +19,9 @@ CHECK_SECONDS = 1.0  # between connection checks
 LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
 REOPEN_SECONDS = 60.0  # reconnect after this downtime; libzmq stops retrying after a protocol error
 AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, which a node accepts once it has a new access list
+
+_send = zmq.backend.Socket.send
+_NOBLOCK = int(zmq.NOBLOCK)
 
 
 class Dealer:
@@ -68,7 +72,7 @@ class Dealer:
         if time.monotonic() >= self._check_at and self.maintain():
             return False
         try:
-            self.socket.send(frame, zmq.NOBLOCK)
+            _send(self.socket, frame, _NOBLOCK)
         except zmq.Again:
             self.maintain()
             return False

@@ -101,15 +101,16 @@ class RouterPort:
         frames: list[tuple[bytes, bytes]] = []
         socket, guard = self._socket, self._guard
         is_asked, abandoned_before = self._entrance.is_asked, self._abandoned_frames
-        self.surplus_connections = set(filter(self._is_rejected, self.surplus_connections))
+        if self.surplus_connections:
+            self.surplus_connections = set(filter(self._is_rejected, self.surplus_connections))
         size = 0
         self.may_have_frames = True
         for count in range(limit):
             if size > MAX_FRAME_BYTES:
                 break
-            # Asking costs two system calls per frame, and an exception costs more once, so only short bursts ask.
+            # Asking costs system calls, and a failed read costs more. So ask only for the frame that is least likely.
             try:
-                identity = socket.recv(NOBLOCK) if count > 1 or is_readable(socket) else None
+                identity = socket.recv(NOBLOCK) if count != 1 or is_readable(socket) else None
             except zmq.Again:
                 identity = None
             if identity is None:

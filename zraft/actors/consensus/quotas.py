@@ -68,6 +68,8 @@ class Quotas(Annotator):
 
     def is_outdated(self, membership: Membership, now_ms: int) -> bool:
         """Whether a voter's quota has changed. That of a learner is recorded when it is promoted."""
+        if membership is self.recorded_in and not self._announced:
+            return False
         latest = self.annotate(membership, now_ms).quotas
         return any(latest.get(voter) != membership.quotas.get(voter) for voter in membership.voters)
 

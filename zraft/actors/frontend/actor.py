@@ -402,6 +402,13 @@ class Frontend(Actor):
 
     def send_gathered(self) -> None:
         """Send the gathered requests, unless they should wait for a larger group."""
+        held = self.held_kinds() if len(self.pending.by_token) > limits.MIN_IN_PROGRESS else ()
+        for kind in list(self.gathered):
+            if kind not in held:
+                self.context.send(kind.receivers[0], GROUP_HANDLERS[kind](tuple(self.gathered.pop(kind))))
+
+    def held_kinds(self) -> list[RequestKind]:
+        """Return the kinds whose gathered requests should wait, and set the timer for them."""
         now_ms, writes = self.context.now_ms(), self.writes.released
         reads = self.pending.limits[LimitClass.DATA].count - len(self.writes.queued) - writes
         held: list[RequestKind] = []
@@ -410,8 +417,7 @@ class Frontend(Actor):
             if waiting and group.should_wait(waiting, pending - waiting, now_ms):
                 self.wakeup_ms = earliest(self.wakeup_ms, group.due_ms)
                 held += kinds
-        for kind in [kind for kind in self.gathered if kind not in held]:
-            self.context.send(kind.receivers[0], GROUP_HANDLERS[kind](tuple(self.gathered.pop(kind))))
+        return held
 
     # --- failures of other actors
 
