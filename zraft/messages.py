@@ -375,6 +375,7 @@ class Append(NamedTuple):
     responses: tuple[OutboundBody, ...]
     reset: LogPosition | None  # before the runs are written, empty the log to continue after this entry
     level: int = LEVEL_1  # the feature level after this write
+    is_awaited: bool = True  # if False, one Appended may stand for all such writes of a few milliseconds
 
 
 class Appended(NamedTuple):

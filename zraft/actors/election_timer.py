@@ -1,4 +1,4 @@
-"""The clock of a node. Consensus gets the time only from here, so the simulator can control it."""
+"""The clock of a node. The Raft core gets the time only from here, so the simulator can control it."""
 
 from __future__ import annotations
 

@@ -50,6 +50,8 @@ from zraft.storage.repairs import DamagedStore, Repairs
 from zraft.storage.scrub import Scrubber
 
 RETRY_FULL_DISK_MS = 200
+REPORT_INTERVAL_MS = 25
+"""How often consensus is told of writes that it does not await. Each report wakes its thread."""
 TAIL_BYTES = 4 * 1024 * 1024  # the size of the log tail that consensus receives on recovery
 TAIL_ENTRIES = 8192
 MAX_WRITE_BYTES = 8 * 1024 * 1024  # per write, unless a single Append is larger
@@ -78,6 +80,8 @@ class LogWriter(Actor):
         self.pending: list[Append] = []  # received, but not written yet
         self.full = False
         self.retry_ms: int | None = None  # while the disk is full, writes are paused until this time
+        self.unreported: Appended | None = None  # the last write, until consensus is told of it
+        self.report_ms = 0  # when that is due
         self.writes = 0
         self.write_times = Latencies()
         self.compact_through = 0  # segments up to this index are covered by a snapshot and await removal
@@ -122,6 +126,7 @@ class LogWriter(Actor):
         """Drop the pending writes and responses of a crashed consensus. `Recover` relies on this fencing."""
         if name == "consensus":
             self.pending.clear()
+            self.unreported = None
             self.full = False
             self.retry_ms = None
             self.compact_through = 0  # the new consensus assumes that the start of the log does not move
@@ -173,7 +178,8 @@ class LogWriter(Actor):
             self.write()
         # Removing a segment takes milliseconds, so it waits until completed writes have been acknowledged.
         more = self.compact_through and (self.writes > writes or self.compact())
-        self.wakeup_ms = 0 if more else earliest(self.retry_ms, self.scrubber.next_ms)
+        report_ms = None if self.unreported is None else self.report_ms
+        self.wakeup_ms = 0 if more else earliest(self.retry_ms, report_ms, self.scrubber.next_ms)
 
     def compact(self) -> bool:
         """Remove one segment. Return whether there are more to remove."""
@@ -187,6 +193,7 @@ class LogWriter(Actor):
         If the disk is full they stay in the queue, and are tried again later.
         """
         size = count = sequence = level = 0
+        is_awaited = False
         latest: TermAndVote | None = None
         batches: list[Batch] = []
         responses: list[OutboundBody] = []
@@ -196,6 +203,7 @@ class LogWriter(Actor):
             count += 1
             sequence = append.sequence
             level = max(level, append.level)
+            is_awaited |= append.is_awaited
             latest = append.hard_state or latest
             responses += append.responses
             for run in append.runs:
@@ -212,20 +220,30 @@ class LogWriter(Actor):
                 self.context.send("consensus", DiskFullChanged(True))
             return
         self.writes += 1
-        took_ms = self.context.now_ms() - began_ms
+        now_ms = self.context.now_ms()
+        took_ms = now_ms - began_ms
         self.write_times.add(took_ms)
         del self.pending[:count]
         if responses:
             self.context.send("transport", Outbound(tuple(responses)))
-        self.context.send("consensus", Appended(sequence, took_ms * TIMED_BYTES // max(size, TIMED_BYTES)))
+        self.unreported = Appended(sequence, took_ms * TIMED_BYTES // max(size, TIMED_BYTES))
+        if is_awaited or now_ms >= self.report_ms:
+            self.report_write(now_ms)
         if self.full:
             self.full = False
             self.context.send("consensus", DiskFullChanged(False))
+
+    def report_write(self, now_ms: int) -> None:
+        if self.unreported is not None:
+            self.context.send("consensus", self.unreported)
+            self.unreported, self.report_ms = None, now_ms + REPORT_INTERVAL_MS
 
     def on_wakeup(self, now_ms: int) -> None:
         """Allow a retry after a full disk. `end_batch` then resumes writing and compaction. Then scrub."""
         if self.damaged is not None:
             return
+        if now_ms >= self.report_ms:
+            self.report_write(now_ms)
         if self.retry_ms is not None and now_ms >= self.retry_ms:
             self.retry_ms = None
         self.scrubber.step(now_ms)

@@ -47,7 +47,7 @@ class Context(Protocol):
         """Call this between the steps of long work, so that the actor does not count as stalled. It is cheap."""
 
     def now_ms(self) -> int:
-        """Return the monotonic time in milliseconds. Consensus uses the time of Ticks instead (see election_timer)."""
+        """Return the monotonic time in milliseconds. The Raft core uses the time of Ticks instead."""
 
 
 class Actor:

@@ -49,6 +49,8 @@ def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> No
     if request.pre_vote:
         granted = newer and request.term > node.current_term and not node.is_sticky()
         node.send(candidate, VoteResponse(request.term if granted else node.current_term, granted, True))
+        if not newer and node.leader_id is not None and not node.is_sticky():
+            hasten_election(node)
         return
     granted = newer and request.term == node.current_term and node.voted_for in (None, candidate)
     if granted:
@@ -57,3 +59,12 @@ def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> No
             node.note(f"voted for {candidate} in term {node.current_term}")
         node.arm_election()
     node.send(candidate, VoteResponse(node.current_term, granted, False))
+
+
+def hasten_election(node: RaftState) -> None:
+    """Campaign soon, because the leader is gone, and the first node to notice has too short a log to replace it.
+
+    That is usual for a follower outside the preferred quorum. Any further voters spread out, to avoid a split vote.
+    """
+    spread_ms = max(0, len(node.peers) - 2) * node.settings.heartbeat_ms // 2
+    node.election_deadline_ms = min(node.election_deadline_ms, node.now_ms + int(node.rng.random() * spread_ms))

@@ -97,6 +97,7 @@ class Write(NamedTuple):
     responses: list[tuple[str, PeerMessage]]  # (peer, message) to send when this write and all before it are durable
     reset: LogPosition | None = None  # discard the log and restart it after this entry first
     level: int = LEVEL_1  # the feature level after this write
+    is_awaited: bool = True  # if False, only its `responses` are urgent, and `on_appended` may come a little later
 
 
 class ReadyReads(NamedTuple):

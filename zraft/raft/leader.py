@@ -55,7 +55,7 @@ class Leader:
         for peer in membership.members:
             if peer != self.node.id:
                 self.progress[peer] = known.get(peer) or Progress(self.log.last_index, self.node.now_ms)
-        self.preferred_quorum = PreferredQuorum(self.node.settings.heartbeat_ms, self.log.last_index)
+        self.preferred_quorum = PreferredQuorum(self.log.last_index)
 
     @property
     def knows_commit_index(self) -> bool:
@@ -82,13 +82,15 @@ class Leader:
         term = self.node.current_term
         new = tuple.__new__  # faster than the NamedTuple constructor
         self.log.append([new(Entry, (term, time_ms, kind, data)) for data in payloads])
+        self.preferred_quorum.appends += 1
         return first
 
     def replicate(self) -> None:
         """Send followers their missing entries. Followers outside the preferred quorum may get them after a delay."""
-        last_index, batched = self.log.last_index, self.preferred_quorum.batched
+        last_index, quorum = self.log.last_index, self.preferred_quorum
+        batched = () if quorum.is_late or self.transferee else quorum.batched
         for peer, progress in self.progress.items():
-            wanted_index = self.preferred_quorum.batched_index if peer in batched else last_index
+            wanted_index = quorum.batched_index if peer in batched else last_index
             is_behind = progress.next_index <= wanted_index or progress.state is not ProgressState.REPLICATE
             if is_behind and not self.is_outdated(peer):
                 replication.send_missing(self.node, peer, progress)
@@ -145,7 +147,9 @@ class Leader:
         if not reads.waiting or reads.confirming or not self.knows_commit_index:
             return
         reads.begin_round(node.id, node.commit_index)
-        for peer in self.preferred_quorum.read_recipients(self.progress, node.now_ms):
+        quorum = self.preferred_quorum
+        quorum.is_preferred_only = bool(quorum.members) and not quorum.is_late
+        for peer in quorum.members if quorum.is_preferred_only else self.progress:
             replication.send_heartbeat(node, peer, self.progress[peer], reads.round)
         self.finish_read_round()
 
@@ -172,8 +176,6 @@ class Leader:
             self.maybe_send_timeout_now()
             # Followers that held back compaction may have caught up or timed out.
             snapshots.compact(node, self.progress.values(), node.settings.log_retention_ms)
-        elif self.read_index.confirming and self.preferred_quorum.is_late(node.now_ms):
-            self.send_heartbeats()
         # Leases expire by the timestamps of entries, and the next leader continues from the last one.
         lease_ends_ms = node.applying.lease_ends_ms
         due_ms = min(lease_ends_ms, self.log.last_time_ms + CLOCK_CHECKPOINT_MS)
@@ -182,6 +184,22 @@ class Leader:
                 node.applying.lease_ends_ms = 0
             self.append(EntryKind.NOOP, [b""])
         self.preferred_quorum.batched_index = self.log.last_index
+
+    @property
+    def awaited(self) -> int | None:
+        """What only the preferred quorum was asked for, as a number that changes when it responds, or None."""
+        quorum = self.preferred_quorum
+        if quorum.batched:
+            held = min([self.progress[peer].match_index for peer in quorum.members])
+            if held < self.log.last_index:
+                return held
+        return self.read_index.round if quorum.is_preferred_only and self.read_index.confirming else None
+
+    def on_late(self) -> None:
+        """Turn to the other followers, because `awaited` has not changed for too long."""
+        self.preferred_quorum.is_late = True
+        if self.read_index.confirming:
+            self.send_heartbeats()
 
     def send_heartbeats(self) -> None:
         """Broadcast a heartbeat, which also repeats any ReadIndex round in progress."""

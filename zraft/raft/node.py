@@ -276,7 +276,8 @@ class RaftState:
         if self.oldest_write_ms is None:
             self.oldest_write_ms = self.now_ms
         responses, self._responses = self._responses, []
-        return Write(self.sequence, hard_state, runs, responses, reset, self.membership.level)
+        is_awaited = self.role is not RaftRole.FOLLOWER or hard_state is not None or reset is not None
+        return Write(self.sequence, hard_state, runs, responses, reset, self.membership.level, is_awaited)
 
     def limit_log(self, interval_bytes: int, retained_bytes: int) -> None:
         self.interval_bytes, self.retained_bytes = interval_bytes, retained_bytes

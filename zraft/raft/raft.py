@@ -89,7 +89,7 @@ class Raft(RaftState):
         """
         heartbeat_ms = self.settings.heartbeat_ms
         if self.leader is not None:
-            return self.leader.preferred_quorum.tick_ms(self.now_ms)
+            return heartbeat_ms
         heard_ms = None if self.leader_id is None else self.last_leader_contact_ms
         is_heard = heard_ms is not None and self.now_ms - heard_ms < 3 * heartbeat_ms // 2
         return heartbeat_ms if is_heard else max(1, min(heartbeat_ms // 2, self.election_deadline_ms - self.now_ms))
@@ -541,8 +541,11 @@ class Raft(RaftState):
 
     # --- output
 
-    def take_output(self) -> Output:
-        """Return and clear the pending output. Call this after each batch of inputs."""
+    def take_output(self, may_apply: bool = True) -> Output:
+        """Return and clear the pending output. Call this after each batch of inputs.
+
+        Without `may_apply`, committed entries are kept for a later call.
+        """
         leader = self.leader
         if leader is not None:
             if self.commit_index < self.log.last_index:
@@ -554,7 +557,7 @@ class Raft(RaftState):
             leader.replicate()
             if leader.read_index.waiting:
                 leader.begin_read_round()
-        if self.applying.delivered_index < self.commit_index:
+        if may_apply and self.applying.delivered_index < self.commit_index:
             self.applying.deliver(self.commit_index, self.output)
         write = self.take_write()
         if write is None and self.output.is_empty():

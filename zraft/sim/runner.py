@@ -15,7 +15,7 @@ from zraft.chaos.checker.linearizability import Verdict, check, explain
 from zraft.client.core import term_check
 from zraft.errors import ZraftError
 from zraft.flow import limits
-from zraft.raft import preferred_quorum, progress
+from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
@@ -181,13 +181,13 @@ def judge(history: list[RecordedOperation], clock: Callable[[], float]) -> tuple
 def small_sizes(chunk_bytes: int, large_bytes: int = 0) -> AbstractContextManager[None]:
     """Shrink sizes and thresholds, so that short runs exercise the code behind them.
 
-    Even small snapshots are then sent in many chunks, and conditional reads and the preferred quorum are used almost
-    from the start. Both parameters are described in `Options`.
+    Even small snapshots are then sent in many chunks, and conditional reads are used almost from the start. Both
+    parameters are described in `Options`.
     """
     window = 4 * chunk_bytes
     sizes: tuple[tuple[Any, str, int], ...] = (
         (progress, "SNAPSHOT_CHUNK_BYTES", chunk_bytes),
-        (term_check, "WORTHWHILE_READS", 2), (preferred_quorum, "MIN_BATCHING_ENTRIES", 0),
+        (term_check, "WORTHWHILE_READS", 2),
         (state_transfer, "PIECE_BYTES", chunk_bytes), (state_transfer, "LOAD_BYTES", chunk_bytes),
         (state_transfer, "WINDOW_BYTES", window),
         (scrub, "REST_MS", 1_500), (scrub, "CHECK_MS", 400),

@@ -100,6 +100,11 @@ class Scene:
         self.clock.now_ms += passed_ms
         self.say("election_timer", Tick(self.clock.now_ms))
 
+    def wake(self):
+        self.clock.now_ms, self.actor.wakeup_ms = self.actor.wakeup_ms, None
+        self.actor.on_wakeup(self.clock.now_ms)
+        self.actor.end_batch()
+
     def writes(self):
         return [message for message in self.context.taken_for("log_writer") if type(message) is Append]
 

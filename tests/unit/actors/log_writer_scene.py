@@ -56,9 +56,8 @@ def append(sequence, first=0, term=1, count=1, **fields):
     """Return an Append with a batch that starts at index `first`, or without entries if `first` is 0."""
     marked = fields.get("marked", False)
     batches = ((first, count, term, b"entries %d of term %d" % (first, term), marked),) if first else ()
-    return encoded(
-        Append(sequence, fields.get("hard_state"), batches, fields.get("responses", ()), fields.get("reset"))
-    )
+    message = Append(sequence, fields.get("hard_state"), batches, fields.get("responses", ()), fields.get("reset"))
+    return encoded(message._replace(is_awaited=fields.get("is_awaited", True)))
 
 
 FULL = OSError(errno.ENOSPC, "no space")

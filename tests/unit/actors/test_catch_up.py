@@ -64,6 +64,8 @@ def test_a_restarted_follower_is_behind_until_it_has_the_last_of_a_few_entries()
     follower.receive(6, leader_commit=6)  # sent before the restart
     assert (follower.caught_up, follower.actor.status()["leader_commit_index"]) == (False, 7)
     follower.receive(7, leader_commit=7)
+    assert not follower.caught_up
+    follower.wake()  # it applies the entry with its next batch
     assert follower.caught_up
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
 from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
-from zraft.actors.log_writer import RETRY_FULL_DISK_MS, TAIL_ENTRIES
+from zraft.actors.log_writer import REPORT_INTERVAL_MS, RETRY_FULL_DISK_MS, TAIL_ENTRIES
 from zraft.bus.delivery import FATAL_ERRORS
 from zraft.errors import StorageError
 from zraft.messages import (
@@ -67,6 +67,32 @@ def test_a_batch_of_appends_is_one_write_and_one_answer(scene):
     assert scene.disk.syncs == syncs + 1
     status = scene.actor.status()
     assert (status["log_writes"], sum(status["log_write_times"]["counts"]), status["disk_full"]) == (1, 1, False)
+
+
+def as_follower(sequence):
+    return append(sequence, sequence, responses=(("n2", 0, b"ack"),), is_awaited=False)
+
+
+def test_writes_that_are_not_awaited_are_acknowledged_at_once_and_reported_together(scene):
+    acknowledgment, began_ms = ("transport", Outbound((("n2", 0, b"ack"),))), scene.clock.now_ms
+    assert scene.say(as_follower(1)) == [acknowledgment, ("consensus", Appended(1))]
+    assert scene.say(as_follower(2)) == scene.say(as_follower(3)) == [acknowledgment]
+    assert scene.wake() == [("consensus", Appended(3))]
+    assert scene.clock.now_ms == began_ms + REPORT_INTERVAL_MS and scene.is_idle()
+
+
+def test_an_awaited_write_is_reported_at_once_even_beside_others(scene):
+    scene.say(as_follower(1))
+    assert scene.say(append(2, hard_state=(2, "n1")), append(3, 2, is_awaited=False)) == [("consensus", Appended(3))]
+    assert scene.is_idle()
+
+
+def test_a_restarted_consensus_is_not_told_of_the_writes_of_its_predecessor(scene):
+    """It numbers its writes from 1 again, and would take them for durable."""
+    scene.say(as_follower(1))
+    scene.say(as_follower(2))
+    scene.actor.on_neighbour_restarted("consensus")
+    assert scene.wake() == []
 
 
 def test_a_large_backlog_is_split_into_separately_acknowledged_writes(monkeypatch):

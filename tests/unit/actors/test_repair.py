@@ -21,9 +21,10 @@ NO_SNAPSHOTS = CALM._replace(snapshot_entries=1_000_000)
 
 
 @pytest.fixture(autouse=True)
-def real_encoding():
+def real_encoding(monkeypatch):
     with tiny_chunks():
         yield
+        monkeypatch.undo()  # first, or a test that has patched one of the same values would restore the tiny one
 
 
 def started(options=CALM, writes=30):

@@ -127,6 +127,7 @@ def test_low_space_and_a_failed_snapshot_are_reported_until_there_is_room(monkey
     scene = Volumes(monkeypatch)
     assert not scene.fill(5)
     follower = scene.pick("follower")
+    scene.run_until(lambda: scene.status(follower)["keys"] == 6)
     disk = follower.disk
     other_file = disk.create("/another program's file")
     disk.write(other_file, 0, [bytes(disk.free_bytes("") - MIB)])

@@ -1,6 +1,6 @@
 """Dissertation, sections 9.6 and 4.2.3: pre-vote and leader stickiness."""
 
-from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Packet
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SETTINGS, Packet, elected_cluster
 from zraft.messages import RequestVote, VoteResponse
 from zraft.raft import RaftRole
 
@@ -63,3 +63,28 @@ def test_a_late_pre_vote_for_another_term_does_not_count(cluster):
     assert node.raft.role is RaftRole.PRE_CANDIDATE and node.raft.current_term == 1
     cluster.deliver(Packet("n2", "n3", VoteResponse(2, True, True)))
     assert node.raft.role is RaftRole.CANDIDATE
+
+
+def test_a_candidate_with_too_short_a_log_makes_a_leaderless_voter_campaign(cluster):
+    cluster.stop(cluster["n1"])
+    voter, outdated = cluster["n2"], Packet("n3", "n2", RequestVote(2, 0, 0, True, False))
+    voter.raft.election_deadline_ms += 10_000
+    cluster.deliver(outdated)
+    while voter.raft.is_sticky():
+        cluster.now_ms += 10
+        cluster.tick(voter)
+    assert voter.raft.role is RaftRole.FOLLOWER, "the first request came while its leader seemed alive"
+    cluster.deliver(outdated)
+    assert voter.raft.tick_ms == 1
+    cluster.tick(voter)
+    assert voter.raft.role is RaftRole.PRE_CANDIDATE
+
+
+def test_several_voters_that_could_replace_such_a_candidate_campaign_at_different_times():
+    cluster = elected_cluster(5)
+    voters = [cluster[name] for name in ("n2", "n3", "n4")]
+    for voter in voters:
+        voter.raft.last_leader_contact_ms = None
+        cluster.deliver(Packet("n5", voter.id, RequestVote(2, 0, 0, True, False)))
+    delays_ms = {voter.raft.election_deadline_ms - voter.raft.now_ms for voter in voters}
+    assert len(delays_ms) == 3 and max(delays_ms) < SETTINGS.heartbeat_ms

@@ -25,21 +25,21 @@ def after_answers(quorum, *answers, members=THREE, held=1):
 
 
 def test_the_first_followers_to_form_a_quorum_are_preferred():
-    assert after_answers(PreferredQuorum(50, 1), "n3", "n2") == ("n3",)
-    assert after_answers(PreferredQuorum(50, 1), "n4", "n2", "n5", "n3", members=FIVE) == ("n4", "n2")
+    assert after_answers(PreferredQuorum(1), "n3", "n2") == ("n3",)
+    assert after_answers(PreferredQuorum(1), "n4", "n2", "n5", "n3", members=FIVE) == ("n4", "n2")
 
 
 def test_no_follower_is_preferred_until_a_quorum_replies():
-    assert after_answers(PreferredQuorum(50, 1), "n4", members=FIVE) == ()
+    assert after_answers(PreferredQuorum(1), "n4", members=FIVE) == ()
 
 
 def test_a_learner_is_never_preferred():
     learning = THREE._replace(voters={name: THREE.voters[name] for name in ("n1", "n2")}, learners=THREE.voters)
-    assert after_answers(PreferredQuorum(50, 1), "n3", "n2", members=learning) == ("n2",)
+    assert after_answers(PreferredQuorum(1), "n3", "n2", members=learning) == ("n2",)
 
 
 def test_consistently_faster_followers_become_preferred():
-    quorum = PreferredQuorum(50, 1)
+    quorum = PreferredQuorum(1)
     after_answers(quorum, "n3", "n2")
     for _ in range(2):
         for _ in range(SWITCH_AFTER_HEARTBEATS - 1):
@@ -51,13 +51,13 @@ def test_consistently_faster_followers_become_preferred():
 
 
 def test_an_unresponsive_follower_is_replaced_immediately():
-    quorum = PreferredQuorum(50, 1)
+    quorum = PreferredQuorum(1)
     after_answers(quorum, "n3", "n2")
     assert after_answers(quorum, "n2") == ("n2",)
 
 
 def test_an_answer_to_an_older_heartbeat_or_without_all_entries_does_not_count():
-    quorum = PreferredQuorum(50, 1)
+    quorum = PreferredQuorum(1)
     after_answers(quorum)
     quorum.on_response("n3", 1, quorum.heartbeat_round - 1)
     assert after_answers(quorum, "n2", held=0) == ()
@@ -75,6 +75,13 @@ def with_fast_n3():
 
 def asked(cluster):
     return {packet.receiver for packet in cluster.network if type(packet.message) is Heartbeat}
+
+
+def find_late(cluster, leader):
+    """Do what the consensus actor does when its patience has run out."""
+    leader.raft.leader.on_late()
+    cluster.input(leader)
+    cluster.settle()
 
 
 def test_a_read_round_goes_only_to_the_preferred_quorum():
@@ -98,25 +105,14 @@ def test_a_read_round_is_broadcast_if_the_preferred_quorum_is_silent():
     leader = cluster["n1"]
     cluster.isolate("n3")
     cluster.read(leader, "r")
-    began_ms, delay_ms = cluster.now_ms, leader.raft.leader.preferred_quorum.delay_ms
-    while not leader.answers and cluster.now_ms < began_ms + 100:
-        cluster.now_ms += leader.raft.tick_ms
-        cluster.tick(leader)
-        cluster.settle()
-    assert leader.answers and cluster.now_ms - began_ms <= 2 * delay_ms < SETTINGS.heartbeat_ms
+    cluster.settle()
+    assert not leader.answers and leader.raft.leader.awaited is not None
+    find_late(cluster, leader)
+    cluster.read(leader, "the next one does not wait")
+    cluster.settle()
+    assert len(leader.answers) == 2 and leader.raft.leader.awaited is None
     cluster.run(2 * SETTINGS.heartbeat_ms)
     assert leader.raft.leader.preferred_quorum.members == ("n2",)
-
-
-def test_the_tick_interval_is_short_only_during_reads():
-    cluster = with_fast_n3()
-    raft = cluster["n1"].raft
-    assert raft.tick_ms == SETTINGS.heartbeat_ms
-    cluster.read(cluster["n1"], "r")
-    cluster.settle()
-    assert raft.tick_ms == raft.leader.preferred_quorum.delay_ms == SETTINGS.heartbeat_ms // 5
-    cluster.run(3 * SETTINGS.heartbeat_ms)
-    assert raft.tick_ms == SETTINGS.heartbeat_ms
 
 
 # ---- batched replication
@@ -161,8 +157,15 @@ def test_other_followers_get_entries_in_batches():
     write(cluster, count)
     sent = appends(cluster)
     assert sent[preferred] == [1] * count
-    assert len(sent[other]) <= SETTINGS.heartbeat_ms // quorum.delay_ms + 1
-    assert sum(sent[other]) >= count - quorum.delay_ms // EACH_MS
+    assert sent[other] == [count]
+
+
+def test_batching_begins_however_slowly_the_writes_follow_each_other():
+    cluster = elected_cluster()
+    for _ in range(8):
+        cluster.propose(cluster["n1"], b"x")
+        cluster.run(SETTINGS.heartbeat_ms * 2 // 5)
+    assert cluster["n1"].raft.leader.preferred_quorum.batched
 
 
 def test_an_occasional_write_goes_to_all_followers_immediately():
@@ -171,7 +174,7 @@ def test_an_occasional_write_goes_to_all_followers_immediately():
     cluster.sent.clear()
     cluster.propose(leader, b"x")
     assert appends(cluster) == {"n2": [1], "n3": [1]}
-    assert leader.raft.tick_ms == SETTINGS.heartbeat_ms
+    assert leader.raft.leader.awaited is None
 
 
 def test_a_failed_preferred_follower_delays_writes_briefly_and_is_replaced():
@@ -179,14 +182,11 @@ def test_a_failed_preferred_follower_delays_writes_briefly_and_is_replaced():
     (preferred,), (other,) = quorum.members, quorum.batched
     cluster.isolate(preferred)
     last = cluster.propose(leader, b"x")
-    began_ms = cluster.now_ms
     cluster.settle()
-    while leader.raft.commit_index < last:
-        cluster.now_ms += 1
-        if cluster.now_ms >= leader.raft.now_ms + leader.raft.tick_ms:
-            cluster.tick(leader)
-            cluster.settle()
-    assert cluster.now_ms - began_ms <= quorum.delay_ms
+    assert leader.raft.commit_index == leader.raft.leader.awaited == last - 1
+    find_late(cluster, leader)
+    write(cluster)
+    assert leader.raft.commit_index == last + 1
     write(cluster, 3 * SETTINGS.heartbeat_ms // EACH_MS)
     assert quorum.members == (other,)
 
@@ -207,3 +207,13 @@ def test_a_follower_with_a_slow_disk_is_not_preferred():
         cluster.settle()
     assert leader.raft.role is RaftRole.LEADER
     assert quorum.members != (slow,)
+
+
+def test_a_successor_outside_the_preferred_quorum_gets_its_entries_at_once():
+    cluster, leader, quorum = in_series()
+    (other,) = quorum.batched
+    cluster.propose(leader, b"x")
+    assert leader.raft.transfer_leadership(other) == ""
+    cluster.input(leader)
+    cluster.settle()
+    assert cluster.leader().id == other

@@ -102,7 +102,10 @@ class Consensus(Actor):
         return Running(self.parts, recovered, snapshot)
 
     def end_batch(self) -> None:
-        self.phase.end_batch()
+        self.wakeup_ms = self.phase.end_batch()
+
+    def on_wakeup(self, now_ms: int) -> None:
+        self.phase.on_wakeup()
 
     def on_neighbour_restarted(self, name: str) -> None:
         self.phase.on_neighbour_restarted(name)

@@ -12,6 +12,7 @@ from zraft.actors.consensus.addresses import Announcer
 from zraft.actors.consensus.applier_progress import BARRIER
 from zraft.actors.consensus.catch_up import CatchUp
 from zraft.actors.consensus.member_changes import MemberChanges
+from zraft.actors.consensus.patience import Patience
 from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, Transfers, Watchers
 from zraft.actors.consensus.phase import Handlers, Parts
 from zraft.actors.consensus.reachability import Reachability
@@ -86,6 +87,8 @@ from zraft.raft.change import ChangeRejected
 log = logging.getLogger(__name__)
 
 VOLUME_SAMPLES = 5  # the volume is measured with every fifth CpuSample, because it may be enlarged at any time
+APPLY_INTERVAL_MS = 25
+"""No client waits for a follower's applier, so it gets entries in batches: after one, it gets none for this long."""
 
 _NOTICES = {StallNotice, MoveNotice, CommitNotice, QuotaNotice, SpeedNotice, RepairRequest, RepairApproved}
 _NOTICES |= {TunnelPacket}  # ignored: it reaches consensus only in a malformed frame
@@ -105,6 +108,7 @@ class Running:
         self.raft.limit_log(self.quotas.volume.interval_bytes, self.quotas.volume.retained_bytes)
         self.last_tick: Tick | None = None
         self.tick_ms = 0  # the interval last sent to election_timer
+        self.apply_ms = 0  # when a follower may apply again
         self.cpu_samples = self.undecodable = 0
         self.cache = EntriesCache()
         self.announcer = Announcer(context, self.addresses, initial, recovered.store_id, recovered.cluster_id)
@@ -119,6 +123,7 @@ class Running:
         self.advancing = (self.proposals, self.watchers, self.transfers, self.hand_over, self.changes)
         self.reachability = Reachability(parts.start_commands)
         self.round_trips = RoundTrips(context.now_ms)
+        self.patience = Patience(context.now_ms, parts.settings.heartbeat_ms)
         self.stalls = Stalls(context)
         self.restore_guard = RestoreGuard(context, self.addresses)
         self.catch_up = CatchUp()
@@ -242,6 +247,11 @@ class Running:
         """Record the tick, which `end_batch` processes after all other messages."""
         self.last_tick = message
 
+    def on_wakeup(self) -> None:
+        """On a follower, `end_batch` does what is due."""
+        if self.raft.leader is not None:
+            self.raft.leader.on_late()
+
     def on_cpu_sample(self, sender: str, message: CpuSample) -> None:
         self.raft.on_cpu_sample(message.wait_ms, message.busy_percent)
         self.cpu_samples += 1
@@ -338,7 +348,7 @@ class Running:
 
     # --- outputs
 
-    def end_batch(self) -> None:
+    def end_batch(self) -> int | None:
         """Advance the Raft core's clock, send its output and complete pending requests.
 
         The tick is processed last, so that peer messages in the same batch prevent a timeout.
@@ -347,7 +357,8 @@ class Running:
         tick, self.last_tick = self.last_tick, None
         if tick is not None:
             self.advance_clock(tick.now_ms)
-        output = raft.take_output()
+        may_apply = raft.leader is not None or self.context.now_ms() >= self.apply_ms
+        output = raft.take_output(may_apply)
         if output is not NOTHING:
             self.send_output(output)
         if (tick is not None or output is not NOTHING) and self.tick_ms != raft.tick_ms:
@@ -361,6 +372,9 @@ class Running:
             self.announcer.announce_leader(raft, self.reachability.cause)
         if self.responder.rows:
             self.responder.send()
+        if raft.leader is not None:
+            return self.patience.deadline_ms(raft.leader)
+        return None if may_apply or raft.applying.delivered_index >= raft.commit_index else self.apply_ms
 
     def advance_clock(self, now_ms: int) -> None:
         raft = self.raft
@@ -376,14 +390,14 @@ class Running:
         self.round_trips.begin(raft, self.cache)
 
     def send_output(self, output: Output) -> None:
-        """Dispatch the Raft core's output. The log write goes first so that it overlaps with replication."""
+        """Dispatch the Raft core's output. Replication goes before the log write, because it takes longer."""
         for note in output.notes:
             log.info("%s", note)
-        if output.write is not None:
-            self.send_write(output.write)
         # Without credit, peer messages and snapshot chunks count as lost on the network, and Raft repeats them.
         if output.messages and self.context.has_credit("transport"):
             self.context.send("transport", Outbound(self.packed(output.messages)))
+        if output.write is not None:
+            self.send_write(output.write)
         for wanted in output.log_reads:
             self.context.send("log_writer", wanted)
         for leader, chunk in output.snapshot_chunks:
@@ -415,13 +429,15 @@ class Running:
             for first, run in write.runs
         ]
         responses = self.packed(write.responses) if write.responses else ()
-        append = Append(write.sequence, write.hard_state, tuple(runs), responses, write.reset, write.level)
-        self.context.send("log_writer", append)
+        sequence, hard_state, _, _, reset, level, is_awaited = write
+        self.context.send("log_writer", Append(sequence, hard_state, tuple(runs), responses, reset, level, is_awaited))
 
     def send_apply(self, first: int, entries: Sequence[Entry]) -> None:
         """Send committed entries to the applier, along with the tokens of the requests that are waiting for them."""
         tokens = tuple(self.proposals.take(first + len(entries) - 1)) if self.proposals.waiting else ()
         self.context.send("applier", Apply(first, self.cache.pack(entries), tokens))
+        if self.raft.leader is None and first + len(entries) > min(self.raft.commit_index, self.raft.log.durable_index):
+            self.apply_ms = self.context.now_ms() + APPLY_INTERVAL_MS  # but not while it is catching up
 
     def status(self) -> ConsensusStatus:
         own: ConsensusStatus = {

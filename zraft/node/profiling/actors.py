@@ -102,12 +102,13 @@ class ProfiledRunning(_Profiled, Running):
         self.stopwatch.log_writes_us += [now_us - began_us for began_us in _pop_up_to(self._writing, message.sequence)]
         super().on_appended(sender, message)
 
-    def end_batch(self) -> None:
+    def end_batch(self) -> int | None:
         self.mark_progress()
-        super().end_batch()
+        wakeup_ms = super().end_batch()
         self.stopwatch.mark(stages.SENT, self._unsent)
         self._unsent.clear()
         self.send_timestamps()
+        return wakeup_ms
 
     def send_output(self, output: Output) -> None:
         self.mark_progress()
