@@ -5,6 +5,7 @@ The load generators are compiled (C for zraft, Go for etcd), so that they leave 
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 import click
@@ -19,10 +20,11 @@ from rounds import (
     RATE,
     Benchmark,
     Results,
+    age_option,
+    aged,
     interleaved,
     list_option,
     rounds_option,
-    running,
     seconds_option,
     subset_option,
     undisturbed,
@@ -63,6 +65,7 @@ STORES = {"zraft": ZraftConnections, "etcd": EtcdConnections}
 @click.command(cls=Benchmark, help=__doc__)
 @rounds_option
 @seconds_option
+@age_option
 @list_option("--connections", click.IntRange(1), (1, 64, 256, 1000))
 @subset_option("--operations", "put", "get")
 @subset_option("--stores", *STORES)
@@ -71,6 +74,7 @@ STORES = {"zraft": ZraftConnections, "etcd": EtcdConnections}
 def main(
     rounds: int,
     seconds: float,
+    age: float,
     connections: list[int],
     operations: list[str],
     stores: list[str],
@@ -83,13 +87,11 @@ def main(
         need_module("matplotlib")
     results = Results(("operation", "connections", "store"), (RATE, *LATENCY, *CPU), baselines(against))
     subjects = [STORES[name]() for name in stores] + ([OtherConnections(against)] if against else [])
-    for store in interleaved(subjects, rounds):
-        with running(store):
-            store.fill()
-            for operation in operations:
-                for count in connections:
-                    sample = undisturbed(measure, store, Cell(operation, count, seconds / 5, seconds))
-                    results.add((operation, f"{count:,}", store.name), sample)
+    with aged(subjects, age):
+        for store in interleaved(subjects, rounds):
+            for operation, count in product(operations, connections):
+                sample = undisturbed(measure, store, Cell(operation, count, seconds / 5, seconds))
+                results.add((operation, f"{count:,}", store.name), sample)
     click.echo(results.table())
     if chart:
         from chart import draw  # matplotlib is optional

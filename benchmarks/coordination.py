@@ -29,9 +29,10 @@ from rounds import (
     RATE,
     Benchmark,
     Results,
+    age_option,
+    aged,
     interleaved,
     rounds_option,
-    running,
     seconds_option,
     subset_option,
     undisturbed,
@@ -69,16 +70,17 @@ def run(store: Zraft | Etcd, python: Path | str, connections: int, cell: Cell) -
 @click.command(cls=Benchmark, help=__doc__)
 @rounds_option
 @seconds_option
+@age_option
 @subset_option("--loads", *LOADS)
 @subset_option("--stores", *STORES)
 @against_option
-def main(rounds: int, seconds: float, loads: list[str], stores: list[str], against: Path | None) -> None:
+def main(rounds: int, seconds: float, age: float, loads: list[str], stores: list[str], against: Path | None) -> None:
     subjects: list[tuple[Zraft | Etcd, Path | str]] = [(STORES[name](), sys.executable) for name in stores]
     if against is not None:
         subjects.append((OtherZraft(against), program_in(against, "python")))
     results = Results(("load", "store"), (RATE._replace(decimals=1), *LATENCY), baselines(against))
-    for store, python in interleaved(subjects, rounds):
-        with running(store):
+    with aged([store for store, _ in subjects], age):
+        for store, python in interleaved(subjects, rounds):
             for load in map(LOADS.__getitem__, loads):
                 if isinstance(store, Zraft) or load.operation in ETCD_OPERATIONS:
                     cell = Cell(load.operation, load.in_flight, seconds / 5, seconds)

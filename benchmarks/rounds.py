@@ -7,7 +7,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from statistics import median
 from typing import Any, NamedTuple, TypeVar
 
@@ -29,6 +29,9 @@ rounds_option = click.option(
 )
 seconds_option = click.option(
     "--seconds", type=Number(0.1), default=2.0, show_default=True, help="Duration of one measurement."
+)
+age_option = click.option(
+    "--age", type=Number(0), default=30.0, show_default=True, help="Seconds for which the nodes run beforehand."
 )
 
 
@@ -72,6 +75,18 @@ def running(store: Peer) -> Iterator[None]:
     finally:
         with _sigterm_deferred():
             store.stop()
+
+
+@contextmanager
+def aged(stores: Sequence[Peer], seconds: float) -> Iterator[None]:
+    """Run all stores during the block, after filling them and waiting. A new node has no background work yet."""
+    with ExitStack() as cleanup:
+        for store in stores:
+            cleanup.enter_context(running(store))
+            store.fill()
+        log(f"letting the nodes run for {seconds:g} s")
+        time.sleep(seconds)
+        yield
 
 
 @contextmanager

@@ -21,7 +21,7 @@ BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
         ),
         (
             "coordination.py",
-            "--seconds 1 --loads lock,watch-10",
+            "--seconds 1 --age 0 --loads lock,watch-10",
             "| a put reaches 1,000 watches on 10 clients | zraft |",
         ),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
