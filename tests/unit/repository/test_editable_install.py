@@ -1,0 +1,24 @@
+"""`pip install -e`, which the scripts in bin/ use too."""
+
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+@pytest.mark.slow
+def test_an_editable_install_is_a_plain_path_entry(tmp_path):
+    """An import hook would hide zraft from mypy, and from a program that is saved beside the clone."""
+    for name in ("setup.cfg", "pyproject.toml", "README.md", "LICENSE", "zraft/__init__.py", "zraft/version.py"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    build = "from setuptools.build_meta import build_editable; build_editable('.')"
+    subprocess.run([sys.executable, "-I", "-c", build], cwd=tmp_path, check=True)
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        entries = [wheel.read(name).decode().strip() for name in wheel.namelist() if name.endswith(".pth")]
+    assert entries == [str(tmp_path)]
