@@ -224,11 +224,13 @@ def test_each_restore_of_a_backup_starts_a_new_history(make_cluster, tmp_path):
     with cluster.client(timeout=20.0) as old:
         in_backup = Lock(old, "in the backup", ttl=600)
         in_backup.acquire()
+        early_fence = in_backup.held
         cluster.run("zraft-cli", "backup", str(file))
         wipe_and_restore(cluster, file)
         for _ in ("before the client has noticed the restore", "and after"):
             with pytest.raises(LockLost):
                 old.set("guarded", "x", fence=in_backup)
+        assert not old.txn([early_fence], then=[]).succeeded
         first = Lock(old, "lock", ttl=600)
         first.acquire()
         old.set("key/lost", "x")

@@ -56,6 +56,13 @@ class Origin:
         return cls(None if since else 0)
 
 
+class FenceCheck(NamedTuple):
+    """The position of a transaction's comparison that checks a fence, and whether its holder has lost that."""
+
+    position: int
+    is_lost: Callable[[], bool]
+
+
 class Request(NamedTuple):
     """A request, and how to convert its response.
 
@@ -67,7 +74,7 @@ class Request(NamedTuple):
         repeatable: Whether the request may be retried while an earlier attempt can still take effect.
         returns_revision: Whether the response contains a revision from which the caller may start a watch.
         origin: For a watch, the cluster to which its revisions refer.
-        fences: The positions of a transaction's comparisons that must fail if another cluster replaces this one.
+        fences: A transaction's comparisons that must fail if another cluster replaces this one.
         accepted_code: A result code besides OK that is passed to `convert` instead of being raised.
         cleans_up: Whether it is part of a write that must revoke its unused leases. Its error is then returned instead
             of being raised, and a grant or revocation outlives its caller: see `core.cleanup`.
@@ -82,7 +89,7 @@ class Request(NamedTuple):
     repeatable: bool = True
     returns_revision: bool = False
     origin: Origin | None = None
-    fences: tuple[int, ...] = ()
+    fences: tuple[FenceCheck, ...] = ()
     accepted_code: int = 0
     cleans_up: bool = False
 

@@ -10,7 +10,7 @@ from typing import Any, Generic, NamedTuple, SupportsIndex, TypeVar
 
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, checked_ttl, lease_id
-from zraft.client.requests import Data, Request, checked_bound, checked_key, checked_value, command
+from zraft.client.requests import Data, FenceCheck, Request, checked_bound, checked_key, checked_value, command
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest
 from zraft.protocol import txn_schema
@@ -44,12 +44,14 @@ class Comparison:
 
 
 class Held(Comparison):
-    """A comparison that is a fence: in a pending transaction it fails if another cluster replaces this one."""
+    """A comparison that is a fence. A cluster that was restored from a backup can still have its key, so the client
+    makes it fail if `is_lost()` when it accepts the transaction, or if another cluster replaces this one later."""
 
-    __slots__ = ()
+    __slots__ = ("is_lost",)
 
-    def __init__(self, comparison: Comparison) -> None:
+    def __init__(self, comparison: Comparison, is_lost: Callable[[], bool] = lambda: False) -> None:
         super().__init__(comparison.keys, comparison.condition)
+        self.is_lost = is_lost
 
 
 class Attribute(Generic[T]):
@@ -212,12 +214,12 @@ class Operation(NamedTuple):
     Attributes:
         fields: The operation as it is sent to the cluster.
         convert: Builds the caller's result from the node's result and the transaction's revision.
-        fences: The positions of the comparisons that check a fence.
+        fences: The comparisons that check a fence.
     """
 
     fields: txn_schema.AnyOperation
     convert: Callable[[Sequence[Any], int], Any]
-    fences: tuple[int, ...] = ()
+    fences: tuple[FenceCheck, ...] = ()
 
 
 class TxnResult(NamedTuple):
@@ -424,7 +426,7 @@ def txn(
         return TxnResult(holds, [step.convert(each, revision) for step, each in steps], revision)
 
     done, not_done = [tuple([operation.fields for operation in branch]) for branch in reversed(branches)]
-    fences = tuple([at for at, each in enumerate(all_compared) if isinstance(each, Held)])
+    fences = tuple([FenceCheck(at, each.is_lost) for at, each in enumerate(all_compared) if isinstance(each, Held)])
     return Operation(txn_schema.Transaction(comparisons, done, not_done), convert, fences)  # type: ignore[arg-type]
 
 

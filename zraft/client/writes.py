@@ -76,7 +76,8 @@ def commit_each(name: str, transactions: Sequence[Operation], fence: Fence | Non
             return fenced
         return txn.txn([held.keys.create_revision < 0])
 
-    results = yield from _execute(name, [txn.txn([Held(held)], [each]) for each in transactions], still_held)
+    check = held if isinstance(held, Held) else Held(held)
+    results = yield from _execute(name, [txn.txn([check], [each]) for each in transactions], still_held)
     return [result.results[0] if result.succeeded else None for result in results]
 
 

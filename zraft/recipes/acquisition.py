@@ -105,10 +105,13 @@ class Acquisition:
     def held(self) -> txn.Comparison:
         """A comparison for transactions that is true only while this acquisition is held."""
         key = txn.key(self.key) if self._lease is None else full_key(self._lease, self.key)
-        if self._lease is not None and self._lease.kept.loss is not None:
+        if self._has_lost_key():
             # Never true. The key may still exist: overwritten, or in a cluster that was restored from a backup.
             return key.create_revision < 0
-        return txn.Held(key.create_revision == self.token)
+        return txn.Held(key.create_revision == self.token, self._has_lost_key)
+
+    def _has_lost_key(self) -> bool:
+        return self._lease is not None and self._lease.kept.loss is not None
 
     async def _acquire(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> bool:
         """Wait for the turn, and line up again whenever the place is lost. Returns whether the turn came in time."""

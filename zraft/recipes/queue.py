@@ -73,7 +73,9 @@ class _Item:
     def held(self) -> Comparison:
         """A comparison for transactions that is true while this worker holds the item. `fence=item` uses it."""
         # Revisions can repeat in a cluster that has replaced this one, so a lost claim must never match again.
-        return Held(self._fence.create_revision == (-1 if self._lease is None or self.lost else self.token))
+        return Held(
+            self._fence.create_revision == (-1 if self._lease is None or self.lost else self.token), lambda: self.lost
+        )
 
     @property
     def lost(self) -> bool:

@@ -212,6 +212,16 @@ def test_the_fence_of_a_pending_write_does_not_hold_in_another_cluster():
         script.replace_cluster()
 
 
+def test_a_fence_that_was_lost_before_its_request_is_submitted_does_not_hold(script):
+    """The caller's thread builds the request, so the client can switch to a restored cluster in between."""
+    losses = []
+    fence = SimpleNamespace(held=txn.Held(txn.key("lock/1").create_revision == 5, is_lost=lambda: bool(losses)))
+    request = next(writes.commit("set", txn.txn(then=[txn.put("k", "v")]), fence))
+    losses.append("the cluster was replaced")
+    script.submit(request)
+    assert [comparison[-1] for comparison in script.next_attempt().command[4][0]] == [MAX_SIGNED]
+
+
 def test_other_comparisons_of_a_pending_transaction_are_unchanged_in_another_cluster(script):
     script.replace_cluster()
     script.submit(txn.transaction(txn.txn([txn.key("k").create_revision == 5], [txn.put("k", "v")])))

@@ -239,4 +239,8 @@ def test_a_forked_child_that_unwinds_leaves_the_item_with_its_parent(client, err
 
 
 def test_held_is_marked_as_a_fence_so_that_a_restore_voids_it(client):
-    assert txn([filled(client, "x").take().held]).fences == (0,)
+    item = filled(client, "x").take()
+    [fence] = txn([item.held]).fences
+    assert (fence.position, fence.is_lost()) == (0, False)
+    item._lease.revoke()
+    assert fence.is_lost()

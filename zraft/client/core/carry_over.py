@@ -64,12 +64,13 @@ def _in_flight(call: Call) -> int:
     return sum(request_id in link.lost and request_id > link.reached_id for link, request_id in call.earlier)
 
 
-def with_void_fences(request: Request) -> Request:
+def with_void_fences(request: Request, only_lost: bool = False) -> Request:
     """Return the request with fencing tokens that match no key. The client has lost its locks with the old cluster, but
     a restored backup keeps their keys until their TTL ends."""
-    if not request.fences:
+    positions = [fence.position for fence in request.fences if not only_lost or fence.is_lost()]
+    if not positions:
         return request
     comparisons, *branches = request.arguments
     never = (int(Field.CREATE_REVISION), int(Operator.EQUAL), MAX_SIGNED)
-    void = tuple((*each[:2], *never) if at in request.fences else each for at, each in enumerate(comparisons))
+    void = tuple((*each[:2], *never) if at in positions else each for at, each in enumerate(comparisons))
     return request._replace(arguments=(void, *branches))

@@ -111,6 +111,8 @@ class ClientCore:
         """
         if request.cleans_up:
             on_done = with_error_as_response(on_done)
+        if request.fences:
+            request = with_void_fences(request, only_lost=True)
         call = Call(request, deadline, on_done, endpoint is not None)
         error: ZraftError | None = None
         if self._calls.closed:
