@@ -53,8 +53,10 @@ def browser():
 
 
 @pytest.fixture
-def make_page(browser):
-    """Return a function that opens a page in a new browser context. Any error on the page fails the test."""
+def make_page(browser, make_cluster, make_console):  # noqa: F811
+    """Return a function that opens a page in a new browser context. Any error on the page fails the test.
+
+    It depends on the fixtures that start servers, so that these stop only after the pages have closed."""
     errors = []
     with ExitStack() as stack:
 

@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-import threading
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -443,13 +442,11 @@ def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypat
     )
     monkeypatch.setattr("zraft.local.ports.is_free", lambda port: True)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]
-    Running(client, monkeypatch, 1 << 30)
 
-    def interrupt():
+    def wait_for_gateways(_poll):
         wait_until(lambda: all(log.exists() and log.read_text().endswith("\n") for log in logs))
-        os.kill(os.getpid(), signal.SIGINT)
 
-    threading.Thread(target=interrupt).start()
+    Running(client, monkeypatch, 2, wait_for_gateways)
     result = run("--configs", str(configs), "--etcd")
     assert (result.exit_code, "etcdctl --endpoints http://127.0.0.1:2379," in result.stdout) == (0, True)
     words = logs[1].read_text().split()
