@@ -11,7 +11,7 @@ import time
 import pytest
 from click.testing import CliRunner, Result
 
-from zraft.cli import sim
+from zraft.cli import sim_workers
 from zraft.cli.sim import cli
 from zraft.sim.cluster import SimCluster
 from zraft.system.commands import how_to_run
@@ -134,7 +134,7 @@ def break_seed_1(monkeypatch, bug):
 )
 def test_a_seed_that_does_not_finish_is_reported_and_the_others_finish(monkeypatch, bug, report):
     monkeypatch.setattr("zraft.sim.scheduler.MAX_EVENTS", 1_000)
-    monkeypatch.setattr(sim, "MAX_MEMORY_MIB", 50)
+    monkeypatch.setattr(sim_workers, "MAX_MEMORY_MIB", 50)
     break_seed_1(monkeypatch, bug)
     result = invoke("--seeds", "0:4", "--seconds", "0")
     assert result.exit_code == 1
@@ -149,7 +149,7 @@ def test_a_seed_that_does_not_finish_is_reported_and_the_others_finish(monkeypat
     ids=["endless loop", "exception"],
 )
 def test_a_single_seed_that_does_not_finish_shows_where_it_was(monkeypatch, bug, report, place):
-    monkeypatch.setattr(sim, "MAX_CPU_SECONDS", 0.1)
+    monkeypatch.setattr(sim_workers, "MAX_CPU_SECONDS", 0.1)
     break_seed_1(monkeypatch, bug)
     result = invoke("--seed", "1", "--seconds", "0")
     assert result.exit_code == 1
@@ -160,8 +160,8 @@ def test_a_single_seed_that_does_not_finish_shows_where_it_was(monkeypatch, bug,
 
 WAITING_WORKERS = """
 import os, time
-from zraft.cli import sim
-sim.run = lambda *arguments: (os.write(1, b"started\\n"), time.sleep(100))
+from zraft.cli import sim, sim_workers
+sim_workers.run = lambda *arguments: (os.write(1, b"started\\n"), time.sleep(100))
 sim.main(["--seeds", "0:100"])
 """
 

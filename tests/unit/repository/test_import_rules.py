@@ -126,7 +126,7 @@ RULES = {
             "zraft/node/child.py",
             "zraft/client/thread.py",
             "zraft/recipes/",
-            "zraft/cli/sim.py",
+            "zraft/cli/sim_workers.py",
             "zraft/cli/client_commands/backup_download.py",
         ),
     ),
