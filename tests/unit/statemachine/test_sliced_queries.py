@@ -96,12 +96,12 @@ def test_a_query_cannot_write():
     assert code == ResultCode.BAD_COMMAND and "as a command" in text
 
 
-@pytest.mark.thorough
-def test_cached_bounds_give_the_results_of_a_scan(monkeypatch):
+@pytest.mark.parametrize("batches", sampled([60, 600], [60]))
+def test_cached_bounds_give_the_results_of_a_scan(monkeypatch, batches):
     def results(min_keys):
         monkeypatch.setattr(range_bounds, "MIN_KEYS", min_keys)
         rng, user, found = Random(2), User(), []
-        for _ in range(600):
+        for _ in range(batches):
             compared = [Comparison(*bounds(rng), *condition(rng, user.machine.revision)) for _ in range(6)]
             commands = [(Op.TRANSACTION, (each,), (), ()) for each in compared] + [write(rng), write(rng)]
             rng.shuffle(commands)
