@@ -247,7 +247,8 @@ def transact(cluster: Cluster, session: int, number: int) -> tuple[int, Any]:
 
 def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases: dict[str, Path]) -> None:
     released_code = releases["0.1.0"]
-    with Cluster(released_code) as cluster:
+    # The raw commands are sent only once, so the leader must not change on a busy machine.
+    with Cluster(released_code, election_timeout_ms=[1500, 3000]) as cluster:
         cluster.start()
         n1, n2, n3 = cluster.nodes.values()
         session = old_data.open_session(cluster.nodes[cluster.wait_for_leader()].endpoint)
@@ -262,6 +263,7 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
 
         # n3 is down when the feature level rises. The leader remembers that it last ran the current version.
         replace(cluster, n3, CURRENT_CODE)
+        eventually("n1 has heard from n3", lambda: cluster.statuses()["n1"]["available_feature_level"] == HIGHEST_LEVEL)
         assert n3.stop() == 0
         cluster.lead("n1")
         assert transact(cluster, session, 1)[0] == old_data.OK

@@ -67,12 +67,14 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
     operator.follow(site.own, backup, again="exists")
     operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=ROOT)
     # Unlike an upgraded leader, an old one sees no reason to refuse.
-    operator.run(site.own, "zraft-cli leader transfer n1")
+    transfer = "zraft-cli leader transfer n1"
+    wait_for(lambda: "already the leader" in operator.run(site.own, transfer).output, "n1 as the leader")
     refusal = operator.run(site.own, finalize)
     assert refusal.status == 1 and "n1, n3" in refusal.output
     operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=previous_release)
     for machine in machines:
         operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=ROOT)
+    site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it
     operator.follow(site.own, finalize)
 
     for machine in machines:
