@@ -88,3 +88,27 @@ def test_several_voters_that_could_replace_such_a_candidate_campaign_at_differen
         cluster.deliver(Packet("n5", voter.id, RequestVote(2, 0, 0, True, False)))
     delays_ms = {voter.raft.election_deadline_ms - voter.raft.now_ms for voter in voters}
     assert len(delays_ms) == 3 and max(delays_ms) < SETTINGS.heartbeat_ms
+
+
+def test_a_voter_does_not_compete_with_a_candidate_that_it_supports(cluster):
+    voter = cluster["n2"].raft
+    voter.last_leader_contact_ms, deadline_ms = None, voter.election_deadline_ms
+    cluster.deliver(Packet("n3", "n2", RequestVote(2, voter.log.last_index, voter.log.last_term, True, False)))
+    assert voter.election_deadline_ms == deadline_ms
+
+
+def test_a_candidate_with_too_short_a_log_does_not_disturb_an_election_in_progress(cluster):
+    voter = cluster["n2"].raft
+    cluster.deliver(Packet("n1", "n2", RequestVote(2, voter.log.last_index, voter.log.last_term, False, True)))
+    assert (voter.current_term, voter.voted_for) == (2, "n1")
+    deadline_ms = voter.election_deadline_ms
+    cluster.deliver(Packet("n3", "n2", RequestVote(3, 0, 0, True, False)))
+    assert voter.election_deadline_ms == deadline_ms
+
+
+def test_a_candidate_with_too_short_a_log_never_postpones_a_campaign():
+    cluster = elected_cluster(5)
+    voter = cluster["n2"].raft
+    voter.last_leader_contact_ms, voter.election_deadline_ms = None, voter.now_ms
+    cluster.deliver(Packet("n5", "n2", RequestVote(2, 0, 0, True, False)))
+    assert voter.election_deadline_ms == voter.now_ms

@@ -217,3 +217,29 @@ def test_a_successor_outside_the_preferred_quorum_gets_its_entries_at_once():
     cluster.input(leader)
     cluster.settle()
     assert cluster.leader().id == other
+
+
+def test_one_silent_follower_makes_the_whole_preferred_quorum_late():
+    cluster, leader, quorum = in_series(5)
+    cluster.isolate(quorum.members[0])
+    last = cluster.propose(leader, b"x")
+    cluster.settle()
+    assert leader.raft.commit_index == leader.raft.leader.awaited == last - 1
+    find_late(cluster, leader)
+    assert leader.raft.commit_index == last
+
+
+def test_batching_resumes_after_the_preferred_quorum_was_late():
+    cluster, leader, quorum = in_series()
+    find_late(cluster, leader)
+    write(cluster, 2 * SETTINGS.heartbeat_ms // EACH_MS)
+    cluster.sent.clear()
+    cluster.propose(leader, b"x")
+    assert tuple(appends(cluster)) == quorum.members
+
+
+def test_no_follower_is_batched_until_one_is_preferred():
+    """Otherwise no follower would get an entry before the next heartbeat."""
+    quorum = PreferredQuorum(1)
+    quorum.appends = 10
+    assert after_answers(quorum) == quorum.batched == ()
