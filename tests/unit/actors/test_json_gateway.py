@@ -334,3 +334,15 @@ def test_the_timeout_of_a_read_includes_its_wait():
         scene.line(number, op="get", key="k")
     scene.pass_time(TIMEOUT_SECONDS + 0.5)
     assert [scene.responses(number)[0]["ok"] for number in range(count)] == [False] * count
+
+
+def test_a_dropped_connection_gets_no_response_after_its_error(scene, monkeypatch):
+    monkeypatch.setattr(module, "MAX_LINE_BYTES", 100)
+    scene.line(1, op="set", key="k", value="v")
+    scene.tcp.accepts = False  # keeps the connection open until the write has completed
+    scene.bytes_in((1, b"x" * 101))
+    scene.serve()
+    scene.tcp.accepts = True
+    scene.pass_time(1)
+    [response] = scene.responses()
+    assert (response["ok"], response["outcome"], scene.revision) == (False, "unknown", 1)

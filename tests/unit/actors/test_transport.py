@@ -123,6 +123,14 @@ def test_foreign_frames_are_dropped_counted_and_logged_once(scene, data, why, ca
     assert mentions(caplog.text, why)
 
 
+def test_frames_are_dropped_and_counted_while_consensus_is_overloaded(scene):
+    scene.context.full_mailboxes.add("consensus")
+    assert scene.frames(frame(b"a"), frame(b"b")) == []
+    assert scene.actor.status()["peer_dropped_in"] == 2
+    scene.context.full_mailboxes.clear()
+    assert scene.frames(frame(b"c")) == [("consensus", Inbound((inbound(b"c"),)))]
+
+
 def test_many_different_bad_frames_do_not_fill_the_log(scene, caplog):
     scene.frames(*(frame(b"a", sender=f"x{number}", cluster=0) for number in range(300)))
     assert len(caplog.records) == 100

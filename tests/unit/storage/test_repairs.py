@@ -147,3 +147,11 @@ def test_damage_that_cannot_be_recorded_stops_the_node(scene):
     scene.disk.fail("write", OSError(errno.ENOSPC, "no space"))
     with pytest.raises(StorageError, match=facts("the reason ... /data ... no space")):
         scene.begin()
+
+
+def test_an_approval_that_cannot_be_saved_names_the_directory_and_the_error(scene):
+    marker = scene.begin().marker
+    scene.disk.fail("sync", OSError(errno.EIO, "Input/output error"))
+    with pytest.raises(StorageError, match=facts(f"{DIRECTORY} ... repair ... Input/output error")):
+        scene.repairs.approve(marker)
+    assert load_marker(scene.disk, DIRECTORY) == marker

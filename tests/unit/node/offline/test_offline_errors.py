@@ -1,0 +1,110 @@
+"""Offline operations report unreadable directories and invalid data in one line, and change nothing."""
+
+import errno
+import os
+import struct
+from contextlib import closing
+from zlib import crc32
+
+import pytest
+
+from tests.unit.node.offline.old_cluster import (
+    CONFIG,
+    LAST_INDEX,
+    SNAPSHOT_INDEX,
+    RecoveredNode,
+    error_message,
+    force,
+    make_node,
+)
+from tests.wording import mentions
+from zraft.messages import Entry, EntryKind
+from zraft.node.offline.backups import members_in_backup
+from zraft.node.offline.data_directory import OLD_DATA_PREFIX, replaced_data
+from zraft.node.offline.inspection import inspect_directory
+from zraft.node.offline.replacement import STAGING_NAME, record_option_used, settle
+from zraft.node.offline.salvage import salvage
+from zraft.protocol.wire.peers import pack_entries
+from zraft.storage.disk import RealDisk
+from zraft.storage.log.format import Batch
+from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
+
+SNAPSHOT = f"{SNAPSHOT_INDEX:016d}.snapshot"
+
+
+@pytest.fixture
+def data_dir(tmp_path):
+    return make_node(tmp_path / "n1")
+
+
+def broken(*arguments):
+    raise OSError(errno.EIO, "Input/output error")
+
+
+def test_a_directory_that_cannot_be_listed_is_not_taken_for_an_empty_one(tmp_path):
+    loop = tmp_path / "loop"
+    loop.symlink_to(loop)  # unlike missing permissions, this also stops root
+    assert mentions(error_message(tmp_path, lambda: force(loop)), f"{loop} ... {os.strerror(errno.ELOOP)}")
+
+
+def test_a_failure_to_record_the_option_is_reported(data_dir, monkeypatch):
+    monkeypatch.setattr(RealDisk, "create", broken)
+    message = error_message(data_dir, lambda: record_option_used(data_dir))
+    assert mentions(message, f"{data_dir} ... --force-new-cluster ... Input/output error")
+
+
+def test_an_interrupted_recovery_that_cannot_be_undone_is_reported_and_undone_later(data_dir, monkeypatch):
+    (data_dir / STAGING_NAME).mkdir()
+    (data_dir / STAGING_NAME / "meta").touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(RealDisk, "unlink", broken)
+        assert mentions(error_message(data_dir, lambda: settle(data_dir)), "interrupted ... Input/output error")
+    assert RecoveredNode(data_dir).is_old and not (data_dir / STAGING_NAME).exists()
+
+
+def test_a_malformed_entry_with_a_valid_checksum_stops_recover_and_salvage(data_dir):
+    entries = pack_entries([Entry(2, 0, int(EntryKind.CONFIG), b"not a membership")])
+    with closing(WriteAheadLog.open(RealDisk(), str(data_dir), "n1", new_store_id=5)) as log:
+        log.append([Batch(LAST_INDEX + 1, 1, 2, entries)], None)
+    assert mentions(error_message(data_dir, lambda: force(data_dir)), "entry ... corrupt ... salvage")
+    message = error_message(data_dir, lambda: salvage(inspect_directory(data_dir)))
+    assert mentions(message, f"entry {LAST_INDEX + 1} ... cannot be applied")
+
+
+def test_a_malformed_snapshot_with_valid_checksums_stops_recover(data_dir):
+    encoder = SnapshotEncoder(SnapshotHeader(SNAPSHOT_INDEX, 2, CONFIG))
+    (data_dir / SNAPSHOT).write_bytes(encoder.begin() + encoder.add(b"not a state") + encoder.finish())
+    message = error_message(data_dir, lambda: force(data_dir))
+    assert mentions(message, f"{data_dir} ... snapshot of entry {SNAPSHOT_INDEX} ... salvage")
+
+
+def test_a_backup_that_ends_within_its_header_is_rejected(backup):
+    backup.write_bytes(backup.read_bytes()[:30])
+    assert mentions(error_message(backup, lambda: members_in_backup(backup)), f"{backup} ... truncated")
+
+
+def test_inspection_reports_a_snapshot_that_is_removed_meanwhile(data_dir):
+    found = inspect_directory(data_dir, lambda done, total: (data_dir / SNAPSHOT).unlink(missing_ok=True))
+    assert [file.damage for file in found.snapshots] == ["the file is missing"]
+
+
+def test_inspection_reports_a_snapshot_whose_name_has_another_index(data_dir):
+    (data_dir / SNAPSHOT).rename(data_dir / f"{70:016d}.snapshot")
+    [file] = inspect_directory(data_dir).snapshots
+    assert mentions(file.damage, f"entry {SNAPSHOT_INDEX} ... does not match")
+
+
+def test_inspection_names_a_snapshot_of_an_unknown_version(data_dir):
+    preamble = struct.pack("<8sI", b"zraftsnp", 99)
+    (data_dir / SNAPSHOT).write_bytes(preamble + struct.pack("<I", crc32(preamble)))
+    message = error_message(data_dir, lambda: inspect_directory(data_dir))
+    assert mentions(message, f"{data_dir / SNAPSHOT} ... version 99")
+
+
+def test_replaced_data_with_a_damaged_meta_file_still_counts_as_the_newest(tmp_path):
+    make_node(tmp_path / f"{OLD_DATA_PREFIX}1")
+    newest = tmp_path / f"{OLD_DATA_PREFIX}2"
+    newest.mkdir()
+    (newest / "meta").write_bytes(b"damaged")
+    assert replaced_data(tmp_path) == newest
