@@ -15,7 +15,7 @@ from typing import ClassVar
 
 import zraft
 from zraft.recipes import Replicated, ResultLost, VersionMismatch, command, query
-from zraft.recipes.replicated.checkpoints import Checkpointer
+from zraft.recipes.replicated.runtime.checkpoints import Checkpointer
 
 NAME = "journal"
 UPGRADE = "upgrade"

@@ -29,7 +29,7 @@ from zraft import Client, QuotaExceeded
 from zraft.node.offline.backup_stamp import read_header
 from zraft.raft.membership import Membership
 from zraft.recipes import Replicated
-from zraft.recipes.replicated.layout import code_of
+from zraft.recipes.replicated.store.layout import code_of
 from zraft.storage.disk import RealDisk
 from zraft.storage.marker import Marker, Stage, load_marker
 

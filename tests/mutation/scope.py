@@ -53,7 +53,7 @@ SCOPE = {
     # queues
     "recipes/queue_line.py": "recipes/test_queue_line.py recipes/test_full_quotas.py",
     # replicated objects
-    "recipes/replicated/*.py": """
+    "recipes/replicated/*.py recipes/replicated/*/*.py": """
         recipes/test_replicated_inspection.py recipes/test_replicated_lagging.py
         recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py
         recipes/test_replicated_values.py recipes/test_replicated_model.py recipes/test_replicated_deploys.py

@@ -21,9 +21,9 @@ from zraft.recipes.mirror import AsyncMirror, Mirror
 from zraft.recipes.party import AsyncParty, Party
 from zraft.recipes.queue import AsyncItem, AsyncQueue, Item, Queue
 from zraft.recipes.replicated.api import AsyncReplicated, Replicated
-from zraft.recipes.replicated.classes import register_type
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, ResultLost, VersionMismatch
-from zraft.recipes.replicated.model import command, query
+from zraft.recipes.replicated.machine.classes import register_type
+from zraft.recipes.replicated.machine.model import command, query
 
 __all__ = [
     "Acquisition",

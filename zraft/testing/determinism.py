@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 from zraft.client.durations import Duration, to_seconds
 from zraft.local.process import python_command, python_environment
-from zraft.recipes.replicated.migration import check_upgrade
-from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.machine.migration import check_upgrade
+from zraft.recipes.replicated.machine.model import Model
 from zraft.testing import importing, replay
 from zraft.testing.replay import Action, ReplayPlan, ReplayReport, TraceStep, shorten
 

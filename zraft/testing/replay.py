@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from zraft.protocol.rejections import Reason, reason_of
-from zraft.recipes.replicated.basic_values import pack, unpack
-from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.machine.basic_values import pack, unpack
+from zraft.recipes.replicated.machine.model import Model
 from zraft.testing import importing
 from zraft.testing.clocks import Clock, ClockRead
 from zraft.testing.set_order import ORDERS, Order, SetOrder

@@ -7,7 +7,7 @@ import pytest
 import zraft
 from tests.unit.recipes.journal import Journal
 from zraft.recipes import AsyncReplicated, command
-from zraft.recipes.replicated.layout import CommandEntry, Manifest
+from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
 
 FULL = 1
 """A quota below any usage: freed space is gone at once, as if another client had taken it."""

@@ -26,7 +26,9 @@ from zraft.recipes import (
     VersionMismatch,
     command,
 )
-from zraft.recipes.replicated import api, appender, checkpoints, loading
+from zraft.recipes.replicated import api
+from zraft.recipes.replicated.runtime import appender, checkpoints
+from zraft.recipes.replicated.store import loading
 
 pytestmark = pytest.mark.slow
 

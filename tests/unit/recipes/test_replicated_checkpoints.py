@@ -12,9 +12,9 @@ from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from tests.unit.recipes.journal import Journal
 from zraft.recipes import AsyncReplicated, Replicated, command
-from zraft.recipes.replicated import checkpoints
-from zraft.recipes.replicated.checkpoints import Checkpointer, ClaimLost
-from zraft.recipes.replicated.reserve import Reserve
+from zraft.recipes.replicated.runtime import checkpoints
+from zraft.recipes.replicated.runtime.checkpoints import Checkpointer, ClaimLost
+from zraft.recipes.replicated.runtime.reserve import Reserve
 
 pytestmark = pytest.mark.slow
 

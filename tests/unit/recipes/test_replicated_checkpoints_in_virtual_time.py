@@ -26,9 +26,9 @@ from tests.unit.recipes.replicated_scene import (
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import ResultLost
-from zraft.recipes.replicated import checkpoints, reserve
-from zraft.recipes.replicated.checkpoints import POLL_SECONDS, RETRY_SECONDS, TAKEOVER_SECONDS
-from zraft.recipes.replicated.layout import Manifest
+from zraft.recipes.replicated.machine.records import Manifest
+from zraft.recipes.replicated.runtime import checkpoints, reserve
+from zraft.recipes.replicated.runtime.checkpoints import POLL_SECONDS, RETRY_SECONDS, TAKEOVER_SECONDS
 from zraft.sim.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.recipes.replicated_scene import opened
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import VersionMismatch, command, query
-from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.machine.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -26,11 +26,11 @@ from tests.unit.recipes.replicated_scene import (
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, VersionMismatch, command, query
-from zraft.recipes.replicated import code
-from zraft.recipes.replicated.appender import QUIET_PER_CHECKSUM_SECONDS, QUIET_SECONDS
-from zraft.recipes.replicated.checkpoints import TAKEOVER_SECONDS
-from zraft.recipes.replicated.layout import Checksum
-from zraft.recipes.replicated.lifecycle import PROOF_SECONDS
+from zraft.recipes.replicated.machine import code
+from zraft.recipes.replicated.machine.records import Checksum
+from zraft.recipes.replicated.runtime.appender import QUIET_PER_CHECKSUM_SECONDS, QUIET_SECONDS
+from zraft.recipes.replicated.runtime.checkpoints import TAKEOVER_SECONDS
+from zraft.recipes.replicated.runtime.lifecycle import PROOF_SECONDS
 
 pytestmark = pytest.mark.slow
 

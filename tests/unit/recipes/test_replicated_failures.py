@@ -23,9 +23,9 @@ from tests.unit.recipes.replicated_scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from tests.wording import facts
 from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
-from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
-from zraft.recipes.replicated.layout import CommandEntry
+from zraft.recipes.replicated.machine.basic_values import pack
+from zraft.recipes.replicated.machine.records import CommandEntry
+from zraft.recipes.replicated.runtime.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
 from zraft.txn import put
 
 pytestmark = pytest.mark.slow

@@ -28,10 +28,11 @@ from tests.unit.recipes.replicated_scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.mirror import SILENCE_SECONDS
-from zraft.recipes.replicated import follower, lifecycle, loading
-from zraft.recipes.replicated.appender import GRACE_SECONDS
-from zraft.recipes.replicated.layout import CommandEntry, Manifest
-from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
+from zraft.recipes.replicated.runtime import follower, lifecycle
+from zraft.recipes.replicated.runtime.appender import GRACE_SECONDS
+from zraft.recipes.replicated.store import loading
 from zraft.sim.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow

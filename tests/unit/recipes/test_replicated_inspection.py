@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from zraft.recipes.replicated.inspection import _as_json
+from zraft.recipes.replicated.store.inspection import _as_json
 
 
 @pytest.mark.parametrize(

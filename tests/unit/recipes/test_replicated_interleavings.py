@@ -11,9 +11,10 @@ from tests.unit.recipes.journal import Journal
 from tests.unit.recipes.replicated_scene import FULL, before_writes_to, entries, logged, opened, raising
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, VersionMismatch, command
-from zraft.recipes.replicated import checkpoints, loading
-from zraft.recipes.replicated.appender import QUIET_SECONDS
-from zraft.recipes.replicated.failures import WITNESS_SECONDS
+from zraft.recipes.replicated.runtime import checkpoints
+from zraft.recipes.replicated.runtime.appender import QUIET_SECONDS
+from zraft.recipes.replicated.runtime.failures import WITNESS_SECONDS
+from zraft.recipes.replicated.store import loading
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.recipes.replicated_scene import Inflating, Upgraded, before_writes_to, entries, opened, published
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.recipes.replicated.layout import Manifest
+from zraft.recipes.replicated.machine.records import Manifest
 
 
 @in_virtual_time

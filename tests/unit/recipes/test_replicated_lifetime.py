@@ -20,8 +20,8 @@ from tests.unit.client.fake_node import Store
 from tests.unit.recipes import virtual_node
 from tests.unit.recipes.replicated_scene import crash
 from zraft.recipes import AsyncReplicated, ReplicaFailed
-from zraft.recipes.replicated import loading
-from zraft.recipes.replicated.transfer import Dump, Loader, locate
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
 
 pytestmark = pytest.mark.slow
 

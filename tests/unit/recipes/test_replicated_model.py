@@ -11,10 +11,10 @@ from functools import cached_property
 import pytest
 
 from zraft.recipes import command, query
-from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.migration import check_upgrade
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.values import is_extended
+from zraft.recipes.replicated.machine.basic_values import pack
+from zraft.recipes.replicated.machine.migration import check_upgrade
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.values import is_extended
 
 
 def run(model, state, name, *arguments):

@@ -6,7 +6,7 @@ from enum import Enum
 import pytest
 
 from zraft.recipes import command
-from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.machine.model import Model
 
 pydantic = pytest.importorskip("pydantic", reason="pydantic is not installed")
 

@@ -9,10 +9,11 @@ import pytest
 from tests.unit.recipes.journal import Journal
 from tests.wording import facts
 from zraft.recipes import Diverged, VersionMismatch, command, query
-from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.layout import CommandEntry, Layout, Manifest, digest, head_value
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.replica import RECENT_HASHES, CallFailure, Replica
+from zraft.recipes.replicated.machine.basic_values import pack
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.records import CommandEntry, Manifest, digest
+from zraft.recipes.replicated.machine.replica import RECENT_HASHES, CallFailure, Replica
+from zraft.recipes.replicated.store.layout import Layout, head_value
 
 KIB = 1024
 

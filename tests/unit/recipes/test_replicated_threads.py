@@ -12,7 +12,7 @@ from tests.unit.eventually import eventually
 from tests.unit.recipes.journal import Journal
 from zraft.recipes import Replicated, command, query
 from zraft.recipes.replicated import api
-from zraft.recipes.replicated.layout import Checksum
+from zraft.recipes.replicated.machine.records import Checksum
 
 pytestmark = pytest.mark.slow
 

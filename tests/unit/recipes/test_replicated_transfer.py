@@ -24,10 +24,10 @@ from tests.unit.recipes.replicated_scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import StorageError
 from zraft.recipes import AsyncReplicated, Diverged, ReplicaFailed, command
-from zraft.recipes.replicated import loading
-from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.layout import CommandEntry
-from zraft.recipes.replicated.transfer import Dump, Loader, _moved, locate
+from zraft.recipes.replicated.machine.basic_values import pack
+from zraft.recipes.replicated.machine.records import CommandEntry
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.transfer import Dump, Loader, _moved, locate
 from zraft.txn import put
 
 pytestmark = pytest.mark.slow

@@ -18,10 +18,10 @@ from hypothesis import strategies as st
 
 from tests.wording import facts
 from zraft.recipes import VersionMismatch, command, query, register_type
-from zraft.recipes.replicated import classes
-from zraft.recipes.replicated.basic_values import pack, unpack
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.values import MAX_ARGUMENT_DEPTH, is_extended
+from zraft.recipes.replicated.machine import classes
+from zraft.recipes.replicated.machine.basic_values import pack, unpack
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.values import MAX_ARGUMENT_DEPTH, is_extended
 
 T = TypeVar("T")
 

@@ -112,8 +112,8 @@ RULES = {
         (
             "zraft/protocol/wire/",
             "zraft/protocol/codec.py",
-            "zraft/recipes/replicated/values.py",
-            "zraft/recipes/replicated/basic_values.py",
+            "zraft/recipes/replicated/machine/values.py",
+            "zraft/recipes/replicated/machine/basic_values.py",
         ),
     ),
     "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),

@@ -67,7 +67,7 @@ def export_command(session: CliSession, backup: Path | None, revision: int | Non
 
 
 def _print_lines(entries: Iterable[KeyValue], prefix: bytes = b"") -> None:
-    from zraft.recipes.replicated.layout import object_name
+    from zraft.recipes.replicated.store.layout import object_name
 
     objects, is_empty = [], True
     for entry in entries:
@@ -194,7 +194,7 @@ def _write(client: Client, puts: dict[bytes, bytes], fence: Holder | None) -> in
 
 def _existing_objects(client: Client, names: list[bytes], warnings: list[str]) -> set[bytes]:
     """Return the objects whose keys must not be overwritten, and add a warning about them and about the others."""
-    from zraft.recipes.replicated.layout import Layout
+    from zraft.recipes.replicated.store.layout import Layout
 
     existing = [name for name in names if client.get(Layout(name).manifest) is not None]
     advice = "use `zraft-cli objects dump NAME FILE` and `zraft-cli objects load NAME FILE`"
@@ -208,7 +208,7 @@ def _existing_objects(client: Client, names: list[bytes], warnings: list[str]) -
 def _is_owned(key: bytes, objects: set[bytes]) -> bool:
     if not objects:
         return False
-    from zraft.recipes.replicated.layout import Layout
+    from zraft.recipes.replicated.store.layout import Layout
 
     names = [key[:at] for at, byte in enumerate(key) if byte == ord("/")]
     return any(name in objects and Layout(name).owns(key) for name in names)

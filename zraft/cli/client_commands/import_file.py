@@ -45,7 +45,7 @@ class ImportFile:
     def check(self) -> tuple[int, list[str]]:
         """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
         from zraft.client.requests import checked_key, checked_value
-        from zraft.recipes.replicated.layout import object_name
+        from zraft.recipes.replicated.store.layout import object_name
 
         detector = Base64Detector(_is_native_layout(self._path))
         total = leased = flagged = value_bytes = 0

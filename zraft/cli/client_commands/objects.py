@@ -24,7 +24,7 @@ from zraft.errors import StorageError
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
-    from zraft.recipes.replicated.loading import Loaded
+    from zraft.recipes.replicated.store.loading import Loaded
 
 PAGE_KEYS = 4096
 POLL_SECONDS = 0.1
@@ -56,7 +56,7 @@ def objects_group() -> None:
 @click.pass_obj
 def list_command(session: CliSession, stale: bool, prefix: str) -> None:
     """List the objects whose names begin with PREFIX."""
-    from zraft.recipes.replicated.layout import object_name
+    from zraft.recipes.replicated.store.layout import object_name
 
     with session.connect() as client, suggesting_stale(not stale):
         candidates = [key for key in _keys(client, os.fsencode(prefix), stale) if key.endswith(b"/manifest")]
@@ -91,7 +91,7 @@ def show_command(session: CliSession, state: bool, log: bool, name: bytes) -> No
 
     The current state is the last checkpoint plus the log. To see all of it, first run `objects checkpoint`.
     """
-    from zraft.recipes.replicated import inspection
+    from zraft.recipes.replicated.store import inspection
 
     if state and log:
         raise click.UsageError("--state cannot be used with --log")
@@ -128,7 +128,7 @@ def _read(client: Client, name: bytes) -> Loaded:
     from zraft.client.waiting import finish
     from zraft.recipes import ReplicaFailed
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.replicated import loading, transfer
+    from zraft.recipes.replicated.store import loading, transfer
 
     keys = finish(transfer.locate(awaited(client), name))
     try:
@@ -144,7 +144,7 @@ def checkpoint_command(session: CliSession, name: bytes) -> None:
     """Have a running replica publish its state, so that processes that start later replay no earlier command."""
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.replicated import loading, transfer
+    from zraft.recipes.replicated.store import loading, transfer
 
     deadline = time.monotonic() + session.timeout
     with session.connect() as connected:
@@ -168,7 +168,7 @@ def checkpoint_command(session: CliSession, name: bytes) -> None:
 @click.pass_obj
 def dump_command(session: CliSession, name: bytes, file: Path) -> None:
     """Save an object to a new FILE, or to stdout for -. It includes every command that was acknowledged before."""
-    from zraft.recipes.replicated.transfer import Dump
+    from zraft.recipes.replicated.store.transfer import Dump
 
     is_stdout = str(file) == "-"
     with buffered_stdout() if is_stdout else new_file(file) as target, session.connect() as client:
@@ -191,7 +191,7 @@ def load_command(session: CliSession, replace: bool, name: bytes, file: Path) ->
     """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.replicated.transfer import Dump, Loader
+    from zraft.recipes.replicated.store.transfer import Dump, Loader
 
     try:
         dump = Dump.decode(stdin().read() if str(file) == "-" else file.read_bytes())
@@ -216,7 +216,7 @@ def recover_command(session: CliSession, previous: str | None, name: bytes, cls:
     from zraft.client.waiting import finish
     from zraft.recipes import Replicated
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.replicated import transfer
+    from zraft.recipes.replicated.store import transfer
 
     classes = _imported(cls), _imported(previous) if previous else None
     with session.connect() as client:

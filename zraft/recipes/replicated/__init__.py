@@ -1,11 +1,10 @@
 """Replicates a user's class: the store holds a log of calls, and each process applies it to its own replica.
 
-- The user's class, without I/O: `model` runs it, with the help of `annotations`, `classes`, `values`, `state`,
-  `migration`, `outcome` and `code`. `replica` applies the log to it.
-- The store: `layout` defines the keys, and `loading` reads them. `transfer` dumps and loads a whole object.
-- A running replica: the `follower` applies the log, the `appender` writes it, and `checkpoints` trims it. `lifecycle`
-  opens and reloads it, and confirms that its code is right. `failures` decides what becomes of a call that could not be
-  applied. The `engine` ties them together, and runs them in `workers`.
+- `machine` runs the user's class, without the store. Its `replica` applies log entries to a `model` of the class.
+- `store` has the keys: `layout` defines them, `loading` reads them, and `transfer` dumps and loads a whole object.
+- `runtime` is a running replica, which the `engine` ties together. The `follower` applies the log, the `appender`
+  writes it, `checksums` records its effect, and `checkpoints` trims it. `lifecycle` opens and reloads the replica,
+  `confirmation` decides whether it may serve, and `failures` what becomes of a call that could not be applied.
 
-`api` has the public classes.
+Each of them imports only from those before it. `api` has the public classes.
 """

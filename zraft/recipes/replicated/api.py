@@ -20,11 +20,11 @@ from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client
-from zraft.recipes.replicated.engine import Engine, Progress
-from zraft.recipes.replicated.layout import WRITE_BYTES
-from zraft.recipes.replicated.migration import check_upgrade
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.workers import Tasks, Threads
+from zraft.recipes.replicated.machine.migration import check_upgrade
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.records import WRITE_BYTES
+from zraft.recipes.replicated.runtime.engine import Engine, Progress
+from zraft.recipes.replicated.runtime.workers import Tasks, Threads
 
 RELOAD_SECONDS = 1.0
 """How long a blocking stale query waits for a replica that is reloading."""

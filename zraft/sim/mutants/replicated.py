@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from zraft.recipes.replicated import loading
-from zraft.recipes.replicated.appender import Appender
-from zraft.recipes.replicated.checkpoints import Checkpointer
-from zraft.recipes.replicated.follower import Follower
+from zraft.recipes.replicated.runtime.appender import Appender
+from zraft.recipes.replicated.runtime.checkpoints import Checkpointer
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.store import loading
 from zraft.sim.mutants.mutant import instead_of, mutant
 
 

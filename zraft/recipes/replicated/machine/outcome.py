@@ -8,8 +8,8 @@ from copy import deepcopy
 from types import MemberDescriptorType
 from typing import Any, NamedTuple, TypeVar
 
-from zraft.recipes.replicated.basic_values import pack
-from zraft.recipes.replicated.values import Codec, is_extended
+from zraft.recipes.replicated.machine.basic_values import pack
+from zraft.recipes.replicated.machine.values import Codec, is_extended
 
 E = TypeVar("E", bound=BaseException)
 

@@ -13,11 +13,12 @@ from collections.abc import Sequence
 from zraft.client.txn import Comparison, Operation, delete, entry, key, prefix, put, txn
 from zraft.errors import Closed, InvalidRequest, PermissionDenied, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated.errors import ReplicaFailed
-from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import NO, YES, CommandEntry, Manifest
-from zraft.recipes.replicated.loading import read_status, request_checkpoint
-from zraft.recipes.replicated.replica import PendingCheckpoint
-from zraft.recipes.replicated.reserve import Reserve
+from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
+from zraft.recipes.replicated.machine.replica import PendingCheckpoint
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.reserve import Reserve
+from zraft.recipes.replicated.store.layout import NO, YES
+from zraft.recipes.replicated.store.loading import read_status, request_checkpoint
 
 log = logging.getLogger(__name__)
 

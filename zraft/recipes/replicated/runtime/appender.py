@@ -16,12 +16,13 @@ from dataclasses import dataclass, field
 from zraft.client.txn import key, put
 from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated.errors import ResultLost
-from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import CommandEntry, head_value
-from zraft.recipes.replicated.loading import read_status
-from zraft.recipes.replicated.outcome import Outcome
-from zraft.recipes.replicated.reserve import placeholder
-from zraft.recipes.replicated.values import is_extended
+from zraft.recipes.replicated.machine.outcome import Outcome
+from zraft.recipes.replicated.machine.records import CommandEntry
+from zraft.recipes.replicated.machine.values import is_extended
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.reserve import placeholder
+from zraft.recipes.replicated.store.layout import head_value
+from zraft.recipes.replicated.store.loading import read_status
 
 log = logging.getLogger(__name__)
 

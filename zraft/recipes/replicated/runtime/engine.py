@@ -10,17 +10,17 @@ from typing import NamedTuple
 
 from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.replicated.appender import Appender, Superseded
-from zraft.recipes.replicated.checkpoints import TAKEOVER_SECONDS, Checkpointer
 from zraft.recipes.replicated.errors import ReplicaFailed
-from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import Layout
-from zraft.recipes.replicated.lifecycle import MIN_CHECKPOINT_BYTES_PER_SECOND, Lifecycle
-from zraft.recipes.replicated.loading import request_checkpoint
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.outcome import Outcome
-from zraft.recipes.replicated.replica import Replica
-from zraft.recipes.replicated.workers import Runner, Worker
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.outcome import Outcome
+from zraft.recipes.replicated.machine.replica import Replica
+from zraft.recipes.replicated.runtime.appender import Appender, Superseded
+from zraft.recipes.replicated.runtime.checkpoints import TAKEOVER_SECONDS, Checkpointer
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.lifecycle import MIN_CHECKPOINT_BYTES_PER_SECOND, Lifecycle
+from zraft.recipes.replicated.runtime.workers import Runner, Worker
+from zraft.recipes.replicated.store.layout import Layout
+from zraft.recipes.replicated.store.loading import request_checkpoint
 
 log = logging.getLogger(__name__)
 

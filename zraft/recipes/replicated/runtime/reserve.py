@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from zraft.client.txn import Comparison, Operation, delete, entry, key, put
 from zraft.client.values import KeyValue
 from zraft.errors import QuotaExceeded
-from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import WRITE_CHUNKS, Manifest
+from zraft.recipes.replicated.machine.records import WRITE_CHUNKS, Manifest
+from zraft.recipes.replicated.runtime.follower import Follower
 
 KEY_OVERHEAD_BYTES = 256  # what the quota charges for a key
 EXCHANGE_KEYS = 100  # with the chunks, below the limit on the operations of a transaction

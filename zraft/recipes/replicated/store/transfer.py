@@ -11,21 +11,11 @@ from typing import NamedTuple
 from zraft.client.txn import Comparison, Operation, delete, key, prefix, put, txn
 from zraft.errors import InvalidRequest, StorageError, Unavailable
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.replicated import loading
-from zraft.recipes.replicated.basic_values import pack, unpack
-from zraft.recipes.replicated.layout import (
-    LOADING,
-    NO,
-    YES,
-    Checksum,
-    CommandEntry,
-    Layout,
-    Manifest,
-    code_of,
-    digest,
-    head_value,
-)
-from zraft.recipes.replicated.values import is_extended
+from zraft.recipes.replicated.machine.basic_values import pack, unpack
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, digest
+from zraft.recipes.replicated.machine.values import is_extended
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.layout import LOADING, NO, YES, Layout, code_of, head_value
 
 MAGIC = b"zraft object\n"
 _FORMAT = b"\x01"

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from zraft.errors import ZraftError
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, VersionMismatch
-from zraft.recipes.replicated.layout import Checksum, CommandEntry, Manifest, Schema, digest
-from zraft.recipes.replicated.model import LOCAL_FAILURES, Model
-from zraft.recipes.replicated.outcome import Outcome, detached
-from zraft.recipes.replicated.state import unpack_parts
-from zraft.recipes.replicated.values import is_extended, name_of_call
+from zraft.recipes.replicated.machine.model import LOCAL_FAILURES, Model
+from zraft.recipes.replicated.machine.outcome import Outcome, detached
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema, digest
+from zraft.recipes.replicated.machine.state import unpack_parts
+from zraft.recipes.replicated.machine.values import is_extended, name_of_call
 
 CHECKPOINT_LOG_BYTES = 1024 * 1024
 ENTRY_OVERHEAD_BYTES = 256

@@ -6,6 +6,7 @@ instead: the log by the head's count, and the chunks by the manifest's hash.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from zraft.client import txn
@@ -14,7 +15,9 @@ from zraft.errors import InvalidRequest, Unavailable
 from zraft.protocol.rejections import Reason, with_reason
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.layout import LOADING, NO, YES, Checksum, Layout, Manifest, Schema, digest, head_value
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema, digest
+from zraft.recipes.replicated.machine.replica import Place, skipped_by
+from zraft.recipes.replicated.store.layout import LOADING, NO, YES, Layout, head_value
 
 READ_BYTES = 1024 * 1024
 DELETED = "it was deleted or replaced: open it again"
@@ -133,6 +136,12 @@ async def load(
         status = await read_status(client, keys, accept_diverged)
         if status.manifest == manifest:  # only a newer checkpoint explains missing data
             raise ReplicaFailed(DAMAGED)
+
+
+def skips_in(entries: Sequence[KeyValue], position: int) -> set[Place]:
+    """Return the calls that are skipped according to these entries, which follow `position`."""
+    numbered = enumerate(entries, position + 1)
+    return {place for number, entry in numbered for place in skipped_by(CommandEntry.decode(entry.value), number)}
 
 
 def is_complete(entries: list[KeyValue], count: int) -> bool:

@@ -21,9 +21,9 @@ from zoneinfo import ZoneInfo
 
 import msgpack
 
-from zraft.recipes.replicated import basic_values
-from zraft.recipes.replicated.classes import HookedClass, StoredClass, stored_class
 from zraft.recipes.replicated.errors import not_replicable
+from zraft.recipes.replicated.machine import basic_values
+from zraft.recipes.replicated.machine.classes import HookedClass, StoredClass, stored_class
 
 EXTENDED = b"\xc1"
 MAX_ARGUMENT_DEPTH = 400

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import groupby
 from math import inf
@@ -14,14 +14,16 @@ from zraft.client.values import Change, KeyValue
 from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient, RecipeWatch
-from zraft.recipes.replicated import loading
-from zraft.recipes.replicated.code import is_comparable
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.layout import LOADING, YES, Checksum, CommandEntry, Layout, Manifest, Schema, code_of
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.outcome import Outcome, detached
-from zraft.recipes.replicated.replica import LocalFailure, Place, Replica, skipped_by
-from zraft.recipes.replicated.workers import Notifier
+from zraft.recipes.replicated.machine.code import is_comparable
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.outcome import Outcome, detached
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
+from zraft.recipes.replicated.machine.replica import LocalFailure, Place, Replica
+from zraft.recipes.replicated.runtime.workers import Notifier
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.layout import LOADING, YES, Layout, code_of
+from zraft.recipes.replicated.store.loading import skips_in
 
 log = logging.getLogger(__name__)
 
@@ -34,12 +36,6 @@ class Overruled(ZraftError):
 
 class Restored(ZraftError):
     """The object now has another history, from a backup or a dump."""
-
-
-def skips_in(entries: Sequence[KeyValue], position: int) -> set[Place]:
-    """Return the calls that are skipped according to these entries, which follow `position`."""
-    numbered = enumerate(entries, position + 1)
-    return {place for number, entry in numbered for place in skipped_by(CommandEntry.decode(entry.value), number)}
 
 
 class Evidence:

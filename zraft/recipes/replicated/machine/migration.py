@@ -10,7 +10,7 @@ from copy import deepcopy
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from zraft.recipes.replicated.state import attributes, defining_class
+from zraft.recipes.replicated.machine.state import attributes, defining_class
 
 
 def check_upgrade(cls: type[Any], previous: type[Any]) -> None:

@@ -1,4 +1,4 @@
-"""The keys of a replicated object, and their values. This is stored data, so it must stay readable.
+"""The keys of a replicated object. This is stored data, so it must stay readable.
 
     NAME/live/head        the class version; rewritten with each entry, so its own version counts the entries
     NAME/live/log/ID+CODE a `CommandEntry` and the id of its caller's code; revisions order entries, so none conflict
@@ -21,30 +21,14 @@ cannot decode that entry or any later manifest, so it stops.
 
 from __future__ import annotations
 
-import hashlib
-import struct
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
-
 from zraft.client.txn import Comparison, Keys, Operation, key, prefix, put, txn
-from zraft.recipes.replicated.basic_values import pack, unpack
-from zraft.recipes.replicated.errors import VersionMismatch
-from zraft.recipes.replicated.values import EXTENDED, Layouts, is_extended
+from zraft.recipes.replicated.machine.records import MANIFEST_BYTES, CommandEntry, Manifest, Schema
 
 # Flags, like the manifest and the head, have a fixed size, so that a full store accepts their updates.
 NO, YES = b"0", b"1"
 LOADING = b"loading"
 """The manifest of an object that is being loaded from a dump."""
-_BASIC_FORMAT, _EXTENDED_FORMAT = b"\x01", b"\x02"
 _MANIFEST_KEY = b"/live/manifest"
-_CHECKSUM = struct.Struct(">Q16s")
-_MANIFEST = struct.Struct(">7Q16s16s")
-WRITE_BYTES = 512 * 1024
-WRITE_CHUNKS = 16
-
-
-def digest(data: bytes) -> bytes:
-    return hashlib.sha256(data).digest()[:16]
 
 
 def head_value(version: int) -> bytes:
@@ -56,117 +40,9 @@ def code_of(log_key: bytes) -> bytes:
     return log_key.rpartition(b"/")[2].partition(b"+")[2]
 
 
-class CommandEntry(NamedTuple):
-    """Calls from one replica, with the position and running hash that it had when it sent them.
-
-    `skips` decides that earlier calls have failed. Each is given as the number of entries back, and its index there.
-    """
-
-    position: int
-    running_hash: bytes
-    calls: list[bytes]
-    upgrade_to: int = 0
-    is_extended: bool = False
-    skips: Sequence[tuple[int, int]] = ()
-
-    def encode(self) -> bytes:
-        basic = [self.position, self.running_hash, self.calls, self.upgrade_to]
-        return EXTENDED + pack([*basic, list(self.skips)]) if self.is_extended else pack(basic)
-
-    @classmethod
-    def decode(cls, data: bytes) -> CommandEntry:
-        if not data:  # a request for a checkpoint
-            return cls(-1, b"", [])
-        if not is_extended(data):
-            return cls(*unpack(data))
-        position, running_hash, calls, upgrade_to, skips = unpack(data[1:])
-        return cls(position, running_hash, calls, upgrade_to, True, skips)
-
-
-class Checksum(NamedTuple):
-    """Covers the results of the first `position` entries, and the state after them."""
-
-    position: int = 0
-    value: bytes = bytes(16)
-
-    def encode(self) -> bytes:
-        return _CHECKSUM.pack(*self)
-
-    @classmethod
-    def decode(cls, data: bytes) -> Checksum:
-        return cls(*_CHECKSUM.unpack(data))
-
-
-class Schema(NamedTuple):
-    """What every process with one version of the class knows.
-
-    Attributes:
-        commands: The names of each command's parameters.
-        fields: The fields of the state, in the order in which they are stored.
-        classes: The other classes that can be stored.
-        successor: The next version, if the process that created the object already had it.
-    """
-
-    commands: Mapping[str, list[str]]
-    fields: list[str]
-    classes: Layouts
-    successor: int = 0
-
-    def encode(self) -> bytes:
-        return pack(list(self))
-
-    @classmethod
-    def decode(cls, data: bytes) -> Schema:
-        return cls(*unpack(data))
-
-
-class Manifest(NamedTuple):
-    """Describes the state after `position` entries, the last of which has `revision`. Position 0 has no chunks."""
-
-    checkpoint_every: int
-    chunk_bytes: int
-    version: int
-    position: int = 0
-    revision: int = 0
-    slot: int = 0
-    size: int = 0
-    state_hash: bytes = b""
-    running_hash: bytes = bytes(16)
-    is_extended: bool = False
-
-    @property
-    def chunks(self) -> int:
-        return -(-self.size // self.chunk_bytes)
-
-    @property
-    def spare(self) -> Manifest:
-        """The slot of the next checkpoint. It has one more chunk, because one more byte of state may need that."""
-        return self._replace(slot=1 - self.slot, size=self.size + self.chunk_bytes)
-
-    def groups(self, start: int, stop: int) -> list[range]:
-        """Split chunk numbers into transactions."""
-        step = min(WRITE_CHUNKS, WRITE_BYTES // self.chunk_bytes)
-        return [range(first, min(first + step, stop)) for first in range(start, stop, step)]
-
-    @property
-    def max_position(self) -> int:
-        """Where appends stop until the next checkpoint, which bounds the log if checkpoints fail."""
-        return self.position + 16 * max(self.checkpoint_every, 1000, self.size // 1024)
-
-    def encode(self) -> bytes:
-        *fields, is_extended = self
-        return (_EXTENDED_FORMAT if is_extended else _BASIC_FORMAT) + _MANIFEST.pack(*fields)
-
-    @classmethod
-    def decode(cls, data: bytes) -> Manifest:
-        if data[:1] not in (_BASIC_FORMAT, _EXTENDED_FORMAT) or len(data) != 1 + _MANIFEST.size:
-            raise VersionMismatch("the manifest has an unknown format: upgrade zraft, or use another name")
-        return cls._make([*_MANIFEST.unpack(data[1:]), data[:1] == _EXTENDED_FORMAT])
-
-
 def object_name(name: bytes, value: bytes) -> bytes | None:
     """Return the name of the object whose manifest this key and value are, if they are one."""
-    is_manifest = name.endswith(_MANIFEST_KEY) and (value == LOADING or len(value) == 1 + _MANIFEST.size)
+    is_manifest = name.endswith(_MANIFEST_KEY) and (value == LOADING or len(value) == MANIFEST_BYTES)
     return name.removesuffix(_MANIFEST_KEY) if is_manifest else None
 
 

@@ -8,9 +8,9 @@ from enum import Enum
 from inspect import ismemberdescriptor
 from typing import Any
 
-from zraft.recipes.replicated.basic_values import pack, unpack
-from zraft.recipes.replicated.classes import assemble, cached_names, check_declared, field_names
-from zraft.recipes.replicated.values import EXTENDED, Codec, is_extended
+from zraft.recipes.replicated.machine.basic_values import pack, unpack
+from zraft.recipes.replicated.machine.classes import assemble, cached_names, check_declared, field_names
+from zraft.recipes.replicated.machine.values import EXTENDED, Codec, is_extended
 
 _MISSING = object()
 

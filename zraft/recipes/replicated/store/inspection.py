@@ -9,11 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from zraft.recipes.replicated.follower import skips_in
-from zraft.recipes.replicated.layout import CommandEntry, code_of
-from zraft.recipes.replicated.loading import Loaded
-from zraft.recipes.replicated.state import unpack_parts
-from zraft.recipes.replicated.values import Codec, is_extended, name_of_call
+from zraft.recipes.replicated.machine.records import CommandEntry
+from zraft.recipes.replicated.machine.state import unpack_parts
+from zraft.recipes.replicated.machine.values import Codec, is_extended, name_of_call
+from zraft.recipes.replicated.store.layout import code_of
+from zraft.recipes.replicated.store.loading import Loaded, skips_in
 
 
 @dataclass(eq=False)

@@ -9,14 +9,15 @@ from contextlib import suppress
 from zraft.client.txn import put
 from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
 from zraft.recipes.mirror import SILENCE_SECONDS
-from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.errors import ReplicaFailed, VersionMismatch
-from zraft.recipes.replicated.failures import Resolution
-from zraft.recipes.replicated.follower import Evidence, Follower, Overruled, Restored
-from zraft.recipes.replicated.layout import NO, YES, Manifest, digest
-from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.replica import CallFailure, LocalFailure, Place
-from zraft.recipes.replicated.values import is_extended
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.records import Manifest, digest
+from zraft.recipes.replicated.machine.replica import CallFailure, LocalFailure, Place
+from zraft.recipes.replicated.machine.values import is_extended
+from zraft.recipes.replicated.runtime.failures import Resolution
+from zraft.recipes.replicated.runtime.follower import Evidence, Follower, Overruled, Restored
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.layout import NO, YES
 
 log = logging.getLogger(__name__)
 

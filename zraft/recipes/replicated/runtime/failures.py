@@ -19,11 +19,13 @@ from contextlib import suppress
 from zraft.client.txn import delete, key, put
 from zraft.client.values import KeyValue
 from zraft.errors import PermissionDenied, QuotaExceeded
-from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.errors import ReplicaFailed
-from zraft.recipes.replicated.follower import Follower, skips_in
-from zraft.recipes.replicated.layout import NO, YES, CommandEntry, code_of
-from zraft.recipes.replicated.replica import CallFailure, Place, TrialReplica
+from zraft.recipes.replicated.machine.records import CommandEntry
+from zraft.recipes.replicated.machine.replica import CallFailure, Place, TrialReplica
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.layout import NO, YES, code_of
+from zraft.recipes.replicated.store.loading import skips_in
 
 log = logging.getLogger(__name__)
 

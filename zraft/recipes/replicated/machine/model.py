@@ -11,15 +11,20 @@ from contextvars import Context
 from copy import copy, deepcopy
 from typing import Any, TypeVar
 
-from zraft.recipes.replicated import migration
-from zraft.recipes.replicated.annotations import annotated_classes, signature_of, unstorable_fields, unstored_attributes
-from zraft.recipes.replicated.classes import cached_names, field_names
-from zraft.recipes.replicated.code import code_id
 from zraft.recipes.replicated.errors import VersionMismatch, not_replicable
-from zraft.recipes.replicated.layout import Schema
-from zraft.recipes.replicated.outcome import Outcome, detached
-from zraft.recipes.replicated.state import FieldState, SnapshotState
-from zraft.recipes.replicated.values import MAX_ARGUMENT_DEPTH, Codec, is_extended, is_too_deep
+from zraft.recipes.replicated.machine import migration
+from zraft.recipes.replicated.machine.annotations import (
+    annotated_classes,
+    signature_of,
+    unstorable_fields,
+    unstored_attributes,
+)
+from zraft.recipes.replicated.machine.classes import cached_names, field_names
+from zraft.recipes.replicated.machine.code import code_id
+from zraft.recipes.replicated.machine.outcome import Outcome, detached
+from zraft.recipes.replicated.machine.records import Schema
+from zraft.recipes.replicated.machine.state import FieldState, SnapshotState
+from zraft.recipes.replicated.machine.values import MAX_ARGUMENT_DEPTH, Codec, is_extended, is_too_deep
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")

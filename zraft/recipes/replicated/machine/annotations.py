@@ -14,8 +14,14 @@ from contextlib import suppress
 from types import CodeType
 from typing import Any
 
-from zraft.recipes.replicated.classes import RecordClass, StoredClass, field_names, is_pydantic_model, stored_class
-from zraft.recipes.replicated.values import BUILT_IN
+from zraft.recipes.replicated.machine.classes import (
+    RecordClass,
+    StoredClass,
+    field_names,
+    is_pydantic_model,
+    stored_class,
+)
+from zraft.recipes.replicated.machine.values import BUILT_IN
 
 _ABSTRACT_MODULES = ("typing", "typing_extensions", "collections.abc", "numbers", "types")
 

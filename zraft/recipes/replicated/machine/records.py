@@ -1,0 +1,131 @@
+"""The records in the keys of a replicated object. This is stored data, so it must stay readable."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from zraft.recipes.replicated.errors import VersionMismatch
+from zraft.recipes.replicated.machine.basic_values import pack, unpack
+from zraft.recipes.replicated.machine.values import EXTENDED, Layouts, is_extended
+
+_BASIC_FORMAT, _EXTENDED_FORMAT = b"\x01", b"\x02"
+_CHECKSUM = struct.Struct(">Q16s")
+_MANIFEST = struct.Struct(">7Q16s16s")
+MANIFEST_BYTES = 1 + _MANIFEST.size
+WRITE_BYTES = 512 * 1024
+WRITE_CHUNKS = 16
+
+
+def digest(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:16]
+
+
+class CommandEntry(NamedTuple):
+    """Calls from one replica, with the position and running hash that it had when it sent them.
+
+    `skips` decides that earlier calls have failed. Each is given as the number of entries back, and its index there.
+    """
+
+    position: int
+    running_hash: bytes
+    calls: list[bytes]
+    upgrade_to: int = 0
+    is_extended: bool = False
+    skips: Sequence[tuple[int, int]] = ()
+
+    def encode(self) -> bytes:
+        basic = [self.position, self.running_hash, self.calls, self.upgrade_to]
+        return EXTENDED + pack([*basic, list(self.skips)]) if self.is_extended else pack(basic)
+
+    @classmethod
+    def decode(cls, data: bytes) -> CommandEntry:
+        if not data:  # a request for a checkpoint
+            return cls(-1, b"", [])
+        if not is_extended(data):
+            return cls(*unpack(data))
+        position, running_hash, calls, upgrade_to, skips = unpack(data[1:])
+        return cls(position, running_hash, calls, upgrade_to, True, skips)
+
+
+class Checksum(NamedTuple):
+    """Covers the results of the first `position` entries, and the state after them."""
+
+    position: int = 0
+    value: bytes = bytes(16)
+
+    def encode(self) -> bytes:
+        return _CHECKSUM.pack(*self)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Checksum:
+        return cls(*_CHECKSUM.unpack(data))
+
+
+class Schema(NamedTuple):
+    """What every process with one version of the class knows.
+
+    Attributes:
+        commands: The names of each command's parameters.
+        fields: The fields of the state, in the order in which they are stored.
+        classes: The other classes that can be stored.
+        successor: The next version, if the process that created the object already had it.
+    """
+
+    commands: Mapping[str, list[str]]
+    fields: list[str]
+    classes: Layouts
+    successor: int = 0
+
+    def encode(self) -> bytes:
+        return pack(list(self))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Schema:
+        return cls(*unpack(data))
+
+
+class Manifest(NamedTuple):
+    """Describes the state after `position` entries, the last of which has `revision`. Position 0 has no chunks."""
+
+    checkpoint_every: int
+    chunk_bytes: int
+    version: int
+    position: int = 0
+    revision: int = 0
+    slot: int = 0
+    size: int = 0
+    state_hash: bytes = b""
+    running_hash: bytes = bytes(16)
+    is_extended: bool = False
+
+    @property
+    def chunks(self) -> int:
+        return -(-self.size // self.chunk_bytes)
+
+    @property
+    def spare(self) -> Manifest:
+        """The slot of the next checkpoint. It has one more chunk, because one more byte of state may need that."""
+        return self._replace(slot=1 - self.slot, size=self.size + self.chunk_bytes)
+
+    def groups(self, start: int, stop: int) -> list[range]:
+        """Split chunk numbers into transactions."""
+        step = min(WRITE_CHUNKS, WRITE_BYTES // self.chunk_bytes)
+        return [range(first, min(first + step, stop)) for first in range(start, stop, step)]
+
+    @property
+    def max_position(self) -> int:
+        """Where appends stop until the next checkpoint, which bounds the log if checkpoints fail."""
+        return self.position + 16 * max(self.checkpoint_every, 1000, self.size // 1024)
+
+    def encode(self) -> bytes:
+        *fields, is_extended = self
+        return (_EXTENDED_FORMAT if is_extended else _BASIC_FORMAT) + _MANIFEST.pack(*fields)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Manifest:
+        if data[:1] not in (_BASIC_FORMAT, _EXTENDED_FORMAT) or len(data) != MANIFEST_BYTES:
+            raise VersionMismatch("the manifest has an unknown format: upgrade zraft, or use another name")
+        return cls._make([*_MANIFEST.unpack(data[1:]), data[:1] == _EXTENDED_FORMAT])
