@@ -124,7 +124,7 @@ def test_unchanged_code_has_the_same_code_id(opened, releases, version):
     with Replicated(opened.client, "warehouse/ids", warehouse.Stock) as stock:
         assert stock.call.receive(warehouse.parcel(2)) == 2
         first, second = (code_of(entry.key) for entry in opened.client.range("warehouse/ids/live/log/"))
-    assert first == second != b""
+    assert first == second.partition(b"~")[0] != b""
 
 
 @only_the_directory

@@ -1,13 +1,12 @@
-"""Observes reads of the clock, in a subprocess of `check`."""
+"""Observes reads of the clock, in a subprocess of `check`. What cannot be replaced in this Python is not observed."""
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import date, datetime, timezone
 from types import FrameType
 from typing import Any, NamedTuple
@@ -83,15 +82,21 @@ class Clock:
         setattr(time, name, _Function(name, convert))
 
     def _replace_method(self, owner: type, name: str, frozen: Callable[..., Any]) -> None:
-        real = vars(owner)[name]
+        real: Any = vars(owner).get(name)
 
         def read(cls: type, *args: Any, **kwargs: Any) -> Any:
             return (frozen if self._observe(f"{cls.__name__}.{name}") else real)(cls, *args, **kwargs)
 
         # The class is immutable, but a subclass in its place would break code that selects by type, such as encoders.
-        [attributes] = gc.get_referents(vars(owner))
-        attributes[name] = classmethod(read)
-        ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
+        # This relies on CPython's internals. It changes nothing unless all of them are there.
+        with suppress(ImportError, AttributeError, ValueError):
+            import ctypes
+
+            clear_caches = ctypes.pythonapi.PyType_Modified
+            [attributes] = gc.get_referents(vars(owner))
+            if type(attributes) is dict and callable(real) and attributes.get(name) is real:
+                attributes[name] = classmethod(read)
+                clear_caches(ctypes.py_object(owner))
 
     def _observe(self, name: str) -> bool:
         """Record a read, or return False if the caller gets the real time."""

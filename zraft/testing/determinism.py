@@ -7,6 +7,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from os import PathLike
 from pathlib import Path
 from typing import Any, Literal
 
@@ -15,6 +16,7 @@ from zraft.local.process import python_command, python_environment
 from zraft.recipes.replicated.machine.migration import check_upgrade
 from zraft.recipes.replicated.machine.model import Model
 from zraft.testing import importing, replay
+from zraft.testing.opening import check_dump
 from zraft.testing.replay import Action, ReplayPlan, ReplayReport, TraceStep, shorten
 
 TIME_ZONES = ("UTC0", "EAST-13", "WEST+11", "HALF-5:30")
@@ -34,6 +36,7 @@ def check(
     calls: Iterable[tuple[Any, ...] | partial[Any] | Literal["upgrade"]],
     *,
     previous: type | None = None,
+    dump: str | PathLike[str] | None = None,
     setup: Callable[[], object] | None = None,
     timeout: Duration = 60.0,
 ) -> None:
@@ -52,6 +55,8 @@ def check(
             ``functools.partial(Seats.book, "12A", name="alice")``.
         previous: The preceding version of the class. It runs the calls up to the string ``"upgrade"``, or all of them
             if there is none. The state is then migrated to `cls`.
+        dump: A file from ``zraft-cli objects dump``. The classes must also be able to open and upgrade that object,
+            which finds the changes that a deploy would be refused for. `calls` may then be empty.
         setup: A top-level function that each process calls before it imports the class. By default, Django is set up
             if this process has done so with a settings module.
         timeout: The time limit for each process.
@@ -60,6 +65,7 @@ def check(
         AssertionError: The class broke a rule. The message names the call and the likely cause.
         TypeError: The class cannot be imported or replicated, or a call has invalid arguments.
         AttributeError: A method is neither a command nor a query.
+        StorageError: `dump` is not a complete dump.
     """
     __tracebackhide__ = True  # pytest shows the caller instead
     if importing.interrupt_import():
@@ -68,7 +74,12 @@ def check(
     models = [Model(each) for each in (previous, cls) if each is not None]
     if previous is not None:
         check_upgrade(cls, previous)
-    actions = _actions(models, list(calls))
+    calls = list(calls)
+    if dump is not None:
+        check_dump(models, Path(dump))
+        if not calls:
+            return
+    actions = _actions(models, calls)
     classes = [importing.locate(model.cls) for model in models]
     plan = ReplayPlan(classes, None if setup is None else importing.locate(setup), importing.django_settings(), actions)
     for expected, actual, cause in _comparisons(plan, seconds):

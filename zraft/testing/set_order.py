@@ -55,7 +55,8 @@ class SetOrder:
 
         def get_instrumented_code(loader: SourceFileLoader, name: str) -> CodeType | None:
             if loader.path in files:
-                with suppress(RecursionError):  # such as from hundreds of `elif` branches; the hash seeds remain
+                # It fails for hundreds of `elif` branches, and may for a later syntax. The hash seeds remain.
+                with suppress(Exception):
                     tree = _Instrumenter().visit(ast.parse(loader.get_data(loader.path), loader.path))
                     return compile(ast.fix_missing_locations(tree), loader.path, "exec", dont_inherit=True)
             return get_code(loader, name)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-_STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
-_INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
+from zraft.recipes.replicated.machine.dependencies import is_application
 
 
 def package_of(frame: FrameType) -> str:
@@ -21,7 +19,7 @@ def location(frame: FrameType) -> str:
 
 
 class Sources:
-    """The user's code is that of the `modules`' packages, and everything that is not installed."""
+    """The user's code, which includes the packages of `modules`."""
 
     def __init__(self, modules: Iterable[str]) -> None:
         self._packages = {module.partition(".")[0] for module in modules}
@@ -29,10 +27,7 @@ class Sources:
         """The user's files that ran while `recording`."""
 
     def is_own(self, frame: FrameType) -> bool:
-        package, file = package_of(frame), frame.f_code.co_filename
-        if package in self._packages:
-            return True
-        return not (package == "zraft" or file.startswith(_STANDARD_LIBRARY) or any(map(file.__contains__, _INSTALLED)))
+        return is_application(package_of(frame), frame.f_code.co_filename, self._packages)
 
     @contextmanager
     def recording(self) -> Iterator[None]:

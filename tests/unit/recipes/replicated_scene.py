@@ -1,6 +1,7 @@
 """Classes and helpers for the tests of the replicated object "j" on a `VirtualNode`."""
 
 import asyncio
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -115,3 +116,52 @@ def logged(caplog, level):
 async def crash(replica):
     """Stop a replica as a killed process would, without a checksum or a checkpoint."""
     await replica._running().follower.stop(zraft.Closed("killed"))
+
+
+def freeze(replica):
+    """Pause a replica as SIGSTOP would. Return a function that wakes it."""
+    engine, is_awake = replica._running(), asyncio.Event()
+
+    def hold(owner, name):
+        method = getattr(owner, name)
+
+        async def held(*arguments):
+            await is_awake.wait()
+            return await method(*arguments)
+
+        setattr(owner, name, held)
+
+    def stash(changes):
+        return handle(changes) if is_awake.is_set() else missed.append(changes)
+
+    follower, missed = engine.follower, []
+    handle, follow = follower._handle, follower.follow
+
+    async def follow_later(watch, timeout):
+        await is_awake.wait()
+        with follower._updating(follower.phase):
+            while missed:
+                handle(missed.pop(0))
+        return await follow(watch, timeout)
+
+    follower._handle, follower.follow = stash, follow_later  # a `follow` that is already waiting gets one more batch
+    hold(engine._checksums, "store_if_quiet")
+    hold(engine.checkpointer, "_step")
+    return is_awake.set
+
+
+@asynccontextmanager
+async def busy(call, pause=0.02):
+    """Repeat a command, so that the log never becomes quiet."""
+
+    async def repeat():
+        while True:
+            with suppress(zraft.ZraftError):
+                await call()
+            await asyncio.sleep(pause)
+
+    task = asyncio.Task(repeat())
+    try:
+        yield
+    finally:
+        task.cancel()

@@ -311,7 +311,9 @@ async def test_an_exchange_turns_obsolete_keys_into_as_many_chunks_as_they_pay_f
         await node.client.set("j/reserve/later", bytes(5000))
         machine.set_quota(FULL)
         before = machine.store_bytes
-        missing = await reserve.Reserve(journal._running().follower).allocate(manifest, [b"j/reserve/"])
+        missing = await reserve.Reserve(
+            journal._running()._client, journal._running()._keys, journal._running().follower
+        ).allocate(manifest, [b"j/reserve/"])
         chunks = await keys(node, "j/chunks/")
         assert chunks == [b"j/chunks/0/%08d" % number for number in range(50 - missing)]
         assert set(await keys(node, "j/reserve/")) - {b"j/reserve/-"} == {b"j/reserve/later"}

@@ -28,9 +28,9 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, VersionMismatch, command, query
 from zraft.recipes.replicated.machine import code
 from zraft.recipes.replicated.machine.records import Checksum
-from zraft.recipes.replicated.runtime.appender import QUIET_PER_CHECKSUM_SECONDS, QUIET_SECONDS
 from zraft.recipes.replicated.runtime.checkpoints import TAKEOVER_SECONDS
-from zraft.recipes.replicated.runtime.lifecycle import PROOF_SECONDS
+from zraft.recipes.replicated.runtime.checksums import QUIET_PER_CHECKSUM_SECONDS, QUIET_SECONDS
+from zraft.recipes.replicated.runtime.confirmation import PROOF_SECONDS
 
 pytestmark = pytest.mark.slow
 
@@ -141,7 +141,7 @@ async def test_a_canary_that_had_nothing_to_replay_publishes_nothing_and_fails_a
             await write(checkpoint)
 
         account._running().checkpointer._write = write_later
-        account._running()._appender._quiet_seconds = 0.4
+        account._running()._checksums.quiet_seconds = lambda: 0.4
         await account.call.deposit(10)
         await asyncio.sleep(1)
         assert (type(canary.error), account.error, await total(node)) == (Diverged, None, 9)

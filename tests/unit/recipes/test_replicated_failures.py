@@ -221,7 +221,7 @@ async def test_a_replica_that_succeeded_too_late_follows_the_decision_or_stops_a
         await asyncio.gather(caller.call.drop(0), slow.call.drop(0))
         await asyncio.sleep(1)
         slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
-        slow._running()._appender.store_checksum = lambda _: asyncio.sleep(0)
+        slow._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
         calls = [caller.call.add("overflow"), *([slow.call.add("a")] if has_acknowledged else [])]
         results = await asyncio.gather(*map(failure_of, calls))
         await asyncio.sleep(0.5)
@@ -375,7 +375,7 @@ async def test_the_checkpoint_before_a_decision_is_still_verified(node):
     async with opened(node, EVERYWHERE) as caller:
         await caller.call.drop(0)
         undo = before_writes_to(node, "live/manifest", lambda: asyncio.sleep(0.2))
-        caller._running()._appender.store_checksum = lambda _: asyncio.sleep(0)
+        caller._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
         assert await failure_of(caller.call.add("overflow")) is OSError
         undo()
         await seconds_to_fail(node, Diverged, opened(node, Edited).start())

@@ -1,16 +1,16 @@
 """An object goes through random commands, checkpoints, upgrades, mistaken deploys, crashes and rollbacks.
 
-Every replica that serves has the state of a plain Python model. A mistake is refused, and changes nothing.
+Every replica that serves has the state of a plain Python model. A mistake is refused, and changes nothing. Most
+replicas keep the log busy, so that deploys and crashes meet commands that no checksum covers yet.
 """
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from datetime import datetime, timezone
 from decimal import Decimal
-from functools import cache
 from random import Random
 
 import pytest
@@ -18,8 +18,9 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.client.fake_node import Store
 from tests.unit.recipes import virtual_node
-from tests.unit.recipes.replicated_scene import crash
-from zraft.recipes import AsyncReplicated, ReplicaFailed
+from tests.unit.recipes.application import edited
+from tests.unit.recipes.replicated_scene import busy, crash
+from zraft.recipes import AsyncReplicated, ReplicaFailed, VersionMismatch
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
 
@@ -31,6 +32,9 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from decimal import Decimal
 from zraft.recipes import command, query
+import fees
+
+PRICES = {{"visit": 1}}
 
 class Kind(enum.Enum):
     CASH = 1
@@ -40,6 +44,10 @@ class Kind(enum.Enum):
 class {payment}:
     amount: Decimal
     kind: Kind
+    points: int = 3
+
+    def reward(self):
+        return self.points * self.kind.value
 
 @dataclass
 class V1:
@@ -53,11 +61,16 @@ class V1:
     @command
     def pay(self, amount: Decimal, is_cash):
         self.payments.append({payment}(amount, Kind.CASH if is_cash else Kind.CARD))
-        return self.payments[-1]
+        self.balance += self.payments[-1].reward()
+        return self.payments[-1].amount
+
+    @command
+    def ping(self):
+        pass
 
     @command
     def visit(self, when):
-        self.balance += 1
+        self.balance += PRICES["visit"] + fees.from_environment
         self.days = sorted({{*self.days, datetime.fromtimestamp(when, timezone.utc).day}})
 
     @command
@@ -89,7 +102,24 @@ STEPS = {
     "migration": "@classmethod\n    def migrate(cls, old):\n"
     "        return cls(**{{name: getattr(old, name) for name in {names}}} | {{'balance': 2 * old.balance}})",
 }
-MISTAKES = ["edited", "new command", "new field", "no previous", "rollback", "clock in migration"]
+FEES = "def net(amount):\n    return amount - 0\n"
+EDITS = {
+    "constant": ('"visit": 1', '"visit": 2'),
+    "helper": ("amount - 0", "amount - 5"),
+    "nested method": ("points * self", "points + self"),
+    "default": ("points: int = 3", "points: int = 4"),
+    "enum": ("CARD = 2", "CARD = 5"),
+}
+MISTAKES = [
+    *EDITS,
+    "environment",
+    "edited",
+    "new command",
+    "new field",
+    "no previous",
+    "rollback",
+    "clock in migration",
+]
 
 
 @dataclass(frozen=True)
@@ -106,15 +136,14 @@ class Release:
         return 1 + len(self.steps)
 
 
-@cache
-def classes_of(release):
+def sources_of(release):
     fields = FIELDS[:: -1 if release.is_refactored else 1] + ["extra: int = 0"] * (release.mistake == "new field")
     fee = 2 if release.mistake == "edited" else 1
     source = HEADER.format(
         payment="Transfer" if release.is_refactored else "Payment",
         fields="\n    ".join(fields),
         hooks=HOOKS if release.has_hooks else "",
-        deposit=f"self.balance += -{fee} + amount" if release.is_refactored else f"self.balance += amount - {fee}",
+        deposit=f"self.balance += {f'-{fee} + fees.net(amount)' if release.is_refactored else f'fees.net(amount) - {fee}'}",
         command="\n    @command\n    def reset(self): self.balance = 0" * (release.mistake == "new command"),
     )
     names = ["balance", "days", "payments"]
@@ -127,16 +156,16 @@ def classes_of(release):
             f"\n@dataclass\nclass V{release.version + 1}(V{release.version}):\n    version = {release.version + 1}"
         )
         source += "\n    since: int = field(default_factory=__import__('time').perf_counter_ns)\n"
-    found = {"__name__": __name__}
-    exec(compile(source, "application.py", "exec"), found)
-    return found
+    sources = {"fees": FEES, "application": source}
+    return edited(sources, *EDITS[release.mistake]) if release.mistake in EDITS else sources
 
 
 class Lifetime:
     """Runs the steps. `expected` is the model: a dictionary that each step updates by hand."""
 
-    def __init__(self, node, seed):
-        self.node, self.rng, self.counts = node, Random(seed), Counter()
+    def __init__(self, node, seed, deploy):
+        self.node, self.rng, self.counts, self.deploy = node, Random(seed), Counter(), deploy
+        self.traffic, self.has_crashed = AsyncExitStack(), False
         self.release = Release(has_hooks=seed % 3 == 0)
         self.expected = {"balance": 0, "days": [], "payments": []}
         self.replicas = []
@@ -144,7 +173,8 @@ class Lifetime:
         self.saved = None
 
     async def start(self, release, version=None, previous=None):
-        classes = classes_of(release)
+        classes = vars(self.deploy(**sources_of(release)))
+        classes["fees"].from_environment = int(release.mistake == "environment")
         options = {"previous": classes.get(f"V{previous}"), "checkpoint_every": self.checkpoint_every}
         return await AsyncReplicated(
             self.node.client, "j", classes[f"V{version or release.version}"], **options
@@ -153,14 +183,22 @@ class Lifetime:
     async def run(self, steps):
         self.replicas = [await self.start(self.release)]
         weights = {self.call: 12, self.bad_call: 1, self.checkpoint: 1, self.restart: 2, self.refactor: 1}
-        weights |= {self.upgrade: 1, self.abandon_upgrade: 1, self.mistake: 4, self.dump_or_load: 1}
+        weights |= {self.upgrade: 1, self.abandon_upgrade: 1, self.mistake: 6, self.dump_or_load: 1}
+        weights |= {self.crash_during_deploy: 1}
         for _ in range(steps):
             [step] = self.rng.choices(list(weights), list(weights.values()))
             self.counts[step.__name__] += 1
-            await step()
+            async with self.traffic:
+                await self.keep_busy(self.replicas)
+                await step()
             await asyncio.sleep(self.rng.choice([0, 0, 0.3]))
             for replica in self.replicas:
                 assert await replica.call.state() == self.expected
+
+    async def keep_busy(self, replicas):
+        for replica in replicas:
+            if self.rng.random() < 0.8:
+                await self.traffic.enter_async_context(busy(replica.call.ping, 0.06))
 
     async def call(self, replica=None):
         call, number = (replica or self.rng.choice(self.replicas)).call, self.rng.randrange(1, 10**9)
@@ -173,7 +211,8 @@ class Lifetime:
             self.expected["balance"] += 1
             self.expected[name] = sorted({*self.expected[name], datetime.fromtimestamp(number, timezone.utc).day})
         elif name == "payments":
-            assert (await call.pay(Decimal(number) / 100, number % 2)).amount == Decimal(number) / 100
+            assert await call.pay(Decimal(number) / 100, number % 2) == Decimal(number) / 100
+            self.expected["balance"] += 3 if number % 2 else 6
             self.expected[name].append((Decimal(number) / 100, "CASH" if number % 2 else "CARD"))
         else:
             await call.append(name, number)
@@ -189,7 +228,8 @@ class Lifetime:
 
     async def stop_all(self, may_crash):
         for replica in self.replicas:
-            await (crash(replica) if may_crash and self.rng.random() < 0.5 else replica.close())
+            self.has_crashed |= (crashes := may_crash and self.rng.random() < 0.7)
+            await (crash(replica) if crashes else replica.close())
         self.replicas = []
 
     async def restart(self):
@@ -199,6 +239,7 @@ class Lifetime:
         if self.rng.random() < 0.5:
             await self.mistake()
         self.replicas = [await self.start(self.release) for _ in range(self.rng.randint(1, 2))]
+        self.has_crashed = False
 
     async def roll_out(self, release, **versions):
         """Start the new processes beside the old ones, use both, and stop the old ones."""
@@ -206,10 +247,27 @@ class Lifetime:
             self.replicas,
             [await self.start(release, **versions) for _ in range(self.rng.randint(1, 2))],
         )
+        await self.keep_busy(self.replicas)
         for replica in [*old, *self.replicas]:
             await self.call(replica)
         for replica in old:
-            await replica.close()
+            await (crash(replica) if self.rng.random() < 0.3 else replica.close())
+        await self.call()
+        await asyncio.sleep(0.5)  # so that a later crash leaves only this release in the unverified entries
+
+    async def crash_during_deploy(self):
+        releases = [self.release, replace(self.release, is_refactored=not self.release.is_refactored)]
+        self.replicas.append(await self.start(releases[1]))
+        for replica in self.replicas:
+            await self.call(replica)
+        for replica in self.replicas:
+            await crash(replica)
+        self.rng.shuffle(releases)
+        try:
+            self.release, self.replicas = releases[0], [await self.start(releases[0])]
+        except VersionMismatch:
+            self.counts["voted"] += 1
+            self.release, self.replicas = releases[1], [await self.start(releases[1])]
 
     async def refactor(self):
         self.release = replace(self.release, is_refactored=not self.release.is_refactored)
@@ -234,6 +292,10 @@ class Lifetime:
     async def mistake(self):
         mistake, version = self.rng.choice(MISTAKES), self.release.version
         release, versions = replace(self.release, mistake=mistake), {}
+        if mistake == "environment" and self.has_crashed:
+            return  # the exception to the rule: no replica is left, and the code id is the same
+        for _ in range(3 * bool(self.replicas)):
+            await self.call()
         if mistake == "no previous":
             release = self.next_release()
         elif mistake == "rollback":
@@ -269,23 +331,24 @@ class Lifetime:
             self.saved = self.release, dump, deepcopy(self.expected)
 
 
-def live(seed, steps, monkeypatch):
+def live(seed, steps, monkeypatch, deploy):
     monkeypatch.setattr(virtual_node, "MAX_SECONDS", 20 * steps)
     monkeypatch.setattr(virtual_node, "MAX_FRAMES", 1000 * steps)
     node = virtual_node.VirtualNode(Store(level=3))
-    lifetime = Lifetime(node, seed)
+    lifetime = Lifetime(node, seed, deploy)
     node.run(lambda: lifetime.run(steps))
     return lifetime.counts
 
 
 @pytest.mark.parametrize("seed", sampled(range(30), [0]))
-def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch):
-    counts = live(seed, 60, monkeypatch)
+def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch, deploy):
+    counts = live(seed, 60, monkeypatch, deploy)
     assert counts["call"] and counts["mistake"]
 
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-def test_many_lifetimes_meet_every_refusal(monkeypatch):
-    counts = sum((live(seed, 100, monkeypatch) for seed in range(100, 400)), Counter())
-    assert all(counts[f"refused: {mistake}"] for mistake in ("edited", "new field", "no previous", "rollback")), counts
+def test_many_lifetimes_meet_every_refusal(monkeypatch, deploy):
+    counts = sum((live(seed, 100, monkeypatch, deploy) for seed in range(100, 400)), Counter())
+    refusable = set(MISTAKES) - {"new command", "clock in migration"}
+    assert counts["voted"] and all(counts[f"refused: {mistake}"] for mistake in refusable), counts

@@ -130,6 +130,13 @@ RULES = {
             "zraft/cli/client_commands/backup_download.py",
         ),
     ),
+    "a replicated class runs without the store": Forbidden(
+        ("zraft/recipes/replicated/machine/",),
+        ("zraft.client", "zraft.recipes.replicated.store", "zraft.recipes.replicated.runtime", "time", "threading"),
+    ),
+    "the keys of a replicated object need no replica": Forbidden(
+        ("zraft/recipes/replicated/store/",), ("zraft.recipes.replicated.runtime",)
+    ),
     "the simulator is deterministic": Forbidden(
         ("zraft/sim/",),
         ("zmq", "time", "os.urandom", "secrets", "threading", "socket", "zraft.bus.thread", "zraft.node.process"),

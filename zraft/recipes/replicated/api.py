@@ -162,7 +162,7 @@ class Replicated(_Replicated[T]):
         self._start(recover)
         if recover:
             try:
-                self.checkpoint()
+                finish(self._running().finish_recovery())
             except BaseException:
                 self.close()
                 raise
@@ -317,7 +317,7 @@ class AsyncReplicated(_Replicated[T]):
                 self._engine, self._tasks = engine, tasks
         if self._recover:
             try:
-                await self.checkpoint()
+                await self._running().finish_recovery()
             except BaseException:
                 await self.close()
                 raise

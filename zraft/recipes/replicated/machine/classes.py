@@ -12,6 +12,9 @@ from zraft.recipes.replicated.errors import not_replicable
 
 T = TypeVar("T")
 
+_DEFAULT_TRIALS = 10
+"""Enough for a clock with a resolution of microseconds to advance."""
+
 
 class Hook(NamedTuple):
     encode: Callable[[Any], object]
@@ -63,13 +66,13 @@ class HookedClass(StoredClass):
 
     def __init__(self, cls: type[Any], hook: Hook) -> None:
         super().__init__(cls)
-        self._hook = hook
+        self.hook = hook
 
     def encode(self, value: Any) -> object:
-        return self._hook.encode(value)
+        return self.hook.encode(value)
 
     def decode(self, data: Any) -> object:
-        return self._hook.decode(self.cls, data)
+        return self.hook.decode(self.cls, data)
 
 
 class EnumClass(StoredClass):
@@ -115,6 +118,13 @@ class RecordClass(StoredClass):
             if name not in self.parts and getattr(value, name) != self._checked_default(name):
                 raise TypeError(f"{self.cls.__name__}.{name} was added without a new version")
         return {name: getattr(value, name) for name in self.parts if name in self._fields}
+
+    def check_added(self, name: str) -> None:
+        """Raise `TypeError` unless all processes give a field the same value in records that lack it."""
+        first = self._checked_default(name)
+        if any(self._default(name) != first for _ in range(_DEFAULT_TRIALS)):
+            advice = "give it a constant default, such as None, and fill it in `migrate` or a command"
+            raise TypeError(f"the default of the added field {self.cls.__name__}.{name} varies: {advice}")
 
     def _values(self, data: dict[str, object]) -> dict[str, object]:
         if removed := data.keys() - self._fields:

@@ -1,6 +1,8 @@
 """Identifies the code of a class's commands, so that a log entry can say which code its caller ran.
 
-A different id does not mean different behavior: it only makes a replica look for proof that the two agree.
+An id is a hint. No hash of code covers all that it depends on, and a different id may behave the same.
+
+It has the form `PYTHON:COMMANDS~DEPENDENCIES`. 0.4.0 knows only the part before the tilde, which must not change.
 """
 
 from __future__ import annotations
@@ -18,14 +20,18 @@ from typing import Any
 _PYTHON = b"%d.%d:" % sys.version_info[:2]
 
 
-def code_id(cls: type, methods: Iterable[Callable[..., Any]]) -> bytes:
-    """Hash these methods, and the functions and constants of the application that they refer to by name.
+def code_id(commands: Iterable[str], dependencies: Iterable[str]) -> bytes:
+    """Hash what a `CodeReader` and a `DependencyReader` have read."""
+    return _PYTHON + _hash(commands)[:12] + b"~" + _hash(dependencies)[:8]
 
-    Comments, formatting, annotations and the names of local variables do not count.
-    """
-    reader = _Reader(cls)
-    text = "\n".join(line for method in methods for line in reader.describe(method))
-    return _PYTHON + hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:12].encode()
+
+def _hash(lines: Iterable[str]) -> bytes:
+    return hashlib.sha256("\n".join(lines).encode(errors="backslashreplace")).hexdigest().encode()
+
+
+def is_same_code(code: bytes, own: bytes) -> bool:
+    """The entries of 0.4.0 have only the first part of an id, and those of 0.3.0 have none."""
+    return code == own or code in (b"", own.partition(b"~")[0])
 
 
 def is_comparable(code: bytes) -> bool:
@@ -33,11 +39,20 @@ def is_comparable(code: bytes) -> bool:
     return code.startswith(_PYTHON)
 
 
-class _Reader:
+class CodeReader:
+    """Describes methods, and the functions and numbers of their own package that they refer to by name.
+
+    Comments, formatting, annotations and the names of local variables do not count.
+    """
+
     def __init__(self, cls: type) -> None:
         self._cls = cls
-        self._packages = {_package(base) for base in cls.__mro__} - set(sys.stdlib_module_names)
+        self._packages = {package_of(base) for base in cls.__mro__} - set(sys.stdlib_module_names)
         self._seen: set[int] = set()
+
+    def read(self, methods: Iterable[Callable[..., Any]]) -> Iterator[str]:
+        for method in methods:
+            yield from self.describe(method)
 
     def describe(self, value: Any) -> Iterator[str]:
         value = getattr(value, "__func__", value.fget if isinstance(value, property) else value)
@@ -45,14 +60,20 @@ class _Reader:
             yield _constant(value)
         elif isinstance(value, FunctionType | type) and id(value) not in self._seen:
             self._seen.add(id(value))
-            if _package(value) not in self._packages:
+            if not self._is_own(value):
                 return
             if isinstance(value, FunctionType):
                 yield from self._function(value)
             elif value not in self._cls.__mro__:
-                for _, member in sorted(vars(value).items()):
-                    if inspect.isfunction(member) and not _is_generated(member):
-                        yield from self.describe(member)
+                yield from self._class(value)
+
+    def _is_own(self, value: Any) -> bool:
+        return package_of(value) in self._packages
+
+    def _class(self, cls: type) -> Iterator[str]:
+        for _, member in sorted(vars(cls).items()):
+            if inspect.isfunction(member) and not is_generated(member):
+                yield from self.describe(member)
 
     def _function(self, function: FunctionType) -> Iterator[str]:
         for default in [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]:
@@ -70,13 +91,13 @@ class _Reader:
                 yield f"{instruction.opname} {_constant(value)}"
             elif instruction.opcode in dis.hasname:
                 yield f"{instruction.opname} {value}"
-                for each in self._named(value, variables, is_global=instruction.opname == "LOAD_GLOBAL"):
+                for each in self._named(value, variables, instruction.opname):
                     yield from self.describe(each)
             else:
                 yield f"{instruction.opname} {instruction.arg}"
 
-    def _named(self, name: str, variables: dict[str, Any], is_global: bool) -> list[object]:
-        if not is_global:
+    def _named(self, name: str, variables: dict[str, Any], opname: str) -> list[object]:
+        if opname != "LOAD_GLOBAL":
             return [vars(base)[name] for base in self._cls.__mro__ if name in vars(base) and name[:2] != "__"]
         # Other globals, such as a host name for log messages, may differ between processes with the same code.
         value = variables.get(name)
@@ -84,13 +105,13 @@ class _Reader:
         return [value] if is_setting or isinstance(value, FunctionType | type) else []
 
 
-def _is_generated(method: FunctionType) -> bool:
+def is_generated(method: FunctionType) -> bool:
     """Such methods change with the order of the fields."""
     code = getattr(inspect.unwrap(method), "__code__", method.__code__)
     return code.co_filename.startswith("<") or code.co_name == "__annotate__"
 
 
-def _package(value: type | FunctionType) -> str:
+def package_of(value: type | FunctionType) -> str:
     return str(value.__module__).partition(".")[0]
 
 

@@ -19,8 +19,9 @@ from zraft.recipes.replicated.machine.annotations import (
     unstorable_fields,
     unstored_attributes,
 )
-from zraft.recipes.replicated.machine.classes import cached_names, field_names
-from zraft.recipes.replicated.machine.code import code_id
+from zraft.recipes.replicated.machine.classes import EnumClass, RecordClass, cached_names, field_names
+from zraft.recipes.replicated.machine.code import CodeReader, code_id
+from zraft.recipes.replicated.machine.dependencies import DependencyReader
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Schema
 from zraft.recipes.replicated.machine.state import FieldState, SnapshotState
@@ -74,6 +75,11 @@ def _detached(outcome: Outcome) -> Outcome:
     return Outcome(error=detached(outcome.error, seen=frozenset([id(sys.exc_info()[1])])))
 
 
+def _renamed(own: list[str], recorded: list[str]) -> dict[str, str]:
+    """Map renamed parameters to their recorded names, which the log keeps using."""
+    return {new: old for new, old in zip(own, recorded, strict=False) if new not in recorded and old not in own}
+
+
 class Model:
     """One version of a user's class. Raises `TypeError` if the class cannot be replicated.
 
@@ -94,7 +100,9 @@ class Model:
         self.has_snapshot = all(hasattr(cls, name) and name not in self._signatures for name in ("snapshot", "restore"))
         if not self.has_snapshot and not dataclasses.is_dataclass(cls):
             raise TypeError(f"{self.name} must be a dataclass, or define snapshot() and the classmethod restore(data)")
-        self.code = code_id(cls, self.commands.values())
+        reader = DependencyReader(cls, annotated_classes(cls, self.commands.values()).values())
+        self.code = code_id(CodeReader(cls).read(self.commands.values()), reader.read(self.commands.values()))
+        self._enum_uses = reader.enum_uses
         self._context = Context()
         self._decimal: decimal.Context | None = None
         self._query_codec = Codec(annotated_classes(cls, (self.commands | self.queries).values()))
@@ -108,6 +116,10 @@ class Model:
 
     def _use(self, schema: Schema) -> None:
         self.schema = schema
+        self._recorded_names = {
+            name: _renamed(list(self._signatures[name].parameters), schema.commands.get(name, []))
+            for name in self.commands
+        }
         self._codec = codec = self._query_codec.restricted_to(schema.classes)
         self._state = (
             SnapshotState(self.cls, codec) if self.has_snapshot else FieldState(self.cls, codec, schema.fields)
@@ -121,12 +133,39 @@ class Model:
         model._use(schema)
         return model
 
-    def check_nested_fields(self, schema: Schema) -> None:
-        """Reject code that lacks a recorded field. It would encode the same values differently, and diverge."""
-        for name, (kind, *parts) in self.schema.classes.items():
-            if kind == "record" and (missing := set(schema.classes.get(name, [])[1:]) - set(parts)):
-                advice = "deploy the code that has it; only an upgrade to another class can remove a field"
-                raise VersionMismatch(f"the object stores the field {name}.{min(missing)}: {advice}")
+    def check_stored_classes(self, schema: Schema) -> None:
+        """Reject classes that would treat the same values differently than those in the schema, and diverge."""
+        for name, stored in self._query_codec.matching(schema.classes).items():
+            kind, *recorded = schema.classes[name]
+            if kind == stored.kind and isinstance(stored, RecordClass):
+                self._check_fields(stored, set(recorded))
+            elif kind == stored.kind and isinstance(stored, EnumClass):
+                self._check_members(stored, set(recorded))
+
+    def _check_fields(self, stored: RecordClass, recorded: set[str]) -> None:
+        if missing := recorded.difference(stored.parts):
+            advice = "deploy the code that has it; only an upgrade to another class can remove a field"
+            raise VersionMismatch(f"the object stores the field {stored.cls.__name__}.{min(missing)}: {advice}")
+        for field in sorted(set(stored.parts) - recorded):
+            try:
+                self._isolated(stored.check_added, field)
+            except TypeError as error:
+                raise VersionMismatch(str(error)) from None
+
+    def _check_members(self, stored: EnumClass, recorded: set[str]) -> None:
+        name, changed = stored.cls.__name__, recorded.symmetric_difference(stored.parts)
+        if changed and not self._enum_uses[stored.cls] <= recorded:
+            raise VersionMismatch(
+                f"{name}.{min(changed)} was added or removed, and the commands of version {self.version} look up the "
+                f"members of {name}: keep {name} as it was, and give the new version its own enum"
+            )
+
+    def recorded_commands(self) -> dict[str, list[str]]:
+        """Return the commands of this code, with the names that the log has for their parameters."""
+        return {
+            name: [renamed.get(each, each) for each in self._signatures[name].parameters]
+            for name, renamed in self._recorded_names.items()
+        }
 
     def running_in(self, context: Context) -> Model:
         """Return a model whose code sees these context variables instead of none."""
@@ -154,6 +193,8 @@ class Model:
         if name not in self.commands:
             return self._query_codec.pack(call, where)
         self._check_recorded(name, bound, kwargs)
+        if renamed := self._recorded_names[name]:
+            call[2] = {renamed.get(keyword, keyword): value for keyword, value in kwargs.items()}
         data = self._codec.pack(call, where)
         try:
             if len(data) > MAX_ARGUMENT_DEPTH and is_too_deep(call):
@@ -170,7 +211,11 @@ class Model:
             return
         what = f"the command {self.name}.{name}"
         if recorded is not None:
-            known = {*recorded, *(each for each in own[: len(recorded)] if each not in kwargs)}
+            known = {
+                *recorded,
+                *self._recorded_names[name],
+                *(each for each in own[: len(recorded)] if each not in kwargs),
+            }
             if not (added := [each for each in bound.arguments if each not in known]):
                 return
             what = f"the parameter {added[0]!r} of {self.name}.{name}"
@@ -199,6 +244,9 @@ class Model:
         name, args, kwargs = codec.unpack(call)
         if not hasattr(state, name):
             raise VersionMismatch(f"the log calls {self.name}.{name}, which this code lacks: deploy the class with it")
+        if kwargs and (renamed := self._recorded_names.get(name)):
+            own_names = {recorded: own for own, recorded in renamed.items()}
+            kwargs = {own_names.get(keyword, keyword): value for keyword, value in kwargs.items()}
         try:
             result = getattr(state, name)(*args, **kwargs)
             return Outcome(codec.pack(result, f"{self.name}.{name} was executed, but its result"), codec=codec)

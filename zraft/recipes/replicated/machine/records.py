@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
+import zlib
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from zraft.recipes.replicated.machine.values import EXTENDED, Layouts, is_extend
 _BASIC_FORMAT, _EXTENDED_FORMAT = b"\x01", b"\x02"
 _CHECKSUM = struct.Struct(">Q16s")
 _MANIFEST = struct.Struct(">7Q16s16s")
+_SCRAMBLED = [hashlib.shake_128(bytes([number])).digest(256) for number in range(3)]
 MANIFEST_BYTES = 1 + _MANIFEST.size
 WRITE_BYTES = 512 * 1024
 WRITE_CHUNKS = 16
@@ -21,6 +23,11 @@ WRITE_CHUNKS = 16
 
 def digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()[:16]
+
+
+def unordered_digest(data: bytes) -> bytes:
+    """Hash the bytes regardless of their order. The lower half of Adler-32 is their sum, and is quick to compute."""
+    return b"".join((zlib.adler32(data.translate(table)) & 0xFFFF).to_bytes(2, "big") for table in _SCRAMBLED)
 
 
 class CommandEntry(NamedTuple):
@@ -51,17 +58,45 @@ class CommandEntry(NamedTuple):
 
 
 class Checksum(NamedTuple):
-    """Covers the results of the first `position` entries, and the state after them."""
+    """Covers the results of the first `position` entries, and the state after them.
+
+    `contents` is a weaker hash of a snapshot, which does not depend on its order. Only a mark has it.
+    """
 
     position: int = 0
     value: bytes = bytes(16)
+    contents: bytes = bytes(8)
 
     def encode(self) -> bytes:
-        return _CHECKSUM.pack(*self)
+        return _CHECKSUM.pack(self.position, self.value)
+
+    def encode_mark(self) -> bytes:
+        return self.encode() + self.contents
 
     @classmethod
     def decode(cls, data: bytes) -> Checksum:
-        return cls(*_CHECKSUM.unpack(data))
+        position, value = _CHECKSUM.unpack_from(data)
+        return cls(position, value, data[_CHECKSUM.size :] or bytes(8))
+
+    def may_be_reordered(self, own: Checksum) -> bool:
+        return self.contents in (bytes(8), own.contents)
+
+
+class Votes(NamedTuple):
+    """The code ids that have computed this encoded checksum, while no running replica could confirm it."""
+
+    checksum: bytes
+    codes: list[bytes]
+
+    def encode(self) -> bytes:
+        return pack(list(self))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Votes:
+        return cls(*unpack(data))
+
+    def joined(self, other: Votes) -> Votes:
+        return self._replace(codes=sorted({*self.codes, *other.codes})) if other.checksum == self.checksum else self
 
 
 class Schema(NamedTuple):

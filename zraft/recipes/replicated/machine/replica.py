@@ -10,7 +10,7 @@ from zraft.errors import ZraftError
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, VersionMismatch
 from zraft.recipes.replicated.machine.model import LOCAL_FAILURES, Model
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
-from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema, digest
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema, digest, unordered_digest
 from zraft.recipes.replicated.machine.state import unpack_parts
 from zraft.recipes.replicated.machine.values import is_extended, name_of_call
 
@@ -93,7 +93,7 @@ class Replica:
             raise VersionMismatch(f"version {version} of the class is required: {advice}")
         model = self._models[version]
         if version in self.schemas:
-            model.check_nested_fields(self.schemas[version])
+            model.check_stored_classes(self.schemas[version])
             return model.restricted_to(self.schemas[version])
         if data and not model.has_snapshot:  # without a schema, only the checkpoint knows the order of the fields
             return model.restricted_to(model.schema._replace(fields=list(unpack_parts(data))))
@@ -115,7 +115,10 @@ class Replica:
         with suppress(Exception):  # the next checkpoint reports it
             data = self.model.encode(self.state)
         self.needs_extension |= is_extended(data) and not self.is_extended
-        return Checksum(self.position, digest(self.running_hash + digest(data)))
+        checksum = Checksum(self.position, digest(self.running_hash + digest(data)))
+        if self.model.has_snapshot:
+            return checksum._replace(contents=digest(self.running_hash + unordered_digest(data))[:8])
+        return checksum
 
     def overruled_by(self, entry: CommandEntry) -> list[Place]:
         """Return the calls that this replica has run, although the next entry says that they failed."""

@@ -108,15 +108,24 @@ class Codec:
     def layouts(self) -> Layouts:
         return {name: [stored.kind, *stored.parts] for name, stored in self._classes.items()}
 
-    def restricted_to(self, recorded: Layouts) -> Codec:
-        """Return a codec that writes only what the classes of `recorded` can read, and follows renamed classes."""
+    def matching(self, recorded: Layouts) -> dict[str, StoredClass]:
+        """Return the class for each recorded name. A renamed one is the only new class with all the recorded parts."""
         new = {name: layout for name, layout in self.layouts.items() if name not in recorded}
+        gone = [layout for name, layout in recorded.items() if name not in self._classes]
+        unchanged = [name for name, layout in new.items() if layout in gone]
         classes = {}
-        for name, layout in recorded.items():
-            candidates = [name] if name in self._classes else [other for other in new if new[other] == layout]
-            if len(candidates) == 1:
-                classes[name] = copy(self._classes[candidates[0]])
-                classes[name].parts = layout[1:]
+        for name, (kind, *parts) in recorded.items():
+            grown = [each for each in new if each not in unchanged and {kind, *parts} < set(new[each])]
+            candidates = [each for each in unchanged if new[each] == [kind, *parts]] or grown
+            if name in self._classes or len(candidates) == 1:
+                classes[name] = self._classes.get(name) or self._classes[candidates[0]]
+        return classes
+
+    def restricted_to(self, recorded: Layouts) -> Codec:
+        """Return a codec that writes only what the classes of `recorded` can read."""
+        classes = {name: copy(stored) for name, stored in self.matching(recorded).items()}
+        for name, stored in classes.items():
+            stored.parts = recorded[name][1:]
         return Codec(classes, frozenset(self._names) - {stored.cls for stored in classes.values()})
 
     def pack(self, value: object, where: str, keep_buffers: bool = False) -> bytes:

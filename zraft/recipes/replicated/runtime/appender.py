@@ -1,7 +1,4 @@
-"""Appends commands to the log. Calls that arrive while a transaction is in flight share the next entry.
-
-When the log becomes quiet, the replica that wrote its last entry stores a checksum of the state.
-"""
+"""Appends commands to the log. Calls that arrive while a transaction is in flight share the next entry."""
 
 from __future__ import annotations
 
@@ -9,19 +6,21 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
 
 from zraft.client.txn import key, put
 from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import ResultLost
 from zraft.recipes.replicated.machine.outcome import Outcome
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.machine.values import is_extended
+from zraft.recipes.replicated.runtime.checksums import Checksums
 from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import placeholder
-from zraft.recipes.replicated.store.layout import head_value
+from zraft.recipes.replicated.store.layout import Layout, head_value
 from zraft.recipes.replicated.store.loading import read_status
 
 log = logging.getLogger(__name__)
@@ -30,9 +29,6 @@ MAX_CALL_BYTES = 1_000_000
 BATCH_BYTES = 64 * 1024
 GRACE_SECONDS = 0.25
 """Callers outwait their transaction, whose error says whether it may have been applied."""
-QUIET_SECONDS = 0.1
-QUIET_PER_CHECKSUM_SECONDS = 20
-"""A large state waits longer, so that checksums take at most a twentieth of the time."""
 
 
 class Superseded(ZraftError):
@@ -56,8 +52,13 @@ class CallBatch:
 
 
 class Appender:
-    def __init__(self, follower: Follower, on_full: Callable[[], None]) -> None:
+    def __init__(
+        self, client: RecipeClient, keys: Layout, follower: Follower, checksums: Checksums, on_full: Callable[[], None]
+    ) -> None:
+        self._client = client
+        self._keys = keys
         self._follower = follower
+        self._checksums = checksums
         self._on_full = on_full
         self.lock = threading.RLock()
         self._queue: deque[CallBatch] = deque()
@@ -65,7 +66,6 @@ class Appender:
         self._sequence = 0
         self._sent: deque[CallBatch] = deque()
         self._unchecked: CallBatch | None = None  # the last batch, until the log has become quiet after it
-        self._quiet_seconds = QUIET_SECONDS
 
     async def call(self, version: int, call: bytes, deadline: float) -> Outcome:
         """Append a call for this class version, and wait until the replica has applied it in log order."""
@@ -84,12 +84,12 @@ class Appender:
         await self._wait(batch)
         if not batch.outcomes:
             reason = self._follower.failure or "this replica fell behind"
-            raise ResultLost(f"{self._follower.keys.title}: the command was committed, but has no result: {reason}")
+            raise ResultLost(f"{self._keys.title}: the command was committed, but has no result: {reason}")
         return batch.outcomes[index]
 
     @staticmethod
     def _fits(batch: CallBatch, version: int, call: bytes, deadline: float) -> bool:
-        is_compatible = batch.version == version and bool(batch.calls)
+        is_compatible = batch.version == version and bool(batch.calls) and batch.error is None
         return (
             is_compatible and batch.size + len(call) <= BATCH_BYTES and abs(deadline - batch.deadline) < GRACE_SECONDS
         )
@@ -117,9 +117,10 @@ class Appender:
             return
         with self.lock:
             if not batch.key:
+                # First, so that a replica that resumes does not send what was reported as not applied.
+                batch.error = batch.error or Unavailable(f"{self._keys.title}: timed out before sending the command")
                 follower.check()
-                batch.error = batch.error or Unavailable(f"{follower.keys.title}: timed out before sending the command")
-        raise copy(batch.error) or OutcomeUnknown(f"{follower.keys.title}: timed out; the command may be applied")
+        raise copy(batch.error) or OutcomeUnknown(f"{self._keys.title}: timed out; the command may be applied")
 
     def has_work(self) -> bool:
         return bool(self._queue or self._unchecked)
@@ -130,14 +131,14 @@ class Appender:
             await self._check_when_quiet()
             return
         # A stalled replica would only lengthen the log, which must stand still for a decision to be appended.
-        await follower.wait(lambda: follower.is_valid and not follower.is_stalled, self._queue[0].deadline)
+        await follower.wait(lambda: follower.phase is Phase.FOLLOWING, self._queue[0].deadline)
         with self.lock:
             batch = self._unchecked = self._queue.popleft()
         try:
             await self._send(batch)
         except ZraftError as error:
             is_unsent = isinstance(error, OutcomeUnknown) and not batch.key
-            batch.error = Unavailable(f"{follower.keys.title}: no response from the cluster") if is_unsent else error
+            batch.error = Unavailable(f"{self._keys.title}: no response from the cluster") if is_unsent else error
             if isinstance(error, QuotaExceeded):
                 self._on_full()
         follower.changed.notify()
@@ -147,32 +148,19 @@ class Appender:
 
     async def _check_when_quiet(self) -> None:
         follower, batch = self._follower, self._unchecked
-        if await follower.wait(lambda: self._queue, follower.waiting.now() + self._quiet_seconds) or batch is None:
+        quiet = follower.waiting.now() + self._checksums.quiet_seconds()
+        if await follower.wait(lambda: self._queue, quiet) or batch is None:
             return
         await follower.wait(lambda: self._queue or batch.outcomes or batch.error or not batch.calls, batch.deadline)
         self._unchecked = None
         # A later caller does it instead. A request has no caller, and its checkpoint may fail.
-        if follower.evidence.acknowledged == follower.replica.position or follower.last_key == follower.keys.request:
-            await self.store_checksum(follower.client.timeout)
-
-    async def store_checksum(self, timeout: float) -> None:
-        """Record the effect of the commands that were acknowledged here, unless that has been done."""
-        follower, keys, now = self._follower, self._follower.keys, self._follower.waiting.now
-        with follower.lock:
-            if follower.failure or not follower.is_valid or follower.evidence.is_recorded:
-                return
-            started, revision = now(), follower.replica.revision
-            checksum = follower.replica.checksum()
-        self._quiet_seconds = max(QUIET_SECONDS, (now() - started) * QUIET_PER_CHECKSUM_SECONDS)
-        conditions = [*keys.writable(), key(keys.head).mod_revision == revision]
-        with suppress(ZraftError):  # only other code needs it, and that can ask for a checkpoint instead
-            await follower.client.txn(conditions, [put(keys.checksum, checksum.encode())], timeout=timeout)
-        follower.changed.notify()
+        if follower.evidence.acknowledged == follower.replica.position or follower.last_key == self._keys.request:
+            await self._checksums.store_if_quiet()
 
     async def _send(self, batch: CallBatch) -> None:
-        follower, keys = self._follower, self._follower.keys
+        follower, keys = self._follower, self._keys
         if not self._writer:
-            result = await follower.client.txn(keys.writable(), [put(keys.ids, b"")])
+            result = await self._client.txn(keys.writable(), [put(keys.ids, b"")])
             if not result.succeeded:
                 raise await self._rejection(batch)
             self._writer = result.revision
@@ -185,13 +173,14 @@ class Appender:
             model = follower.models[batch.upgrade_to] if batch.upgrade_to else replica.model
             extend = not replica.is_extended and (batch.is_extended or replica.needs_extension)
             entry = CommandEntry(replica.position, replica.running_hash, batch.calls, batch.upgrade_to, extend).encode()
+            attachments = self._checksums.attachments() if batch.calls else []
         with self.lock:
             follower.check()
             timeout = batch.deadline - follower.waiting.now()
             if batch.error or timeout <= 0:
                 return
             self._sequence += 1
-            batch.key = keys.log + b"%x-%x+%s" % (self._writer, self._sequence, model.code)
+            batch.key = keys.entry(self._writer, self._sequence, model.code)
         follower.outcomes[batch.key] = batch.outcomes
         conditions = [*keys.writable(), in_history, key(keys.head).value == head_value(batch.version)]
         if batch.calls:  # other entries lead to a checkpoint, so a full log accepts them
@@ -200,10 +189,11 @@ class Appender:
             put(batch.key, entry),
             put(keys.placeholder_of(batch.key), placeholder(entry)),
             put(keys.head, head_value(batch.upgrade_to or batch.version)),
+            *attachments,
         ]
         if extend or batch.upgrade_to:
             writes.append(keys.record(model.version, model.schema))
-        result = await follower.client.txn(conditions, writes, timeout=timeout)
+        result = await self._client.txn(conditions, writes, timeout=timeout)
         if not result.succeeded:
             follower.outcomes.pop(batch.key, None)
             batch.key = b""
@@ -218,10 +208,10 @@ class Appender:
     async def _rejection(self, batch: CallBatch) -> ZraftError:
         follower = self._follower
         await follower.catch_up()
-        status = await read_status(follower.client, follower.keys)  # raises if the object has diverged
+        status = await read_status(self._client, self._keys)  # raises if the object has diverged
         is_full = batch.calls and status.position + 1 >= status.manifest.max_position
         if is_full and follower.replica.model.version == batch.version:
             reason = follower.replica.checkpoint_error or "retry later"
-            return Unavailable(f"{follower.keys.title}: the log is full until a checkpoint succeeds: {reason}")
+            return Unavailable(f"{self._keys.title}: the log is full until a checkpoint succeeds: {reason}")
         await follower.wait(lambda: follower.manifest.position >= status.manifest.position, batch.deadline)
         return Superseded()

@@ -12,18 +12,22 @@ from collections.abc import Sequence
 
 from zraft.client.txn import Comparison, Operation, delete, entry, key, prefix, put, txn
 from zraft.errors import Closed, InvalidRequest, PermissionDenied, QuotaExceeded, Unavailable, ZraftError
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
 from zraft.recipes.replicated.machine.replica import PendingCheckpoint
 from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import Reserve
-from zraft.recipes.replicated.store.layout import NO, YES
+from zraft.recipes.replicated.store.layout import NO, YES, Layout
 from zraft.recipes.replicated.store.loading import read_status, request_checkpoint
 
 log = logging.getLogger(__name__)
 
 TAKEOVER_SECONDS = 2.0
 """A claim that makes no progress for this long is taken over. Safety does not depend on it."""
+WITNESS_SECONDS = 0.5
+"""How long a replica leaves a checkpoint to the callers, whose state counts if the two differ."""
 POLL_SECONDS = 0.1
 RETRY_SECONDS = 1.0
 PUBLISH_BYTES = 1536 * 1024
@@ -37,11 +41,11 @@ class ClaimLost(Unavailable):
 
 
 class Checkpointer:
-    def __init__(self, follower: Follower) -> None:
+    def __init__(self, client: RecipeClient, keys: Layout, follower: Follower) -> None:
+        self._client = client
+        self._keys = keys
         self._follower = follower
-        self._client = follower.client
-        self._keys = follower.keys
-        self._reserve = Reserve(follower)
+        self._reserve = Reserve(client, keys, follower)
         self._claim = 0
         self._observed_claim, self._observed_at = 0, 0.0  # the revision of another replica's claim, first seen then
         self._patience = TAKEOVER_SECONDS
@@ -58,7 +62,7 @@ class Checkpointer:
 
     def has_work(self) -> bool:
         follower = self._follower
-        if not follower.is_valid or follower.is_stalled:
+        if follower.phase is not Phase.FOLLOWING:
             return False
         replica = follower.replica
         is_due = replica.checkpoint is not None or (replica.needs_extension and not self._is_read_only)
@@ -67,6 +71,9 @@ class Checkpointer:
     def _is_obsolete(self) -> bool:
         checkpoint = self._follower.replica.checkpoint
         return checkpoint is not None and checkpoint.manifest.position <= self._follower.manifest.position
+
+    def _is_no_longer_witness(self) -> bool:
+        return self._is_obsolete() or not self._follower.evidence.is_witness
 
     async def step(self) -> None:
         follower, replica = self._follower, self._follower.replica
@@ -98,6 +105,8 @@ class Checkpointer:
         if follower.replica.needs_extension and follower.evidence.may_publish:
             await self._extend()
         if (checkpoint := follower.replica.checkpoint) is not None:
+            if follower.evidence.is_witness:
+                await follower.wait(self._is_no_longer_witness, follower.waiting.now() + WITNESS_SECONDS)
             if not self._is_obsolete():
                 if not follower.evidence.may_publish:
                     return

@@ -10,14 +10,16 @@ from typing import NamedTuple
 
 from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.replicated.errors import ReplicaFailed
+from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.outcome import Outcome
 from zraft.recipes.replicated.machine.replica import Replica
 from zraft.recipes.replicated.runtime.appender import Appender, Superseded
-from zraft.recipes.replicated.runtime.checkpoints import TAKEOVER_SECONDS, Checkpointer
+from zraft.recipes.replicated.runtime.checkpoints import RETRY_SECONDS, TAKEOVER_SECONDS, Checkpointer
+from zraft.recipes.replicated.runtime.checksums import Checksums
+from zraft.recipes.replicated.runtime.confirmation import MIN_CHECKPOINT_BYTES_PER_SECOND
 from zraft.recipes.replicated.runtime.follower import Follower
-from zraft.recipes.replicated.runtime.lifecycle import MIN_CHECKPOINT_BYTES_PER_SECOND, Lifecycle
+from zraft.recipes.replicated.runtime.lifecycle import Lifecycle
 from zraft.recipes.replicated.runtime.workers import Runner, Worker
 from zraft.recipes.replicated.store.layout import Layout
 from zraft.recipes.replicated.store.loading import request_checkpoint
@@ -41,11 +43,13 @@ class Engine:
     def __init__(
         self, client: RecipeClient, name: bytes, checkpoint_every: int, chunk_bytes: int, models: Mapping[int, Model]
     ) -> None:
-        self.follower = Follower(client, Layout(name), models)
-        self.checkpointer = Checkpointer(self.follower)
-        self._lifecycle = Lifecycle(self.follower, checkpoint_every, chunk_bytes)
-        self._appender = Appender(self.follower, self.checkpointer.free_space)
-        self._title = self.follower.keys.title
+        self._client, self._keys = client, (keys := Layout(name))
+        self._title = keys.title
+        self.follower = follower = Follower(client, keys, models)
+        self.checkpointer = Checkpointer(client, keys, follower)
+        self._checksums = Checksums(client, keys, follower)
+        self._lifecycle = Lifecycle(client, keys, follower, checkpoint_every, chunk_bytes)
+        self._appender = Appender(client, keys, follower, self._checksums, self.checkpointer.free_space)
 
     async def open(self, recover: bool, runner: Runner) -> None:
         """Load the replica. `follow` must run next."""
@@ -68,6 +72,8 @@ class Engine:
     async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
+        except Diverged:  # the follower learns of it from the log, and may resume
+            await self.follower.sleep(RETRY_SECONDS)
         except ZraftError as error:
             if self.follower.failure is None and not isinstance(error, Closed):
                 log.error("%s has stopped: %s", self._title, error)
@@ -82,7 +88,7 @@ class Engine:
 
     async def store_checksum(self) -> None:
         if not self.follower.outage:
-            await self._appender.store_checksum(CHECKSUM_SECONDS)
+            await self._checksums.store_last(CHECKSUM_SECONDS)
 
     async def close(self) -> None:
         follower = self.follower
@@ -172,6 +178,10 @@ class Engine:
             await self._request_checkpoint()
         await self.checkpointer.trim(follower.manifest)
 
+    async def finish_recovery(self) -> None:
+        await self.checkpoint()
+        await self._lifecycle.announce_recovery()
+
     async def _request_checkpoint(self) -> None:
         follower = self.follower
         if follower.replica.checkpoint_error is not None or isinstance(self.checkpointer.error, QuotaExceeded):
@@ -179,7 +189,7 @@ class Engine:
             version = follower.replica.model.version
             with suppress(Superseded, QuotaExceeded):
                 await self._appender.checkpoint(version, follower.deadline())
-        revision = await request_checkpoint(follower.client, follower.keys)
+        revision = await request_checkpoint(self._client, self._keys)
         await self._wait_for_checkpoint(lambda: follower.manifest.revision >= revision)
 
     async def _wait_for_checkpoint(self, is_published: Callable[[], bool]) -> None:

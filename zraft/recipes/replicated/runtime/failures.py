@@ -19,12 +19,14 @@ from contextlib import suppress
 from zraft.client.txn import delete, key, put
 from zraft.client.values import KeyValue
 from zraft.errors import PermissionDenied, QuotaExceeded
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import ReplicaFailed
+from zraft.recipes.replicated.machine.code import is_same_code
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.machine.replica import CallFailure, Place, TrialReplica
 from zraft.recipes.replicated.runtime.follower import Follower
 from zraft.recipes.replicated.store import loading
-from zraft.recipes.replicated.store.layout import NO, YES, code_of
+from zraft.recipes.replicated.store.layout import NO, YES, Layout, code_of
 from zraft.recipes.replicated.store.loading import skips_in
 
 log = logging.getLogger(__name__)
@@ -41,7 +43,11 @@ _ARGUMENT_ERRNOS = {None, errno.EDOM, errno.EILSEQ, errno.EINVAL, errno.EOVERFLO
 class Resolution:
     """Resolves one failure. The follower is invalid at the start, and can be loaded again at the end."""
 
-    def __init__(self, follower: Follower, failure: CallFailure, recover: bool) -> None:
+    def __init__(
+        self, client: RecipeClient, keys: Layout, follower: Follower, failure: CallFailure, recover: bool
+    ) -> None:
+        self._client = client
+        self._keys = keys
         self._follower = follower
         self._failure = failure
         self._position = failure.place.position
@@ -50,7 +56,6 @@ class Resolution:
     async def run(self) -> None:
         """Return once the call is skipped or behind a checkpoint. Raises `ReplicaFailed` if neither happens."""
         follower, now = self._follower, self._follower.waiting.now
-        follower.is_stalled = True
         await self._request_checkpoint()  # first, because it may be one of the failures
         started, loaded = now(), await follower.read()
         if loaded.status.manifest.position >= self._position:
@@ -60,14 +65,14 @@ class Resolution:
         errors = {place: error for place, error in self._probe(loaded).items() if place in first}
         errors[self._failure.place] = self._failure.error
         follower.errors |= errors
-        follower.replay(loaded, verify=not self._recover, until=self._position - 1)  # so that stale queries work
+        follower.stall(loaded, not self._recover, self._position)
         margin = now() - started  # a healthy replica needs about as long for its checkpoint
         claim, quiet_since = None, 0.0
         while True:
             follower.check()
             status, data, entries = await follower.read()
             if data is not None or status.manifest.position >= self._position:
-                follower.is_valid = False
+                follower.discard()
                 return
             if self._failure.place in skips_in(entries, self._position - 1):
                 return
@@ -85,7 +90,7 @@ class Resolution:
 
     async def _request_checkpoint(self) -> None:
         with suppress(PermissionDenied):
-            await loading.request_checkpoint(self._follower.client, self._follower.keys)
+            await loading.request_checkpoint(self._client, self._keys)
 
     def _probe(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
         status = loaded.status
@@ -113,27 +118,29 @@ class Resolution:
 
     def _may_skip(self, log_key: bytes, error: BaseException) -> bool:
         follower = self._follower
-        if log_key in follower.outcomes or log_key == follower.keys.request:
+        if log_key in follower.outcomes or log_key == self._keys.request:
             return True
         if self._recover:
             return not isinstance(error, ImportError)
-        is_same_code = code_of(log_key) in (b"", follower.replica.model.code)
+        is_own_code = is_same_code(code_of(log_key), follower.replica.model.code)
         if isinstance(error, OSError):
-            return is_same_code and error.errno in _ARGUMENT_ERRNOS
-        return is_same_code and isinstance(error, RecursionError | ValueError)  # the latter if it cannot be decoded
+            return is_own_code and error.errno in _ARGUMENT_ERRNOS
+        return is_own_code and isinstance(error, RecursionError | ValueError)  # the latter if it cannot be decoded
 
     async def _skip(self, places: list[Place], status: loading.Status, log_key: bytes) -> None:
-        follower, keys = self._follower, self._follower.keys
+        keys = self._keys
         skips = [(status.position + 1 - place.position, place.index) for place in places]
         entry = CommandEntry(-1, b"", [], is_extended=True, skips=skips)
-        # Rewriting the claim fences a replica that has just started to publish a state with these calls.
+        # Rewriting the claim fences a replica that has just started to publish a state with these calls,
+        # and rewriting the probe one that is about to store a checksum of it.
         conditions, writes = keys.append_after(status.position, status.revision, entry)
         conditions.append(key(keys.claim).mod_revision == status.claim.mod_revision)
-        writes.append(put(keys.claim, NO))
+        conditions.append(key(keys.mark).mod_revision < status.revision + 1)
+        writes += [put(keys.claim, NO), put(keys.probe, b"")]
         try:
-            result = await follower.client.txn(conditions, writes)
+            result = await self._client.txn(conditions, writes)
         except QuotaExceeded:  # the decision takes the room that was reserved for the failed entry
-            result = await follower.client.txn(conditions, [*writes, delete(keys.placeholder_of(log_key))])
+            result = await self._client.txn(conditions, [*writes, delete(keys.placeholder_of(log_key))])
         if result.succeeded:
             others = f", and so were {len(places) - 1} later ones" if len(places) > 1 else ""
             log.error("%s: %s; it was skipped%s", keys.title, self._failure, others)

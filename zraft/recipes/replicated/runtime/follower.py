@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import groupby
 from math import inf
+from typing import NamedTuple
 
 from zraft.client.txn import Comparison, key, put
 from zraft.client.values import Change, KeyValue
@@ -15,19 +16,20 @@ from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient, RecipeWatch
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.machine.code import is_comparable
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
 from zraft.recipes.replicated.machine.replica import LocalFailure, Place, Replica
+from zraft.recipes.replicated.runtime.evidence import Evidence
+from zraft.recipes.replicated.runtime.phases import Phase, PhaseMachine
 from zraft.recipes.replicated.runtime.workers import Notifier
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import LOADING, YES, Layout, code_of
-from zraft.recipes.replicated.store.loading import skips_in
 
 log = logging.getLogger(__name__)
 
 SLOW_SECONDS = 1.0
+_READABLE = (Phase.FOLLOWING, Phase.STALLED)
 
 
 class Overruled(ZraftError):
@@ -38,63 +40,22 @@ class Restored(ZraftError):
     """The object now has another history, from a backup or a dump."""
 
 
-class Evidence:
-    """How far the state is known to be the one that callers were told about, as positions in the log.
+class Probe(NamedTuple):
+    """The last probe, and the checksum that this replica had there, if it was following then."""
 
-    Attributes:
-        applied: The highest that has been applied here, also by a replica that was discarded since.
-        acknowledged: The last entry whose outcomes went to callers in this process.
-        verified: Up to here the state is confirmed by a checkpoint or a checksum.
-        foreign: The last entry whose caller ran other code, or another version of Python.
-        edited: The last entry whose caller is known to have run other code.
-    """
-
-    def __init__(self) -> None:
-        self.applied = self.acknowledged = 0
-        self.verified = self.foreign = self.edited = 0
-
-    def restart(self, position: int) -> None:
-        """Start from the checkpoint at this position."""
-        self.verified, self.foreign, self.edited = position, 0, 0
-
-    def record(self, position: int, code: bytes, own_code: bytes) -> None:
-        self.applied = max(self.applied, position)
-        if code and code != own_code:
-            self.foreign = position
-            if is_comparable(code):
-                self.edited = position
-
-    def verify(self, position: int) -> None:
-        self.verified = max(self.verified, position)
-
-    @property
-    def is_confirmed(self) -> bool:
-        """Whether all entries since the last verification came from the same code."""
-        return self.foreign <= self.verified
-
-    @property
-    def is_recorded(self) -> bool:
-        """Whether a checksum or checkpoint covers all that was acknowledged here."""
-        return self.acknowledged <= self.verified
-
-    @property
-    def is_bystander(self) -> bool:
-        """Whether a disagreement can only concern the commands of other processes."""
-        return not self.acknowledged or (self.is_recorded and not self.is_confirmed)
-
-    @property
-    def may_publish(self) -> bool:
-        """A process that has only watched other code must not make its own state the official one."""
-        return self.is_confirmed or not self.is_recorded
+    revision: int = 0
+    checksum: Checksum | None = None
 
 
 class Follower:
     """Owns the replica. `lock` guards it, and is never held across an `await`.
 
+    Only the methods under "transitions" change the phase. Each takes the locks that it needs, and notifies `changed`.
+
     Attributes:
-        is_valid: Whether the replica can be read.
-        is_stalled: Whether the next entry has a call that fails here.
-        restores: How often the object's history was replaced. `is_restoring` holds until the new one is loaded.
+        restores: How often the object's history was replaced.
+        recovered: The revision of the last recovery that this replica knows of.
+        checksum_time: When the last checksum was computed. That took `checksum_seconds`.
         outcomes: The lists to fill when the entries with these keys are applied.
         errors: What the calls that are to be skipped have raised here.
     """
@@ -103,17 +64,19 @@ class Follower:
     manifest: Manifest  # the latest that is known to be published
 
     def __init__(self, client: RecipeClient, keys: Layout, models: Mapping[int, Model]) -> None:
-        self.client = client
-        self.keys = keys
+        self._client = client
+        self._keys = keys
+        self._phases = PhaseMachine()
+        self._checksum: Checksum | None = None
         self.models = models
         self.waiting = client.waiting
         self.lock = threading.RLock()
         self.changed = Notifier(self.waiting)
         self.evidence = Evidence()
-        self.is_valid = self.is_stalled = self.is_restoring = False
-        self.head = self.restores = 0
+        self.probe = Probe()
+        self.checksum_time, self.checksum_seconds = self.waiting.now(), 0.0
+        self.head = self.restores = self.recovered = 0
         self.outage: ZraftError | None = None
-        self.failure: ZraftError | None = None
         self.outcomes: dict[bytes, list[Outcome]] = {}
         self.errors: dict[Place, BaseException] = {}
         self.last_key = b""
@@ -121,13 +84,26 @@ class Follower:
 
     # ---- for callers and workers -----------------------------------------------------------------------------------
 
+    @property
+    def phase(self) -> Phase:
+        return self._phases.phase
+
+    @property
+    def failure(self) -> ZraftError | None:
+        return self._phases.failure
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the replica can be read."""
+        return self._phases.phase in _READABLE
+
     def check(self) -> None:
         """Raise the error that stopped this replica, if any."""
-        if self.failure is not None:
-            raise type(self.failure)(f"{self.keys.title}: {self.failure}") from self.failure.__cause__
+        if (failure := self.failure) is not None:
+            raise type(failure)(f"{self._keys.title}: {failure}") from failure.__cause__
 
     def deadline(self) -> float:
-        return self.waiting.now() + self.client.timeout
+        return self.waiting.now() + self._client.timeout
 
     async def wait(self, predicate: Callable[[], object], deadline: float = inf) -> bool:
         """Return whether `predicate` held by the deadline. Raises if the replica stops."""
@@ -141,21 +117,24 @@ class Follower:
     async def read_head(self) -> int:
         """Return the position of the last entry. After a restore, first wait for the replica to be reloaded."""
         deadline = self.deadline()
-        while await self.wait(lambda: not self.is_restoring, deadline):
+        while await self.wait(lambda: self.phase is not Phase.RESTORING, deadline):
             with self.lock:
                 restores, position = self.restores, self.replica.position if self.is_valid else 0
-            head = await self.client.get_entry(self.keys.head)
-            if head is None or head.create_revision != self.keys.created:
+            head = await self._client.get_entry(self._keys.head)
+            if head is None or head.create_revision != self._keys.created:
                 if not await self._wait_for_restore(restores, deadline):
-                    raise ReplicaFailed(f"{self.keys.title}: {loading.DELETED}")
-            elif self._follows(head, position) and restores == self.restores and not self.is_restoring:
+                    raise ReplicaFailed(f"{self._keys.title}: {loading.DELETED}")
+            elif self._follows(head, position) and not self._is_restored_since(restores):
                 return head.version - 1
             elif not await self._wait_for_restore(restores, deadline):
                 break
-        raise Unavailable(f"{self.keys.title} was restored, and is reloading: retry later")
+        raise Unavailable(f"{self._keys.title} was restored, and is reloading: retry later")
+
+    def _is_restored_since(self, restores: int) -> bool:
+        return self.phase is Phase.RESTORING or self.restores != restores
 
     async def _wait_for_restore(self, restores: int, deadline: float) -> bool:
-        return await self.wait(lambda: self.is_restoring or self.restores != restores, deadline)
+        return await self.wait(lambda: self._is_restored_since(restores), deadline)
 
     def _follows(self, head: KeyValue, position: int) -> bool:
         """Return False if the head belongs to a restored object, of which the watch has yet to learn."""
@@ -170,48 +149,119 @@ class Follower:
         head = await self.read_head()
         self.head = max(self.head, head)
         if not await self.wait(lambda: self.is_valid and self.replica.position >= head, deadline):
-            raise Unavailable(f"{self.keys.title}: timed out at position {self.replica.position} of {head}")
+            raise Unavailable(f"{self._keys.title}: timed out at position {self.replica.position} of {head}")
         return head
 
     def in_history(self) -> Comparison:
         """Return a condition that fails in a restored object that lacks what this replica has applied."""
         if self.replica.position <= self.manifest.position:
-            return key(self.keys.manifest).value == self.manifest.encode()
+            return key(self._keys.manifest).value == self.manifest.encode()
         return key(self.last_key).mod_revision == self.replica.revision
+
+    def checksum(self) -> Checksum:
+        """Return the checksum of the current position, which is computed only once."""
+        with self.lock:
+            if self._checksum is None or self._checksum.position != self.replica.position:
+                started = self.waiting.now()
+                self._checksum = self.replica.checksum()
+                self.checksum_time = self.waiting.now()
+                self.checksum_seconds = self.checksum_time - started
+            return self._checksum
+
+    # ---- transitions -------------------------------------------------------------------------------------------------
+
+    async def load(self, verify: bool = True) -> None:
+        """Catch up by reading keys, and follow from there."""
+        loaded = await self.read()
+        with self._updating(Phase.FOLLOWING):
+            self._replay(loaded, verify)
+        self.watch = await self._client.watch(self._keys.live, prefix=True, since=loaded.status.revision)
+
+    def stall(self, loaded: loading.Loaded, verify: bool, position: int) -> None:
+        """Apply the loaded entries before the one at `position`, so that stale queries work while that is resolved."""
+        with self._updating(Phase.STALLED):
+            self._replay(loaded, verify, until=position - 1)
+
+    def discard(self) -> None:
+        """Give up the replica, so that the next load starts from the checkpoint."""
+        with self.lock:
+            self._phases.enter(Phase.LOADING)
+
+    async def start_over(self) -> None:
+        """Forget a history that a restore or a recovery has replaced."""
+        with self.lock:
+            self._phases.enter(Phase.RESTORING)
+            self.evidence, self.head, self.errors = Evidence(), 0, {}
+            self.restores += 1
+        self.changed.notify()
+        await self.unwatch()
+
+    async def diverge(self, divergence: Diverged) -> None:
+        """Fail all calls until a recovery. Stop the others too if the log may contradict results from here."""
+        if self.failure is None and reason_of(divergence) is not Reason.DIVERGENCE_RECORDED:
+            divergence = await self._report(divergence)
+        await self._halt(Phase.DIVERGED, divergence)
+
+    async def stop(self, failure: ZraftError) -> None:
+        """Stop all workers, and fail all calls."""
+        await self._halt(Phase.STOPPED, failure)
+
+    async def _halt(self, phase: Phase, failure: ZraftError) -> None:
+        self._phases.enter(phase, failure)
+        self.changed.notify()
+        await self.unwatch()
+
+    async def _report(self, divergence: Diverged) -> Diverged:
+        keys = self._keys
+        if self.evidence.is_recorded:
+            return Diverged(
+                f"{divergence}, so only this process has stopped: run the code that made the calls, or give the "
+                "changed class a new version; if only Python or a library has changed, run `zraft-cli objects "
+                "checkpoint` with the previous code"
+            )
+        is_unrecovered = key(keys.recovered).mod_revision == self.recovered  # a paused replica may be that late
+        with suppress(ZraftError):
+            await self._client.txn([*keys.writable(), is_unrecovered], [put(keys.diverged, YES)])
+        return Diverged(f"{divergence}: {loading.RECOVERY_ADVICE}")
+
+    @contextmanager
+    def _updating(self, phase: Phase) -> Iterator[None]:
+        """Hide the replica from queries during an update, and until it is reloaded if the update fails."""
+        with self.lock:
+            self._phases.enter(Phase.LOADING)
+            try:
+                yield
+            except (ReplicaFailed, Overruled, Restored):
+                raise
+            except (Exception, SystemExit) as error:
+                raise LocalFailure(f"applying the log raised {error!r}") from detached(error)
+            self._phases.enter(phase)
+        self.changed.notify()
 
     # ---- applying the log --------------------------------------------------------------------------------------------
 
     async def read(self) -> loading.Loaded:
         """Read what the replica lacks."""
         position, revision = (self.replica.position, self.replica.revision) if self.is_valid else (None, 0)
-        return await loading.load(self.client, self.keys, position, revision)
+        return await loading.load(self._client, self._keys, position, revision)
 
-    async def load(self, verify: bool = True) -> None:
-        """Catch up by reading keys, and watch from there."""
-        loaded = await self.read()
-        self.replay(loaded, verify)
-        self.is_stalled = self.is_restoring = False
-        self.watch = await self.client.watch(self.keys.live, prefix=True, since=loaded.status.revision)
-        self.changed.notify()
-
-    def replay(self, loaded: loading.Loaded, verify: bool, until: float = inf) -> None:
-        """Apply the loaded entries up to the position `until`."""
+    def _replay(self, loaded: loading.Loaded, verify: bool, until: float = inf) -> None:
         status = loaded.status
         self.head = max(self.head, status.position)
-        with self._updating():
-            if loaded.data is not None:
-                self.replica = Replica(self.models, status.manifest, loaded.data, status.schemas)
-                self.evidence.restart(status.manifest.position)
-            for version, schema in status.schemas.items():
-                self.replica.add_schema(version, schema)
-            self.replica.skips |= skips_in(loaded.entries, self.replica.position)
-            for entry in loaded.entries:
-                if self.replica.position >= until:
-                    break
-                self.apply(entry.key, entry.value, entry.mod_revision, verify)
-                if verify and self.replica.position == status.checksum.position:
-                    self._compare(status.checksum)
-            self._published(status.manifest)
+        self.probe, self.recovered = Probe(status.probed), status.recovered
+        if loaded.data is not None:
+            self.replica, self._checksum = Replica(self.models, status.manifest, loaded.data, status.schemas), None
+            self.evidence.restart(status.manifest.position)
+        for version, schema in status.schemas.items():
+            self.replica.add_schema(version, schema)
+        self.replica.skips |= loading.skips_in(loaded.entries, self.replica.position)
+        for entry in loaded.entries:
+            if self.replica.position >= until:
+                break
+            self.apply(entry.key, entry.value, entry.mod_revision, verify)
+            if verify and self.replica.position == status.checksum.position:
+                self._compare(status.checksum)
+        self._published(status.manifest)
 
     def apply(self, key: bytes, data: bytes, revision: int, verify: bool = True) -> None:
         replica, entry = self.replica, CommandEntry.decode(data)
@@ -226,64 +276,55 @@ class Follower:
         started, earlier_error = self.waiting.now(), replica.checkpoint_error
         outcomes = replica.apply(entry, len(data), revision, verify)
         self.last_key = key
-        self.evidence.record(replica.position, code_of(key), replica.model.code)
+        self.evidence.applied = max(self.evidence.applied, replica.position)
+        if entry.calls or entry.upgrade_to:
+            self.evidence.record_change(replica.position, code_of(key), replica.model.code)
         if (waiting := self.outcomes.pop(key, None)) is not None:
             self.evidence.acknowledged = replica.position
             waiting.extend([self._for_caller(each, index) for index, each in enumerate(outcomes)])
         if entry.skips:
             self.errors = {place: error for place, error in self.errors.items() if place not in replica.skips}
         if (seconds := self.waiting.now() - started) > SLOW_SECONDS:
-            log.warning("%s: applying entry %d took %.1f s", self.keys.title, replica.position, seconds)
+            log.warning("%s: applying entry %d took %.1f s", self._keys.title, replica.position, seconds)
         if replica.checkpoint_error not in (None, earlier_error):
-            log.error("%s: checkpoint failed: %s", self.keys.title, replica.checkpoint_error)
+            log.error("%s: checkpoint failed: %s", self._keys.title, replica.checkpoint_error)
 
     def _for_caller(self, outcome: Outcome, index: int) -> Outcome:
         if outcome.is_skipped:
             place = Place(self.replica.position, index)
             message = f"the command at position {place.position} failed on another replica, and was not applied"
-            return Outcome(error=self.errors.get(place) or Unavailable(f"{self.keys.title}: {message}"))
+            return Outcome(error=self.errors.get(place) or Unavailable(f"{self._keys.title}: {message}"))
         return outcome
 
-    def _compare(self, checksum: Checksum) -> None:
-        if self.replica.checksum() != checksum:
+    def _compare(self, theirs: Checksum) -> None:
+        own = self.checksum() if theirs.position == self.replica.position else self.probe.checksum
+        if own is None or own.position != theirs.position:
+            return  # the probe came before this replica was loaded
+        if own.value != theirs.value:
             # 0.3.0 allowed a lone replica a snapshot whose order varies, such as a list made from a set.
-            if not self.replica.model.has_snapshot or not self.evidence.is_confirmed:
-                raise Diverged(f"replicas disagree on the state at position {checksum.position}")
-            log.warning("%s: `snapshot` differs between processes: sort what comes from sets", self.keys.title)
-        self.evidence.verify(checksum.position)
+            if not self.replica.model.has_snapshot or self.evidence.other_code or not theirs.may_be_reordered(own):
+                raise Diverged(f"replicas disagree on the state at position {theirs.position}")
+            log.warning("%s: `snapshot` differs between processes: sort what comes from sets", self._keys.title)
+        self.evidence.verify(theirs.position)
 
     def _published(self, manifest: Manifest) -> None:
         self.replica.verify(manifest.position, manifest.running_hash)
         self.evidence.verify(min(manifest.position, self.replica.position))
         self.manifest = manifest
 
-    @contextmanager
-    def _updating(self) -> Iterator[None]:
-        """Hide the replica from queries during an update, and until it is reloaded if the update fails."""
-        with self.lock:
-            self.is_valid = False
-            try:
-                yield
-            except (ReplicaFailed, Overruled, Restored):
-                raise
-            except (Exception, SystemExit) as error:
-                raise LocalFailure(f"applying the log raised {error!r}") from detached(error)
-            self.is_valid = True
-        self.changed.notify()
-
     async def follow(self, watch: RecipeWatch, timeout: float) -> bool:
         """Apply the next batch of changes. Return False if none arrived in time."""
         batch = await watch.next_batch(timeout)
         if batch is None:
             return False
-        with self._updating():
+        with self._updating(Phase.FOLLOWING):
             for _, changes in groupby(batch.changes, key=lambda change: change.revision):
                 self._handle({change.key: change for change in changes})
         return True
 
     def _handle(self, changes: Mapping[bytes, Change]) -> None:
         """Apply one transaction."""
-        keys, values = self.keys, {name: each.value for name, each in changes.items() if each.value is not None}
+        keys, values = self._keys, {name: each.value for name, each in changes.items() if each.value is not None}
         if values.get(keys.manifest) == LOADING:
             raise Restored("a dump is being loaded")
         if keys.head in changes and keys.head not in values:
@@ -293,6 +334,10 @@ class Follower:
         entries = [changes[name] for name in values if name.startswith(keys.log) or name == keys.request]
         if keys.diverged in values or not self._is_append(entries, changes.get(keys.head)):
             raise ReplicaFailed(loading.DAMAGED)
+        if keys.checksum in values and Checksum.decode(values[keys.checksum]).position != self.replica.position:
+            raise ReplicaFailed(loading.DAMAGED)
+        if checksum := values.get(keys.mark) or values.get(keys.checksum):
+            self._compare(Checksum.decode(checksum))
         for name in [name for name in values if name.startswith(keys.schemas)]:
             self.replica.add_schema(keys.version_of(name), Schema.decode(values[name]))
         for entry in entries:
@@ -302,13 +347,10 @@ class Follower:
             if not self.manifest.position < manifest.position <= self.replica.position:
                 raise ReplicaFailed(loading.DAMAGED)
             self._published(manifest)
-        if keys.checksum in values:
-            checksum = Checksum.decode(values[keys.checksum])
-            if checksum.position != self.replica.position:
-                raise ReplicaFailed(loading.DAMAGED)
-            if not self.evidence.is_confirmed:  # with the same code, it is not worth encoding the state
-                self._compare(checksum)
-            self.evidence.verify(checksum.position)
+        if keys.probe in values:
+            self.probe = Probe(changes[keys.probe].revision, self.checksum())
+        if keys.recovered in values:
+            self.recovered = changes[keys.recovered].revision
 
     def _is_append(self, entries: list[Change], head: Change | None) -> bool:
         """Return whether a transaction adds one new entry and counts it, or leaves the log alone."""
@@ -320,27 +362,3 @@ class Follower:
         watch, self.watch = self.watch, None
         if watch is not None:
             await watch.close()
-
-    async def stop(self, failure: ZraftError) -> None:
-        """Stop all workers, and fail all calls."""
-        if (
-            self.failure is None
-            and isinstance(failure, Diverged)
-            and reason_of(failure) is not Reason.DIVERGENCE_RECORDED
-        ):
-            failure = await self._report(failure)
-        self.failure = self.failure or failure
-        self.changed.notify()
-        await self.unwatch()
-
-    async def _report(self, divergence: Diverged) -> Diverged:
-        """Stop the other replicas too, but only if callers of this one have been told what the log contradicts."""
-        if self.evidence.is_bystander:
-            return Diverged(
-                f"{divergence}, so only this process has stopped: run the previous code, or give the changed class "
-                "a new version; if only Python or a library has changed, run `zraft-cli objects checkpoint` with "
-                "the previous code"
-            )
-        with suppress(ZraftError):
-            await self.client.txn(self.keys.writable(), [put(self.keys.diverged, YES)])
-        return Diverged(f"{divergence}: make the class deterministic, and open it once with recover=True")

@@ -1,4 +1,4 @@
-"""Opens a replica, confirms that its code gives the state that callers were told about, and reloads it if needed."""
+"""Opens a replica, and reloads it after failures, restores and recoveries."""
 
 from __future__ import annotations
 
@@ -6,68 +6,96 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 
+from zraft.client import txn
 from zraft.client.txn import put
-from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
+from zraft.errors import Closed, Compacted, InvalidRequest, QuotaExceeded, Unavailable, ZraftError
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.mirror import SILENCE_SECONDS
-from zraft.recipes.replicated.errors import ReplicaFailed, VersionMismatch
+from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import Manifest, digest
 from zraft.recipes.replicated.machine.replica import CallFailure, LocalFailure, Place
 from zraft.recipes.replicated.machine.values import is_extended
+from zraft.recipes.replicated.runtime.confirmation import Confirmation
 from zraft.recipes.replicated.runtime.failures import Resolution
-from zraft.recipes.replicated.runtime.follower import Evidence, Follower, Overruled, Restored
+from zraft.recipes.replicated.runtime.follower import Follower, Overruled, Restored
+from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.store import loading
-from zraft.recipes.replicated.store.layout import NO, YES
+from zraft.recipes.replicated.store.layout import NO, YES, Layout
 
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS = 0.5
-CHECKSUM_SECONDS = 0.3
-"""How long to wait for a checksum before requesting a checkpoint. A busy object gets no checksums."""
-PROOF_SECONDS = 5.0
-MIN_CHECKPOINT_BYTES_PER_SECOND = 1024 * 1024
+RECOVERY_POLL_SECONDS = 1.0
 
 
 class Lifecycle:
-    """Opens the follower, and reloads it after failures and restores."""
-
-    def __init__(self, follower: Follower, checkpoint_every: int, chunk_bytes: int) -> None:
+    def __init__(
+        self, client: RecipeClient, keys: Layout, follower: Follower, checkpoint_every: int, chunk_bytes: int
+    ) -> None:
+        self._client = client
+        self._keys = keys
         self._follower = follower
         self._options = (checkpoint_every, chunk_bytes)
         self._failed: set[Place] = set()
         self._is_recovering = False
 
     async def open(self, recover: bool) -> None:
-        follower, keys = self._follower, self._follower.keys
+        follower, now = self._follower, self._follower.waiting.now
         await self._find()
         if recover:
-            await follower.client.cas(keys.diverged, YES, NO)
-        self._is_recovering = recover
+            await self._client.cas(self._keys.diverged, YES, NO)
+        self._is_recovering, started = recover, now()
         try:
             while follower.watch is None:
                 await self._advance(0)
             self._is_recovering = False
-            await (self._accept() if recover else self._confirm())
+            if recover:
+                await self._accept()
+            else:
+                await Confirmation(self._client, self._keys, follower, self._advance).run(now() - started)
+        except Diverged as error:
+            await follower.diverge(error)
         except ReplicaFailed as error:
             await follower.stop(error)
         follower.check()
 
     async def run(self) -> None:
         follower = self._follower
-        while follower.failure is None:
+        while follower.phase is not Phase.STOPPED:
             try:
-                if not await self._advance(SILENCE_SECONDS):
+                if follower.phase is Phase.DIVERGED:
+                    await self._resume_if_recovered()
+                elif not await self._advance(SILENCE_SECONDS):
                     raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
                 follower.outage = None
+            except Diverged as error:
+                await follower.diverge(error)
+                log.error("%s has stopped: %s", self._keys.title, follower.failure)
             except (Closed, InvalidRequest, ReplicaFailed):
                 raise
             except ZraftError as error:
                 follower.outage = error
                 await follower.sleep(RETRY_SECONDS)
 
+    async def _resume_if_recovered(self) -> None:
+        follower, due = self._follower, self._follower.waiting.now() + RECOVERY_POLL_SECONDS
+        if await follower.changed.wait(lambda: follower.phase is Phase.STOPPED, due):
+            return
+        read = txn.range(txn.key(self._keys.recovered))
+        [found] = (await self._client.txn([], [read], timeout=RECOVERY_POLL_SECONDS)).results  # closing waits for it
+        if found and found[0].mod_revision != follower.recovered:
+            follower.recovered = found[0].mod_revision
+            await self._start_over("it was recovered")
+
+    async def announce_recovery(self) -> None:
+        """Let diverged replicas resume. The recovered state must be published, or they would replay the log again."""
+        with suppress(QuotaExceeded):  # an object of 0.4.0 lacks the key, and its replicas can be restarted instead
+            await self._client.txn(self._keys.writable(), [put(self._keys.recovered, b"")])
+
     async def _find(self) -> None:
         """Create the object unless it exists. During an upgrade, it gets the version that all processes have."""
-        client, keys, models = self._follower.client, self._follower.keys, self._follower.models
+        client, keys, models = self._client, self._keys, self._follower.models
         problems = [problem for model in models.values() for problem in model.problems()]
         while not await loading.find(client, keys):
             if problems:
@@ -77,7 +105,7 @@ class Lifecycle:
             log.warning("%s: %s", keys.title, problem)
 
     def _first_keys(self, models: Mapping[int, Model]) -> dict[bytes, bytes]:
-        keys, model = self._follower.keys, models[min(models)]
+        keys, model = self._keys, models[min(models)]
         data = model.initial()
         if data != model.initial():
             raise TypeError(f"two new instances of {model.name} differ: make its defaults deterministic")
@@ -92,17 +120,17 @@ class Lifecycle:
         try:
             if follower.watch is not None:
                 return await follower.follow(follower.watch, timeout)
-            if is_restoring := follower.is_restoring:
+            if is_restoring := follower.phase is Phase.RESTORING:
                 await self._find()
             await follower.load(verify=not self._is_recovering)
             if is_restoring:
-                log.warning("%s continues from position %d", follower.keys.title, follower.replica.position)
+                log.warning("%s continues from position %d", self._keys.title, follower.replica.position)
         except Compacted as error:
             await (self._start_over("the cluster was replaced") if error.cluster else follower.unwatch())
         except Restored as error:
             await self._start_over(str(error))
         except Overruled as error:
-            log.warning("%s is reloading: %s", follower.keys.title, error)
+            log.warning("%s is reloading: %s", self._keys.title, error)
             await follower.unwatch()
         except LocalFailure as failure:
             await follower.unwatch()
@@ -110,13 +138,9 @@ class Lifecycle:
         return True
 
     async def _start_over(self, reason: str) -> None:
-        follower = self._follower
-        log.warning("%s is reloading, and may lose its latest commands: %s", follower.keys.title, reason)
-        with follower.lock:
-            follower.is_valid, follower.is_restoring, self._failed = False, True, set()
-            follower.evidence, follower.head, follower.errors = Evidence(), 0, {}
-            follower.restores += 1
-        await follower.unwatch()
+        log.warning("%s is reloading, and may lose its latest commands: %s", self._keys.title, reason)
+        self._failed = set()
+        await self._follower.start_over()
 
     async def _handle(self, failure: LocalFailure) -> None:
         """Reload after a failure, unless it has occurred before."""
@@ -124,53 +148,19 @@ class Lifecycle:
         place = failure.place if isinstance(failure, CallFailure) else Place(follower.evidence.applied + 1, -1)
         if place not in self._failed:
             self._failed = {each for each in self._failed if each.position > follower.evidence.verified} | {place}
-            log.warning("%s is reloading: %s", follower.keys.title, failure)
+            log.warning("%s is reloading: %s", self._keys.title, failure)
         elif isinstance(failure, CallFailure):
             with suppress(CallFailure):  # an earlier call, which the next load meets as well
-                await Resolution(follower, failure, self._is_recovering).run()
+                await Resolution(self._client, self._keys, follower, failure, self._is_recovering).run()
         else:
             raise ReplicaFailed(f"{failure}: fix the class or its environment") from failure.__cause__
-
-    async def _confirm(self) -> None:
-        """Wait until a checksum or checkpoint covers the entries that other code has written.
-
-        If the replica disagrees with that, it raises `Diverged`.
-        """
-        follower, now = self._follower, self._follower.waiting.now
-        foreign, edited = follower.evidence.foreign, follower.evidence.edited
-        start, is_read_only = follower.replica.position, False
-        request_at = now() + CHECKSUM_SECONDS
-        deadline = now() + PROOF_SECONDS + follower.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
-        while follower.evidence.verified < foreign and now() < deadline:
-            await self._advance(CHECKSUM_SECONDS)
-            if follower.evidence.verified < foreign and now() >= request_at:
-                request_at = now() + CHECKSUM_SECONDS
-                try:
-                    await loading.request_checkpoint(follower.client, follower.keys)
-                except PermissionDenied:
-                    is_read_only = True
-        if (verified := follower.evidence.verified) >= foreign:
-            return
-        entries = f"the entries after position {verified}"
-        if is_read_only and follower.replica.position > start:  # their code is running, so a checkpoint will follow
-            log.warning("%s: %s are unverified until the next checkpoint", follower.keys.title, entries)
-            return
-        if verified < edited:
-            raise VersionMismatch(
-                f"{entries} were written by other code, which ended before it could record their effect: run that "
-                "code once more, or, if the commands behave as before, open the object once with recover=True"
-            )
-        log.warning(
-            "%s: %s were written by another version of Python, and are unverified", follower.keys.title, entries
-        )
-        follower.evidence.verify(foreign)
 
     async def _accept(self) -> None:
         """Make this process's replay and commands the official ones."""
         follower = self._follower
         follower.evidence.verify(follower.replica.position)
         model = follower.replica.model
-        commands = follower.models[model.version].schema.commands
+        commands = model.recorded_commands()
         if model.version in follower.replica.schemas and commands != model.schema.commands:
-            writes = [put(follower.keys.schema(model.version), model.schema._replace(commands=commands).encode())]
-            await follower.client.txn(follower.keys.writable(), writes)
+            writes = [put(self._keys.schema(model.version), model.schema._replace(commands=commands).encode())]
+            await self._client.txn(self._keys.writable(), writes)

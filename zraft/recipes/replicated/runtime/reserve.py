@@ -15,8 +15,10 @@ from collections.abc import Sequence
 from zraft.client.txn import Comparison, Operation, delete, entry, key, put
 from zraft.client.values import KeyValue
 from zraft.errors import QuotaExceeded
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.machine.records import WRITE_CHUNKS, Manifest
 from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.store.layout import Layout
 
 KEY_OVERHEAD_BYTES = 256  # what the quota charges for a key
 EXCHANGE_KEYS = 100  # with the chunks, below the limit on the operations of a transaction
@@ -33,10 +35,10 @@ def placeholder(log_entry: bytes) -> bytes:
 
 
 class Reserve:
-    def __init__(self, follower: Follower) -> None:
+    def __init__(self, client: RecipeClient, keys: Layout, follower: Follower) -> None:
+        self._client = client
+        self._keys = keys
         self._follower = follower
-        self._client = follower.client
-        self._keys = follower.keys
 
     async def allocate(self, manifest: Manifest, sources: Sequence[bytes]) -> int:
         """Create the chunks that the manifest's slot lacks, and return how many did not fit.

@@ -5,14 +5,19 @@
     NAME/live/request     an empty entry that requests a checkpoint; overwritten in place, so it needs no quota
     NAME/live/manifest    the `Manifest` of the published checkpoint
     NAME/live/diverged    set after a divergence, which stops appends and trimming
-    NAME/live/checksum    a `Checksum` of the state after the last entry, against which a replay is verified
+    NAME/live/checksum    a `Checksum` of the state after the entry that was the last when it was written
+    NAME/live/probe       rewritten to make all replicas compute a checksum
+    NAME/live/mark        a `Checksum` from the last probe, or a copy of a later `checksum`
+    NAME/live/votes       the `Votes` of releases that crashed together
+    NAME/live/recovered   rewritten when a recovery is complete, which lets diverged replicas resume
     NAME/live/schema/N    the `Schema` of version N of the class
     NAME/chunks/SLOT/N    the encoded state; checkpoints alternate between two slots
     NAME/reserve/ID       a placeholder that reserves quota for what entry ID adds to the state
     NAME/claim            its revision is the fencing token of the replica that writes a checkpoint
     NAME/ids              rewritten to obtain a revision as a unique writer id
 
-Replicas watch only `live/`, so they do not download each other's checkpoints.
+Replicas watch only `live/`, so they do not download each other's checkpoints. 0.4.0 ignores `probe`, `mark`,
+`votes` and `recovered`, so an object may lack them. It takes the second part of a code id for a part of the ID.
 
 An object starts in the *basic format*, which it shares with replicas of 0.3.0. Those write no code ids, checksums or
 schemas, and ignore them. The first entry that needs the *extended format* switches the object to it for good. 0.3.0
@@ -37,7 +42,8 @@ def head_value(version: int) -> bytes:
 
 def code_of(log_key: bytes) -> bytes:
     """Return the code id in the key of an entry, or nothing if it has none."""
-    return log_key.rpartition(b"/")[2].partition(b"+")[2]
+    name, _, commands = log_key.rpartition(b"/")[2].partition(b"+")
+    return commands + b"".join(name.partition(b"~")[1:])
 
 
 def object_name(name: bytes, value: bytes) -> bytes | None:
@@ -59,12 +65,20 @@ class Layout:
         self.manifest = name + _MANIFEST_KEY
         self.diverged = self.live + b"diverged"
         self.checksum = self.live + b"checksum"
+        self.probe = self.live + b"probe"
+        self.mark = self.live + b"mark"
+        self.votes = self.live + b"votes"
+        self.recovered = self.live + b"recovered"
         self.schemas = self.live + b"schema/"
         self.claim = name + b"/claim"
         self.ids = name + b"/ids"
         self.reserve = name + b"/reserve/"
         self.remainder = self.reserve + b"-"
         self._chunks = name + b"/chunks/"
+
+    def entry(self, writer: int, sequence: int, code: bytes) -> bytes:
+        commands, tilde, dependencies = code.partition(b"~")
+        return self.log + b"%x-%x%s%s+%s" % (writer, sequence, tilde, dependencies, commands)
 
     def schema(self, version: int) -> bytes:
         return self.schemas + b"%d" % version

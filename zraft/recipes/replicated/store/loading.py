@@ -21,6 +21,7 @@ from zraft.recipes.replicated.store.layout import LOADING, NO, YES, Layout, head
 
 READ_BYTES = 1024 * 1024
 DELETED = "it was deleted or replaced: open it again"
+RECOVERY_ADVICE = "roll back the changed code or make the class deterministic, and open it once with recover=True"
 DAMAGED = (
     "its keys were copied, imported, overwritten or deleted: "
     "restore the cluster from a backup, or the object with `zraft-cli objects load`"
@@ -28,7 +29,7 @@ DAMAGED = (
 
 
 class Status(NamedTuple):
-    """The fixed keys of an object at one revision."""
+    """The fixed keys of an object at one revision. `probed` and `recovered` are the revisions of those keys."""
 
     revision: int
     position: int
@@ -38,6 +39,8 @@ class Status(NamedTuple):
     checksum: Checksum
     schemas: dict[int, Schema]
     is_diverged: bool
+    probed: int
+    recovered: int
 
 
 class Loaded(NamedTuple):
@@ -54,6 +57,9 @@ def initial_keys(keys: Layout, manifest: Manifest) -> dict[bytes, bytes]:
         keys.manifest: manifest.encode(),
         keys.request: b"",
         keys.checksum: Checksum().encode(),
+        keys.probe: b"",
+        keys.mark: Checksum().encode_mark(),
+        keys.recovered: b"",
         keys.ids: b"",
         keys.claim: NO,
         keys.diverged: NO,
@@ -72,7 +78,7 @@ async def find(client: RecipeClient, keys: Layout) -> bool:
 
 
 def recorded_divergence() -> Diverged:
-    error = Diverged("its replicas have diverged: make the class deterministic, and open it once with recover=True")
+    error = Diverged(f"its replicas have diverged: {RECOVERY_ADVICE}")
     return with_reason(error, Reason.DIVERGENCE_RECORDED)
 
 
@@ -95,9 +101,10 @@ async def create(client: RecipeClient, keys: Layout, values: dict[bytes, bytes])
 
 async def read_status(client: RecipeClient, keys: Layout, accept_diverged: bool = False) -> Status:
     names = (keys.head, keys.manifest, keys.request, keys.claim, keys.diverged)
-    reads = [*map(txn.key, names), txn.key(keys.checksum), txn.prefix(keys.schemas)]
+    optional = (keys.probe, keys.recovered, keys.mark, keys.checksum)
+    reads = [*map(txn.key, (*names, *optional)), txn.prefix(keys.schemas)]
     result = await client.txn([], [txn.range(each) for each in reads])
-    *fixed, checksum, schemas = result.results
+    *fixed, probe, recovered, mark, checksum, schemas = result.results
     _check_not_loading(keys, fixed[1][0].value if fixed[1] else None)
     if not fixed[0] or fixed[0][0].create_revision != keys.created:
         raise ReplicaFailed(DELETED)
@@ -106,15 +113,19 @@ async def read_status(client: RecipeClient, keys: Layout, accept_diverged: bool 
     head, manifest, request, claim, diverged = (found[0] for found in fixed)
     if diverged.value == YES and not accept_diverged:
         raise recorded_divergence()
+    # When 0.4.0 loads a dump, it leaves the mark of the object that it replaces.
+    checksums = [Checksum.decode(each.value) for each in (*mark, *checksum) if each.mod_revision >= keys.created]
     return Status(
         result.revision,
         head.version - 1,
         Manifest.decode(manifest.value),
         request,
         claim,
-        Checksum.decode(checksum[0].value) if checksum else Checksum(),
+        max(checksums, key=lambda each: each.position, default=Checksum()),
         {keys.version_of(each.key): Schema.decode(each.value) for each in schemas},
         diverged.value == YES,
+        probe[0].mod_revision if probe else 0,
+        recovered[0].mod_revision if recovered else 0,
     )
 
 

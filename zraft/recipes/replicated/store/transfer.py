@@ -101,7 +101,7 @@ class Loader:
             await self._fenced([put(keys.request, b""), count])
             manifest = manifest._replace(position=1, revision=self._claim)
         for number, (code, value) in enumerate(dump.entries, 1):
-            name = keys.log + b"0-%x+%s" % (number, code)
+            name = keys.entry(0, number, code)
             await self._fenced([put(name, _moved(value, offset) if offset and value else value), count])
             show(len(groups) + number, len(groups) + len(dump.entries))
         checksum = Checksum.decode(dump.checksum)

@@ -1,0 +1,30 @@
+"""Imports releases of an application from files, as separate processes would."""
+
+import sys
+import tempfile
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+
+@pytest.fixture
+def deploy(tmp_path, monkeypatch):
+    """Takes the source of each module, in the order of their imports, and returns the last module."""
+
+    def deploy(**sources):
+        folder = Path(tempfile.mkdtemp(dir=tmp_path))
+        for name, source in sources.items():
+            module = ModuleType(name)
+            module.__file__ = str(folder / f"{name}.py")
+            Path(module.__file__).write_text(source)
+            monkeypatch.setitem(sys.modules, name, module)
+            exec(compile(source, module.__file__, "exec"), vars(module))
+        return module
+
+    return deploy
+
+
+def edited(sources, old, new):
+    assert any(old in source for source in sources.values())
+    return {name: source.replace(old, new) for name, source in sources.items()}

@@ -1,0 +1,427 @@
+"""A replica serves only a confirmed state. These edits are invisible to code ids, so only states can reveal them."""
+
+import asyncio
+import logging
+from copy import copy
+from dataclasses import dataclass
+
+import pytest
+
+import zraft
+from tests.unit.recipes.replicated_scene import (
+    before_writes_to,
+    busy,
+    crash,
+    freeze,
+    logged,
+    opened,
+    published,
+    raising,
+    seconds_to_fail,
+    seconds_until,
+)
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.recipes import AsyncReplicated, Diverged, VersionMismatch, command, query
+from zraft.recipes.replicated.machine.records import Checksum
+from zraft.recipes.replicated.runtime.checksums import BUSY_PER_CHECKSUM_SECONDS, PROBE_SECONDS
+from zraft.recipes.replicated.runtime.confirmation import PROOF_SECONDS, REQUEST_SECONDS, SILENCE_SECONDS
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
+
+pytestmark = pytest.mark.slow
+
+
+def shop(price=10, has_snapshot=False, on_snapshot=lambda: None):
+    @dataclass
+    class Shop:
+        bill: int = 0
+
+        @command
+        def buy(self):
+            self.bill += price
+
+        @command
+        def visit(self):
+            pass
+
+        @query
+        def total(self):
+            return self.bill
+
+        if has_snapshot:
+
+            def snapshot(self):
+                on_snapshot()
+                return self.bill
+
+            restore = classmethod(lambda cls, data: cls(data))
+
+    return Shop
+
+
+class Refactored(shop()):
+    @command
+    def visit(self):
+        self.bill += 0
+
+
+async def total(node, cls, client=None):
+    async with AsyncReplicated(client or node.client, "j", cls) as replica:
+        return await replica.call.total()
+
+
+async def marked(node):
+    return Checksum.decode(await node.client.get("j/live/mark")).position
+
+
+def read_only(node):
+    client = copy(node.client)
+
+    async def txn(conditions, operations=(), *arguments, **options):
+        if "put(" in repr(operations):
+            raise zraft.PermissionDenied("read-only")
+        return await node.client.txn(conditions, operations, *arguments, **options)
+
+    client.txn, client.cas = txn, lambda *_: raising(zraft.PermissionDenied("read-only"))()
+    return client
+
+
+def as_0_4_0(replica):
+    replica._running()._checksums.attachments = list
+
+
+# ---- opening beside running replicas -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize("is_read_only", [False, True])
+@in_virtual_time
+async def test_an_edit_with_the_same_id_is_refused_beside_a_busy_object(node, has_snapshot, is_read_only):
+    client = read_only(node) if is_read_only else None
+    async with opened(node, shop(10, has_snapshot)) as old, busy(old.call.visit):
+        await old.call.buy()
+        assert await seconds_to_fail(node, Diverged, total(node, shop(20, has_snapshot), client)) < REQUEST_SECONDS
+        assert await total(node, shop(10, has_snapshot), client) == 10
+        assert (old.error, (await published(node)).position) == (None, 0)
+
+
+@in_virtual_time
+async def test_a_busy_replica_without_marks_confirms_with_a_checkpoint(node):
+    async with opened(node, shop()) as old, busy(old.call.visit):
+        as_0_4_0(old)
+        await old.call.buy()
+        assert await seconds_to_fail(node, Diverged, total(node, shop(20))) < 1
+        assert (old.error, await total(node, shop())) == (None, 10)
+
+
+@in_virtual_time
+async def test_a_replica_that_has_only_watched_confirms_too(node):
+    async with opened(node, shop()) as watcher:
+        caller = await opened(node, shop()).start()
+        await caller.call.buy()
+        await crash(caller)
+        assert await seconds_to_fail(node, Diverged, total(node, shop(20))) < SILENCE_SECONDS
+        assert (watcher.error, await total(node, shop())) == (None, 10)
+
+
+@in_virtual_time
+async def test_an_opening_waits_for_a_replica_that_takes_over_a_checkpoint(node):
+    async with opened(node, shop()):
+        caller = await opened(node, shop()).start()
+        await caller.call.buy()
+        await node.client.set("j/claim", "1")
+        await crash(caller)
+        assert await seconds_to_fail(node, Diverged, total(node, shop(20))) > SILENCE_SECONDS
+
+
+@pytest.mark.parametrize(("cls", "is_read_only"), [(shop(), False), (shop(), True), (Refactored, True)])
+@in_virtual_time
+async def test_a_busy_replica_that_confirms_nothing_does_not_block_an_opening(node, caplog, cls, is_read_only):
+    before_writes_to(node, "j/claim", lambda: asyncio.sleep(60))
+    async with busy((old := await opened(node, shop()).start()).call.visit, 0.08):
+        as_0_4_0(old)
+        await old.call.buy()
+        start = node.now
+        new = await AsyncReplicated(read_only(node) if is_read_only else node.client, "j", cls).start()
+        assert (new.stale.total(), node.now - start >= PROOF_SECONDS) == (10, True)
+        assert ["unverified" in each.getMessage() for each in logged(caplog, logging.WARNING)] == [True]
+
+
+@pytest.mark.parametrize("price", [10, 20])
+@in_virtual_time
+async def test_a_frozen_replica_does_not_block_an_opening_and_compares_when_it_wakes(node, price):
+    async with opened(node, shop()) as old:
+        await old.call.buy()
+        wake = freeze(old)
+        async with opened(node, shop(price)) as new:
+            await asyncio.sleep(0.1)
+            wake()
+            await asyncio.sleep(0.1)
+            assert {type(each.error) for each in (old, new)} == {type(None) if price == 10 else Diverged}
+
+
+# ---- running replicas ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("checkpoint_every", [1, 1000])
+@in_virtual_time
+async def test_an_edit_that_had_nothing_to_replay_fails_alone(node, checkpoint_every):
+    canary = await opened(node, shop(20), checkpoint_every=checkpoint_every).start()
+    async with opened(node, shop()) as old, busy(old.call.visit):
+        write = old._running().checkpointer._write
+
+        async def write_later(checkpoint):
+            await asyncio.sleep(0.1)
+            await write(checkpoint)
+
+        old._running().checkpointer._write = write_later
+        await old.call.buy()
+        assert await seconds_until(node, lambda: canary.error) < 2 * PROBE_SECONDS
+        assert (type(canary.error), await old.call.total(), await total(node, shop())) == (Diverged, 10, 10)
+
+
+@in_virtual_time
+async def test_a_quiet_checksum_is_compared_although_the_id_is_the_same(node):
+    async with opened(node, shop()) as old, opened(node, shop(20)) as canary:
+        await canary.call.visit()
+        await asyncio.sleep(0.5)
+        await old.call.buy()
+        await asyncio.sleep(0.5)
+        assert (type(canary.error), await old.call.total()) == (Diverged, 10)
+
+
+@in_virtual_time
+async def test_a_closing_replica_records_its_commands_in_a_busy_log(node):
+    old = await opened(node, shop()).start()
+    async with opened(node, shop(20)) as new, busy(new.call.visit):
+        as_0_4_0(new)
+        await old.call.buy()
+        undo = before_writes_to(node, "live/checksum", new.call.visit)
+        await old.close()
+        undo()
+        await asyncio.sleep(0.05)
+        assert type(new.error) is Diverged
+
+
+@in_virtual_time
+async def test_a_closing_replica_probes_again_if_its_probe_was_replaced(node):
+    async with opened(node, shop()) as other:
+        other._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        async with opened(node, shop()) as closing:
+            await closing.call.buy()
+            steps = [other.call.visit, lambda: node.client.set("j/live/probe", "")]
+            before_writes_to(node, "live/mark", lambda: steps.pop(0)() if steps else asyncio.sleep(0))
+        assert (await marked(node), steps) == (2, [])
+
+
+@pytest.mark.parametrize("callers", [1, 4])
+@pytest.mark.parametrize("seconds", [0, 0.02])
+@in_virtual_time
+async def test_a_busy_object_records_checksums_at_a_bounded_share_of_its_time(node, callers, seconds):
+    computed = []
+    classes = [shop(10, True, lambda: computed.append(node.block(seconds))), *[shop(10, True)] * (callers - 1)]
+    replicas = [await opened(node, cls, checkpoint_every=10**6).start() for cls in classes]
+    for replica in replicas:
+        replica._running().follower.checksum_seconds = seconds
+        replica._running().follower.checksum = measured(replica._running().follower, seconds)
+    async with busy(lambda: asyncio.gather(*(each.call.visit() for each in replicas)), 0.05):
+        computed.clear()
+        await asyncio.sleep(4)
+        interval = max(PROBE_SECONDS, seconds * BUSY_PER_CHECKSUM_SECONDS)
+        assert 4 / (interval + 0.1) - 1 <= len(computed) <= 4 / interval
+        assert replicas[0].position - await marked(node) <= callers * (interval + 0.15) / 0.05
+
+
+def measured(follower, seconds):
+    """All replicas share one virtual clock, so only one of them may block it."""
+    checksum = follower.checksum
+
+    def compute():
+        result = checksum()
+        follower.checksum_seconds = max(seconds, follower.checksum_seconds)
+        return result
+
+    return compute
+
+
+@in_virtual_time
+async def test_a_dump_of_a_busy_object_has_its_last_mark(node):
+    async with opened(node, shop()) as old, busy(old.call.visit):
+        await old.call.buy()
+        await asyncio.sleep(2 * PROBE_SECONDS)
+        dump = Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
+    await Loader(node.client, b"j").load(dump, True, lambda done, total: None)
+    assert await seconds_to_fail(node, Diverged, total(node, shop(20))) < 0.1
+    assert await total(node, shop()) == 10
+
+
+@in_virtual_time
+async def test_the_mark_of_a_replaced_object_is_ignored(node):
+    async with opened(node, shop()) as old:
+        await old.call.buy()
+    mark = await node.client.get("j/live/mark")
+    await node.client.delete_prefix("j/")
+    await node.client.set("mark", "")
+    await total(node, shop())
+    values = {each.key: each.value for each in await node.client.range("j/") if not each.key.endswith(b"mark")}
+    await node.client.delete_prefix("j/")
+    await node.client.set("j/live/mark", mark)
+    await node.client.set_many(values)
+    assert await total(node, shop()) == 0
+
+
+# ---- no replica is left --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_read_only", [False, True])
+@in_virtual_time
+async def test_unchanged_code_opens_after_a_crash_without_a_warning(node, caplog, is_read_only):
+    old = await opened(node, shop()).start()
+    await old.call.buy()
+    await crash(old)
+    start = node.now
+    assert await total(node, shop(), read_only(node) if is_read_only else None) == 10
+    assert SILENCE_SECONDS <= node.now - start < PROOF_SECONDS
+    assert logged(caplog, logging.WARNING) == []
+
+
+@in_virtual_time
+async def test_after_a_crash_an_edit_is_still_refused_for_all_but_the_last_commands(node):
+    old = await opened(node, shop()).start()
+    async with busy(old.call.visit):
+        await old.call.buy()
+        await asyncio.sleep(2 * PROBE_SECONDS)
+    await crash(old)
+    await seconds_to_fail(node, Diverged, total(node, shop(20)))
+
+
+async def crash_together(node, *classes):
+    replicas = [await opened(node, cls).start() for cls in classes]
+    for replica in replicas:
+        await replica.call.buy()
+    for replica in replicas:
+        await crash(replica)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@in_virtual_time
+async def test_releases_that_crashed_together_open_one_after_the_other(node, order):
+    first, second = [shop(), Refactored][::order]
+    await crash_together(node, first, second)
+    for _ in range(2):
+        await seconds_to_fail(node, VersionMismatch, total(node, first))
+    assert [await total(node, second), await total(node, first)] == [20, 20]
+
+
+@in_virtual_time
+async def test_releases_that_crashed_together_open_at_the_same_time(node):
+    await crash_together(node, shop(), Refactored)
+    assert await asyncio.gather(total(node, shop()), total(node, Refactored)) == [20, 20]
+
+
+@in_virtual_time
+async def test_releases_that_compute_different_states_do_not_vouch_for_each_other(node):
+    class Edited(shop(20)):
+        visit = Refactored.visit
+
+    await crash_together(node, shop(), Edited)
+    for cls in (shop(), Edited, shop()):
+        await seconds_to_fail(node, VersionMismatch, total(node, cls))
+
+
+# ---- recovery ------------------------------------------------------------------------------------------------------
+
+
+async def diverge(node):
+    old, canary = await opened(node, shop()).start(), await opened(node, shop(20)).start()
+    await old.call.buy()
+    await canary.call.buy()
+    await asyncio.sleep(0.5)
+    assert (type(old.error), type(canary.error)) == (Diverged, Diverged)
+    await canary.close()
+    return old
+
+
+async def recover(node):
+    await (await opened(node, shop(), recover=True).start()).close()
+
+
+@in_virtual_time
+async def test_diverged_replicas_resume_after_each_recovery(node):
+    replicas = []
+    for number in (1, 2):
+        replicas.append(await diverge(node))
+        await asyncio.sleep(3)
+        assert {type(each.error) for each in replicas} == {Diverged}
+        await recover(node)
+        assert await seconds_until(node, lambda: not any(each.error for each in replicas)) < 1.1
+        await replicas[0].call.buy()
+        assert [await each.call.total() for each in replicas] == [30 * number] * number
+        await replicas[0].checkpoint()
+
+
+@in_virtual_time
+async def test_a_replica_that_stopped_alone_resumes_after_a_rollback_and_a_recovery(node):
+    async with opened(node, shop()) as old:
+        async with opened(node, shop(20)) as canary:
+            await canary.call.buy()
+        await asyncio.sleep(3)
+        assert (type(old.error), await node.client.get("j/live/diverged")) == (Diverged, b"0")
+        await recover(node)
+        await seconds_until(node, lambda: not old.error)
+        assert await old.call.total() == 10
+
+
+@in_virtual_time
+async def test_diverged_replicas_resume_from_a_dump_but_not_when_the_object_is_deleted(node):
+    await total(node, shop())
+    dump = Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
+    old = await diverge(node)
+    await node.client.delete_prefix("j/")
+    await asyncio.sleep(3)
+    assert (type(old.error), await node.client.range("j/")) == (Diverged, [])
+    await Loader(node.client, b"j").load(dump, False, lambda done, total: None)
+    await seconds_until(node, lambda: not old.error)
+    assert await old.call.total() == 0
+
+
+@in_virtual_time
+async def test_a_closed_replica_does_not_resume(node):
+    old = await diverge(node)
+    start = node.now
+    await old.close()
+    assert node.now - start < 0.1
+    await recover(node)
+    await asyncio.sleep(3)
+    await seconds_to_fail(node, Diverged, old.call.total())
+
+
+@in_virtual_time
+async def test_a_replica_that_wakes_after_the_recovery_does_not_stop_the_object_again(node):
+    async with opened(node, shop()) as late, opened(node, shop(20)) as canary:
+        await late.call.buy()
+        wake = freeze(late)
+        await canary.call.buy()
+        await canary.close()
+        async with opened(node, shop(), recover=True) as recovered:
+            wake()
+            await seconds_until(node, lambda: late.error)
+            await seconds_until(node, lambda: not late.error)
+            assert (await late.call.total(), recovered.error) == (20, None)
+
+
+@in_virtual_time
+async def test_a_command_that_was_rejected_is_not_sent_after_the_recovery(node):
+    node.client.timeout = 30
+    async with opened(node, shop()) as old:
+        await old.call.visit()
+        before_writes_to(node, "live/log", lambda: asyncio.sleep(0.2))
+        calls = [asyncio.Task(old.call.visit())]
+        await asyncio.sleep(0.01)
+        calls.append(asyncio.Task(old.call.buy()))
+        await node.client.set("j/live/diverged", "1")
+        assert [type(each) for each in await asyncio.gather(*calls, return_exceptions=True)] == [Diverged] * 2
+        await recover(node)
+        await seconds_until(node, lambda: not old.error)
+        await old.call.visit()
+        assert await old.call.total() == 0

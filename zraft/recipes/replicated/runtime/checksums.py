@@ -1,0 +1,90 @@
+"""Records the effect of the commands that were acknowledged here, so that other replicas can compare their state.
+
+In a quiet log, the checksum of the last position is stored directly. A busy log moves on before it arrives, and others
+no longer have that state. So a caller first writes a *probe*, at which every replica computes a checksum and keeps it.
+The caller then stores its own as the *mark*. Both normally travel with commands, and cost no request.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from zraft.client.txn import Operation, key, put, txn
+from zraft.errors import ZraftError
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.store.layout import Layout
+
+QUIET_SECONDS = 0.1
+QUIET_PER_CHECKSUM_SECONDS = 20
+"""A large state waits longer, so that checksums take at most a twentieth of the time."""
+PROBE_SECONDS = 0.25
+BUSY_PER_CHECKSUM_SECONDS = 50
+
+
+def probe_interval(follower: Follower) -> float:
+    return max(PROBE_SECONDS, follower.checksum_seconds * BUSY_PER_CHECKSUM_SECONDS)
+
+
+class Checksums:
+    def __init__(self, client: RecipeClient, keys: Layout, follower: Follower) -> None:
+        self._client = client
+        self._keys = keys
+        self._follower = follower
+
+    def quiet_seconds(self) -> float:
+        """Return how long the log must stand still to count as quiet."""
+        return max(QUIET_SECONDS, self._follower.checksum_seconds * QUIET_PER_CHECKSUM_SECONDS)
+
+    def attachments(self) -> list[Operation]:
+        """Return the writes to send with the next commands."""
+        follower, probe = self._follower, self._follower.probe
+        if follower.evidence.is_recorded:
+            return []
+        if probe.checksum is not None and probe.checksum.position > follower.evidence.verified:
+            return [self._unless_probed(probe.revision, put(self._keys.mark, probe.checksum.encode_mark()))]
+        if follower.waiting.now() >= follower.checksum_time + probe_interval(follower):
+            return [self._unless_probed(probe.revision, put(self._keys.probe, b""))]
+        return []
+
+    def _unless_probed(self, revision: int, write: Operation) -> Operation:
+        """Of the callers that probe at the same time only one succeeds, and only the last probe gets a mark."""
+        return txn([key(self._keys.probe).mod_revision == revision], [write])
+
+    async def store_if_quiet(self) -> None:
+        with suppress(ZraftError):  # a starting replica can ask for a checkpoint instead
+            await self._store(self._client.timeout)
+
+    async def store_last(self, timeout: float) -> None:
+        """Record the effect of all commands that were acknowledged here, even if other callers keep the log busy."""
+        follower, keys, deadline = self._follower, self._keys, self._follower.waiting.now() + timeout
+        with suppress(ZraftError):
+            is_stored = await self._store(timeout)
+            while not is_stored and (remaining := deadline - follower.waiting.now()) > 0:
+                probed = await self._client.txn(keys.writable(), [put(keys.probe, b"")], timeout=remaining)
+                is_stored = not probed.succeeded or await self._store_mark(probed.revision, deadline, timeout)
+
+    async def _store_mark(self, revision: int, deadline: float, timeout: float) -> bool:
+        """Answer the probe with this revision, or a later one. Return False if yet another has replaced that."""
+        follower, keys = self._follower, self._keys
+        await follower.wait(lambda: follower.probe.revision >= revision, deadline)
+        probe = follower.probe
+        if follower.evidence.is_recorded or probe.revision < revision or probe.checksum is None:
+            return follower.evidence.is_recorded
+        conditions = [*keys.writable(), key(keys.probe).mod_revision == probe.revision]
+        mark = put(keys.mark, probe.checksum.encode_mark())
+        return (await self._client.txn(conditions, [mark], timeout=timeout)).succeeded
+
+    async def _store(self, timeout: float) -> bool:
+        """Store the checksum of the current position if it is needed. Return False if the log has moved on."""
+        follower, keys = self._follower, self._keys
+        with follower.lock:
+            if not follower.is_valid or follower.evidence.is_recorded:
+                return True
+            revision, checksum = follower.replica.revision, follower.checksum()
+        conditions = [*keys.writable(), key(keys.head).mod_revision == revision]
+        writes = [put(keys.checksum, checksum.encode()), put(keys.mark, checksum.encode_mark())]
+        try:
+            return (await self._client.txn(conditions, writes, timeout=timeout)).succeeded
+        finally:
+            follower.changed.notify()  # the checksum may have shown that the state needs the extended format

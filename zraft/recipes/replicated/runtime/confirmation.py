@@ -1,0 +1,119 @@
+"""Decides whether a starting replica may serve: its replay must give the state that callers were told about.
+
+A checksum or a checkpoint from a running replica proves that, or raises `Diverged`. Code ids prove nothing, and decide
+only about the entries for which no replica answers.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from zraft.errors import PermissionDenied, QuotaExceeded
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.replicated.errors import VersionMismatch
+from zraft.recipes.replicated.machine.code import is_comparable, is_same_code
+from zraft.recipes.replicated.machine.records import Votes
+from zraft.recipes.replicated.runtime.checksums import probe_interval
+from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.store import loading
+from zraft.recipes.replicated.store.layout import YES, Layout
+
+log = logging.getLogger(__name__)
+
+REQUEST_SECONDS = 0.35
+"""How long to wait for a checksum before requesting a checkpoint, which older replicas answer as well."""
+SILENCE_SECONDS = 2.0
+"""How long to wait for any sign of a running replica."""
+PROOF_SECONDS = 5.0
+MIN_CHECKPOINT_BYTES_PER_SECOND = 1024 * 1024
+
+
+class Confirmation:
+    """`advance` applies the changes that arrive within a timeout."""
+
+    def __init__(
+        self, client: RecipeClient, keys: Layout, follower: Follower, advance: Callable[[float], Awaitable[bool]]
+    ) -> None:
+        self._client = client
+        self._keys = keys
+        self._follower = follower
+        self._advance = advance
+        self._target = follower.evidence.changed
+        self._is_read_only = False
+
+    async def run(self, load_seconds: float) -> None:
+        """Return once the replica may serve. A running one needs about `load_seconds` to start a checkpoint."""
+        follower, started = self._follower, self._follower.waiting.now()
+        if self._is_proven():
+            return
+        claim = (await loading.read_status(self._client, self._keys)).claim
+        silence = started + SILENCE_SECONDS + 2 * load_seconds
+        if await self._wait_for_proof(silence):
+            return
+        latest = (await loading.read_status(self._client, self._keys)).claim
+        is_silent = not self._is_busy() and latest.value != YES and latest.mod_revision == claim.mod_revision
+        if is_silent and await self._is_vouched_for():
+            self._accept("no replica is running", logging.WARNING if follower.evidence.other_code else logging.INFO)
+            return
+        patience = PROOF_SECONDS + follower.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
+        if await self._wait_for_proof(started + patience + probe_interval(follower)):
+            return
+        if await self._is_vouched_for():
+            self._accept("no replica has confirmed them", logging.WARNING)
+        elif self._is_read_only and self._is_busy():  # their code is running, so a checkpoint will follow
+            log.warning("%s: %s are unverified until the next checkpoint", self._keys.title, self._unverified())
+        else:
+            raise VersionMismatch(
+                f"{self._unverified()} were written by other code, which ended before it could record their effect: "
+                "open the object with that code and then with this one, or, if that fails too, once with recover=True"
+            )
+
+    def _is_proven(self) -> bool:
+        evidence = self._follower.evidence
+        return evidence.verified >= min(self._target, evidence.changed)  # a restore can shorten the log
+
+    def _is_busy(self) -> bool:
+        return self._follower.evidence.changed > self._target
+
+    def _unverified(self) -> str:
+        return f"the entries after position {self._follower.evidence.verified}"
+
+    async def _wait_for_proof(self, deadline: float) -> bool:
+        follower, now = self._follower, self._follower.waiting.now
+        request_at = now() + REQUEST_SECONDS
+        while follower.watch is None or (not self._is_proven() and now() < deadline):
+            if now() >= request_at and not self._is_read_only:
+                request_at = now() + REQUEST_SECONDS
+                try:
+                    await loading.request_checkpoint(self._client, self._keys)
+                except PermissionDenied:
+                    self._is_read_only = True
+            await self._advance(REQUEST_SECONDS)
+        return self._is_proven()
+
+    async def _is_vouched_for(self) -> bool:
+        """Return whether all code that wrote the unverified entries is this code, or has computed the same state.
+
+        A release that is refused leaves its vote, so that two that crashed together do not wait for each other.
+        """
+        follower = self._follower
+        others = list(filter(is_comparable, follower.evidence.other_code))
+        if not others:
+            return True
+        own = Votes(follower.checksum().encode(), [model.code for model in follower.models.values()])
+        while True:
+            stored = await self._client.get_entry(self._keys.votes)
+            votes = own.joined(Votes.decode(stored.value)) if stored else own
+            with suppress(PermissionDenied, QuotaExceeded):
+                if not await self._client.cas(self._keys.votes, stored.value if stored else None, votes.encode()):
+                    continue
+            return all(any(is_same_code(code, voter) for voter in votes.codes) for code in others)
+
+    def _accept(self, reason: str, level: int) -> None:
+        evidence = self._follower.evidence
+        if not all(map(is_comparable, evidence.other_code)):
+            reason = "they were written by another version of Python"
+        log.log(level, "%s: %s are accepted unverified, because %s", self._keys.title, self._unverified(), reason)
+        evidence.verify(min(self._target, evidence.changed))

@@ -1,0 +1,49 @@
+"""Opens a dump with the user's classes as a replica would, but without a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from zraft.errors import StorageError
+from zraft.recipes.replicated.errors import Diverged
+from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
+from zraft.recipes.replicated.machine.replica import Replica, skipped_by
+from zraft.recipes.replicated.store.transfer import Dump
+
+
+def check_dump(models: Iterable[Model], path: Path) -> None:
+    """Raise `AssertionError` if these classes could not open the object in a dump, or upgrade it."""
+    __tracebackhide__ = True
+    try:
+        dump = Dump.decode(path.read_bytes())
+    except StorageError as error:
+        raise StorageError(f"{path}: {error}") from None
+    by_version = {model.version: model for model in models}
+    newest = by_version[max(by_version)]
+    try:
+        replica = _replayed(by_version, dump)
+    except Exception as error:
+        raise AssertionError(f"{newest.name} cannot open the object in {path}: {error}") from error
+    if replica.model.version != newest.version:
+        try:
+            newest.try_migration(replica.state)
+        except Exception as error:
+            raise AssertionError(f"{newest.name} cannot upgrade the object in {path}: {error!r}") from error
+
+
+def _replayed(models: dict[int, Model], dump: Dump) -> Replica:
+    schemas = {version: Schema.decode(data) for version, data in dump.schemas.items()}
+    replica, checksum = (
+        Replica(models, Manifest.decode(dump.manifest), dump.data, schemas),
+        Checksum.decode(dump.checksum),
+    )
+    entries = [CommandEntry.decode(value) for _, value in dump.entries]
+    for position, entry in enumerate(entries, replica.position + 1):
+        replica.skips.update(skipped_by(entry, position))
+    for entry, (_, value) in zip(entries, dump.entries, strict=True):
+        replica.apply(entry, len(value), revision=0)
+        if replica.position == checksum.position and replica.checksum().value != checksum.value:
+            raise Diverged(f"its commands give another state at position {checksum.position}: give it a new version")
+    return replica
