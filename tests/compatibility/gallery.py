@@ -1,6 +1,9 @@
 """Replicated classes that 0.3.0 and the current version both import. Only the API of 0.3.0 is used."""
 
 import logging
+import os
+import sys
+import threading
 from dataclasses import asdict, dataclass, field
 from datetime import datetime, timezone
 
@@ -98,3 +101,25 @@ def error_of(function, *arguments):
     except Exception as error:
         return type(error).__name__
     return None
+
+
+def run_and_die(function):
+    """Run a function in a child process that ends without closing anything. Return its exit status."""
+    if not (child := os.fork()):
+        try:
+            function()
+        finally:
+            os._exit(sys.exc_info()[0] is not None)
+    return os.waitpid(child, 0)[1]
+
+
+def keep_busy(replica):
+    """Call commands until the returned function is called."""
+
+    def repeat():
+        while not is_stopped.wait(0.02):
+            replica.call.add(0)
+
+    is_stopped, thread = threading.Event(), threading.Thread(target=repeat)
+    thread.start()
+    return lambda: is_stopped.set() or thread.join()

@@ -118,3 +118,24 @@ def test_both_versions_call_checkpoint_upgrade_and_reopen(pair, creator):
         order[cls == "General"]("replica.upgrade()")
         for program in order:
             assert program("replica.call.read()") == [repr(items), []]
+
+
+@pytest.mark.parametrize("programs", releases_since("0.3.0"), indirect=True)
+def test_unchanged_code_opens_an_unverified_tail_of_either_version(pair):
+    for number, (killed, restarted) in enumerate([pair, pair[::-1]], 1):
+        assert killed("g.run_and_die(lambda: Replicated(client, name, g.Gallery).call.add('a'))") == 0
+        open_in(restarted)
+        assert restarted("replica.call.read(), replica.close()")[0] == [repr(["a"] * number), []]
+
+
+@pytest.mark.parametrize("programs", releases_since("0.3.0"), indirect=True)
+def test_both_versions_open_and_close_beside_busy_replicas_of_the_other(pair):
+    expected = 0
+    for running, starting in (pair, pair[::-1]):
+        running("(replica := Replicated(client, name, g.Gallery)).position")
+        running("(stop := g.keep_busy(replica)) and 0")
+        open_in(starting)
+        starting("[replica.call.add('b') for _ in range(20)], import_module('time').sleep(0.6), replica.close()")
+        expected += 20
+        assert running("stop(), replica.call.read()[0].count('b'), replica.error")[1:] == [expected, None]
+        running("replica.close()")

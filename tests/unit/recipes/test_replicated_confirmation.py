@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from copy import copy
 from dataclasses import dataclass
 
 import pytest
@@ -21,7 +20,7 @@ from tests.unit.recipes.replicated_scene import (
     seconds_until,
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.recipes import AsyncReplicated, Diverged, VersionMismatch, command, query
+from zraft.recipes import Diverged, VersionMismatch, command, query
 from zraft.recipes.replicated.machine.records import Checksum
 from zraft.recipes.replicated.runtime.checksums import BUSY_PER_CHECKSUM_SECONDS, PROBE_SECONDS
 from zraft.recipes.replicated.runtime.confirmation import PROOF_SECONDS, REQUEST_SECONDS, SILENCE_SECONDS
@@ -65,25 +64,27 @@ class Refactored(shop()):
         self.bill += 0
 
 
-async def total(node, cls, client=None):
-    async with AsyncReplicated(client or node.client, "j", cls) as replica:
-        return await replica.call.total()
-
-
-async def marked(node):
-    return Checksum.decode(await node.client.get("j/live/mark")).position
-
-
-def read_only(node):
-    client = copy(node.client)
+def replica_of(node, cls, is_read_only=False):
+    replica = opened(node, cls)
+    client = replica._new_engine.args[0]
 
     async def txn(conditions, operations=(), *arguments, **options):
         if "put(" in repr(operations):
             raise zraft.PermissionDenied("read-only")
         return await node.client.txn(conditions, operations, *arguments, **options)
 
-    client.txn, client.cas = txn, lambda *_: raising(zraft.PermissionDenied("read-only"))()
-    return client
+    if is_read_only:
+        client.txn, client.cas = txn, lambda *_: raising(zraft.PermissionDenied("read-only"))()
+    return replica
+
+
+async def total(node, cls, is_read_only=False):
+    async with replica_of(node, cls, is_read_only) as replica:
+        return await replica.call.total()
+
+
+async def marked(node):
+    return Checksum.decode(await node.client.get("j/live/mark")).position
 
 
 def as_0_4_0(replica):
@@ -97,11 +98,12 @@ def as_0_4_0(replica):
 @pytest.mark.parametrize("is_read_only", [False, True])
 @in_virtual_time
 async def test_an_edit_with_the_same_id_is_refused_beside_a_busy_object(node, has_snapshot, is_read_only):
-    client = read_only(node) if is_read_only else None
     async with opened(node, shop(10, has_snapshot)) as old, busy(old.call.visit):
         await old.call.buy()
-        assert await seconds_to_fail(node, Diverged, total(node, shop(20, has_snapshot), client)) < REQUEST_SECONDS
-        assert await total(node, shop(10, has_snapshot), client) == 10
+        assert (
+            await seconds_to_fail(node, Diverged, total(node, shop(20, has_snapshot), is_read_only)) < REQUEST_SECONDS
+        )
+        assert await total(node, shop(10, has_snapshot), is_read_only) == 10
         assert (old.error, (await published(node)).position) == (None, 0)
 
 
@@ -142,7 +144,7 @@ async def test_a_busy_replica_that_confirms_nothing_does_not_block_an_opening(no
         as_0_4_0(old)
         await old.call.buy()
         start = node.now
-        new = await AsyncReplicated(read_only(node) if is_read_only else node.client, "j", cls).start()
+        new = await replica_of(node, cls, is_read_only).start()
         assert (new.stale.total(), node.now - start >= PROOF_SECONDS) == (10, True)
         assert ["unverified" in each.getMessage() for each in logged(caplog, logging.WARNING)] == [True]
 
@@ -256,18 +258,20 @@ async def test_a_dump_of_a_busy_object_has_its_last_mark(node):
 
 
 @in_virtual_time
-async def test_the_mark_of_a_replaced_object_is_ignored(node):
+async def test_a_dump_that_0_4_0_has_loaded_lacks_the_new_keys_and_has_an_old_mark(node, monkeypatch):
+    await total(node, shop())
+    dump = Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
     async with opened(node, shop()) as old:
         await old.call.buy()
-    mark = await node.client.get("j/live/mark")
-    await node.client.delete_prefix("j/")
-    await node.client.set("mark", "")
-    await total(node, shop())
-    values = {each.key: each.value for each in await node.client.range("j/") if not each.key.endswith(b"mark")}
-    await node.client.delete_prefix("j/")
-    await node.client.set("j/live/mark", mark)
-    await node.client.set_many(values)
-    assert await total(node, shop()) == 0
+    await node.client.delete("j/live/probe"), await node.client.delete("j/live/recovered")
+    initial_keys, new = loading.initial_keys, (b"mark", b"probe", b"recovered")
+    monkeypatch.setattr(
+        loading, "initial_keys", lambda *given: {k: v for k, v in initial_keys(*given).items() if not k.endswith(new)}
+    )
+    await Loader(node.client, b"j").load(dump, True, lambda done, total: None)
+    async with opened(node, shop()) as old, busy(old.call.visit):
+        await asyncio.sleep(2 * PROBE_SECONDS)
+        assert (await marked(node) > 1, await old.call.total()) == (True, 0)
 
 
 # ---- no replica is left --------------------------------------------------------------------------------------------
@@ -280,7 +284,7 @@ async def test_unchanged_code_opens_after_a_crash_without_a_warning(node, caplog
     await old.call.buy()
     await crash(old)
     start = node.now
-    assert await total(node, shop(), read_only(node) if is_read_only else None) == 10
+    assert await total(node, shop(), is_read_only) == 10
     assert SILENCE_SECONDS <= node.now - start < PROOF_SECONDS
     assert logged(caplog, logging.WARNING) == []
 
@@ -311,6 +315,16 @@ async def test_releases_that_crashed_together_open_one_after_the_other(node, ord
     for _ in range(2):
         await seconds_to_fail(node, VersionMismatch, total(node, first))
     assert [await total(node, second), await total(node, first)] == [20, 20]
+
+
+@in_virtual_time
+async def test_the_agreement_of_two_releases_survives_another_crash(node):
+    await crash_together(node, shop(), Refactored)
+    await seconds_to_fail(node, VersionMismatch, total(node, shop()))
+    undo = before_writes_to(node, "j/claim", raising(zraft.Unavailable("down")))
+    await crash_together(node, Refactored)
+    undo()
+    assert await total(node, Refactored) == 30
 
 
 @in_virtual_time

@@ -12,7 +12,7 @@ from tests.unit.recipes.replicated_scene import FULL, before_writes_to, entries,
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, VersionMismatch, command
 from zraft.recipes.replicated.runtime import checkpoints
-from zraft.recipes.replicated.runtime.appender import QUIET_SECONDS
+from zraft.recipes.replicated.runtime.checksums import QUIET_SECONDS
 from zraft.recipes.replicated.runtime.failures import WITNESS_SECONDS
 from zraft.recipes.replicated.store import loading
 
@@ -155,7 +155,7 @@ async def test_a_refactored_reader_opens_beside_a_busy_writer(node, caplog, is_b
             async with opened(node, Refactored) as reader:
                 is_busy = False
                 await writer
-                assert (await reader.call.read(), len(logged(caplog, logging.WARNING))) == (journal.stale.read(), 1)
+                assert (await reader.call.read(), len(logged(caplog, logging.WARNING))) == (journal.stale.read(), 0)
         else:
             with pytest.raises(VersionMismatch):
                 await opened(node, Refactored).start()

@@ -139,11 +139,12 @@ class Release:
 def sources_of(release):
     fields = FIELDS[:: -1 if release.is_refactored else 1] + ["extra: int = 0"] * (release.mistake == "new field")
     fee = 2 if release.mistake == "edited" else 1
+    net = f"-{fee} + fees.net(amount)" if release.is_refactored else f"fees.net(amount) - {fee}"
     source = HEADER.format(
         payment="Transfer" if release.is_refactored else "Payment",
         fields="\n    ".join(fields),
         hooks=HOOKS if release.has_hooks else "",
-        deposit=f"self.balance += {f'-{fee} + fees.net(amount)' if release.is_refactored else f'fees.net(amount) - {fee}'}",
+        deposit=f"self.balance += {net}",
         command="\n    @command\n    def reset(self): self.balance = 0" * (release.mistake == "new command"),
     )
     names = ["balance", "days", "payments"]

@@ -365,7 +365,7 @@ def test_a_query_may_use_classes_that_the_schema_lacks():
 
 @pytest.mark.parametrize(
     ("args", "kwargs", "added"),
-    [([1], {}, None), ([1, 2], {}, "second"), ([1], {"second": 2}, "second"), ([], {"renamed": 1}, "renamed")],
+    [([1], {}, None), ([1, 2], {}, "second"), ([1], {"second": 2}, "second"), ([], {"renamed": 1}, None)],
 )
 def test_a_parameter_that_the_schema_lacks_cannot_be_sent(args, kwargs, added):
     new = Model(holding(int, put=command(lambda self, renamed, second=0: None)))

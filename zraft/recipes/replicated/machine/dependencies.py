@@ -79,7 +79,7 @@ class DependencyReader(CodeReader):
     def _is_own(self, value: Any) -> bool:
         module = value if isinstance(value, ModuleType) else sys.modules.get(value.__module__)
         file = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", ())), _STANDARD_LIBRARY[0])
-        package = value.__name__.partition(".")[0] if value is module else package_of(value)
+        package = value.__name__.partition(".")[0] if isinstance(value, ModuleType) else package_of(value)
         return is_application(package, file, self._packages)
 
     def _class(self, cls: type) -> Iterator[str]:

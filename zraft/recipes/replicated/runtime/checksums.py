@@ -75,11 +75,16 @@ class Checksums:
         mark = put(keys.mark, probe.checksum.encode_mark())
         return (await self._client.txn(conditions, [mark], timeout=timeout)).succeeded
 
-    async def _store(self, timeout: float) -> bool:
+    async def store_accepted(self) -> None:
+        """Record a replay that nothing could confirm. Otherwise the next start would have to decide about it again."""
+        with suppress(ZraftError):
+            await self._store(self._client.timeout, is_needed=True)
+
+    async def _store(self, timeout: float, is_needed: bool = False) -> bool:
         """Store the checksum of the current position if it is needed. Return False if the log has moved on."""
         follower, keys = self._follower, self._keys
         with follower.lock:
-            if not follower.is_valid or follower.evidence.is_recorded:
+            if not follower.is_valid or (follower.evidence.is_recorded and not is_needed):
                 return True
             revision, checksum = follower.replica.revision, follower.checksum()
         conditions = [*keys.writable(), key(keys.head).mod_revision == revision]

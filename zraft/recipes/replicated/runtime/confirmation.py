@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 from zraft.errors import PermissionDenied, QuotaExceeded
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import VersionMismatch
 from zraft.recipes.replicated.machine.code import is_comparable, is_same_code
 from zraft.recipes.replicated.machine.records import Votes
-from zraft.recipes.replicated.runtime.checksums import probe_interval
+from zraft.recipes.replicated.runtime.checksums import Checksums, probe_interval
 from zraft.recipes.replicated.runtime.follower import Follower
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import YES, Layout
@@ -55,13 +54,15 @@ class Confirmation:
         latest = (await loading.read_status(self._client, self._keys)).claim
         is_silent = not self._is_busy() and latest.value != YES and latest.mod_revision == claim.mod_revision
         if is_silent and await self._is_vouched_for():
-            self._accept("no replica is running", logging.WARNING if follower.evidence.other_code else logging.INFO)
+            await self._accept(
+                "no replica is running", logging.WARNING if follower.evidence.other_code else logging.INFO
+            )
             return
         patience = PROOF_SECONDS + follower.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
         if await self._wait_for_proof(started + patience + probe_interval(follower)):
             return
         if await self._is_vouched_for():
-            self._accept("no replica has confirmed them", logging.WARNING)
+            await self._accept("no replica has confirmed them", logging.WARNING)
         elif self._is_read_only and self._is_busy():  # their code is running, so a checkpoint will follow
             log.warning("%s: %s are unverified until the next checkpoint", self._keys.title, self._unverified())
         else:
@@ -90,7 +91,7 @@ class Confirmation:
                     await loading.request_checkpoint(self._client, self._keys)
                 except PermissionDenied:
                     self._is_read_only = True
-            await self._advance(REQUEST_SECONDS)
+            await self._advance(max(0, min(REQUEST_SECONDS, deadline - now())))
         return self._is_proven()
 
     async def _is_vouched_for(self) -> bool:
@@ -103,17 +104,25 @@ class Confirmation:
         if not others:
             return True
         own = Votes(follower.checksum().encode(), [model.code for model in follower.models.values()])
+        votes = await self._vote(own)
+        return all(any(is_same_code(code, voter) for voter in votes.codes) for code in others)
+
+    async def _vote(self, own: Votes) -> Votes:
+        """Return the votes that agree with this one, even if it cannot be stored."""
         while True:
             stored = await self._client.get_entry(self._keys.votes)
             votes = own.joined(Votes.decode(stored.value)) if stored else own
-            with suppress(PermissionDenied, QuotaExceeded):
-                if not await self._client.cas(self._keys.votes, stored.value if stored else None, votes.encode()):
-                    continue
-            return all(any(is_same_code(code, voter) for voter in votes.codes) for code in others)
+            try:
+                if await self._client.cas(self._keys.votes, stored.value if stored else None, votes.encode()):
+                    return votes
+            except (PermissionDenied, QuotaExceeded) as error:
+                self._is_read_only |= isinstance(error, PermissionDenied)
+                return votes
 
-    def _accept(self, reason: str, level: int) -> None:
+    async def _accept(self, reason: str, level: int) -> None:
         evidence = self._follower.evidence
         if not all(map(is_comparable, evidence.other_code)):
             reason = "they were written by another version of Python"
         log.log(level, "%s: %s are accepted unverified, because %s", self._keys.title, self._unverified(), reason)
         evidence.verify(min(self._target, evidence.changed))
+        await Checksums(self._client, self._keys, self._follower).store_accepted()
