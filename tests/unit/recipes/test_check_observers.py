@@ -151,3 +151,35 @@ def test_only_code_that_depends_on_the_order_of_a_set_changes_with_it(tmp_path):
 @pytest.mark.thorough
 def test_a_module_that_is_too_deep_to_instrument_runs_unchanged(tmp_path):
     assert run(tmp_path, SET_PROGRAM, f"CASES = [lambda s: {' + '.join(['len(s)'] * 600)}]") == [False]
+
+
+UNKNOWN_PYTHON = """
+import ast, ctypes, gc, sys
+from datetime import datetime
+from zraft.testing.clocks import Clock
+from zraft.testing.set_order import SetOrder, _Instrumenter
+from zraft.testing.sources import Sources
+{difference}
+clock, order = Clock(1.0, Sources(["cases"])), SetOrder([sys.argv[1]])
+import cases
+with clock.observing() as reads:
+    assert cases.year() > 2000
+print([read.description.partition("(")[0] for read in reads])
+"""
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [
+        "sys.modules['ctypes'] = None; del ctypes",
+        "del ctypes.pythonapi",
+        "gc.get_referents = lambda _: []",
+        "gc.get_referents = lambda _: [None]",
+        "del ctypes.pythonapi; _Instrumenter.visit = lambda self, node: ast.Pass()",
+    ],
+)
+def test_patches_that_this_python_does_not_allow_are_left_out(tmp_path, difference):
+    cases = tmp_path / "cases.py"
+    cases.write_text("import time, datetime\ndef year():\n    return time.time() and datetime.datetime.now().year\n")
+    program = [sys.executable, "-c", UNKNOWN_PYTHON.format(difference=difference), str(cases)]
+    assert subprocess.check_output(program, cwd=tmp_path, text=True).strip() == "['time.time']"

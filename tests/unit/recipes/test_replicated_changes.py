@@ -1,6 +1,7 @@
 """Each row of the guide's table of changes, for nested classes and in successive releases. `check` agrees."""
 
 import asyncio
+import sys
 from functools import partial
 
 import pytest
@@ -184,50 +185,69 @@ async def test_an_original_field_may_have_a_varying_default(node, release):
             assert await shop.call.counts() == expected
 
 
-@pytest.mark.parametrize(
-    "lookup",
-    ['Stage("open")', 'Stage["OPEN"]', "list(Stage)[-1]", "[*Stage.__members__.values()][-1]", "LAST", "parse()"],
-)
-@in_virtual_time
-async def test_a_member_cannot_be_added_to_an_enum_that_commands_look_up(node, release, tmp_path, lookup):
-    helpers = "LAST = list(Stage)[-1]\n\ndef parse():\n    return Stage('open')\n\nclass Rejected"
-    base = SOURCE.replace(", stage))", f", {lookup}))").replace("class Rejected", helpers)
-    async with opened(node, release(base=base).Shop) as old:
-        await assert_refused(node, release(HELD, base=base), tmp_path, VersionMismatch, r"Stage\.HELD .* its own enum")
-        await old.call.add(1)
+LOOKUPS = """
+from enum import EnumMeta, Flag, IntFlag
 
+class Listed(EnumMeta):
+    names = property(lambda cls: [each.name for each in cls])
 
-@in_virtual_time
-async def test_the_new_version_can_have_its_own_enum(node, deploy):
-    source = SOURCE.replace(", stage))", ", Stage('paid')))")
-    async with opened(node, deploy(shop=source).Shop) as old:
-        await old.call.add(1)
-    app = deploy(
-        shop=source
-        + """
-class Step(Enum):
-    OPEN = "open"
-    PAID = "paid"
-    HELD = "held"
+class Lenient(str, Enum, metaclass=Listed):
+    OTHER = "other"
+    # HELD = "held"
+    _missing_ = classmethod(lambda cls, value: cls.OTHER)
+
+class Right(Flag):
+    READ = 1
+    WRITE = 2
+    # ADMIN = 4
+
+class Mode(IntFlag):
+    READ = 1
+    # ADMIN = 4
 
 @dataclass
-class Next:
-    version = 2
-    steps: list[Step] = field(default_factory=list)
-
-    @classmethod
-    def migrate(cls, old):
-        return cls([Step(each.stage.value) for each in old.orders])
+class Shop:
+    seen: list[Stage | Lenient | Right | Mode] = field(default_factory=list)
 
     @command
-    def add(self, text: str) -> list[Step]:
-        self.steps.append(Step(text))
-        return self.steps
+    def run(self, expression):
+        self.seen.append(result := repr(eval(expression)))
+        return result
 """
-    )
-    async with opened(node, app.Next, previous=app.Shop) as new:
+EXPRESSIONS = [
+    "Stage('held')",
+    "Stage['HELD']",
+    "list(Stage), list(reversed(Stage)), len(Stage), list(Stage.__members__)",
+    "Lenient('held'), Lenient.names",
+    "Right(5).value",
+    "Mode(5).value",
+    *["'held' in Stage"] * (sys.version_info >= (3, 12)),
+]
+
+
+async def outcome(replica, expression):
+    try:
+        return await replica.call.run(expression)
+    except (KeyError, ValueError) as error:
+        return type(error)
+
+
+@in_virtual_time
+async def test_the_previous_version_does_not_see_added_members(node, release):
+    base = SOURCE + LOOKUPS
+    app = release(HELD, ("# ", ""), base=base)
+    old = await opened(node, release(base=base).Shop, checkpoint_every=3).start()
+    async with old, opened(node, app.Next, previous=app.Shop) as new:
+        before = [await outcome(old, each) for each in EXPRESSIONS]
+        assert [await outcome(new, each) for each in EXPRESSIONS] == before
+        recorded = "Stage('paid').name, Stage['OPEN'].name, Right(3).value, Stage.OPEN in Stage"
+        assert await outcome(new, recorded) == repr(("PAID", "OPEN", 3, True))
+        assert (app.Stage("held"), len(app.Stage)) == (app.Stage.HELD, 3)
+        await new.checkpoint()
+        assert old.error is None
         await new.upgrade()
-        assert await new.call.add("held") == [app.Step.PAID, app.Step.HELD]
+        for expression, earlier in zip(EXPRESSIONS, before, strict=True):
+            assert (await outcome(new, expression) == earlier) == expression.startswith("Mode")
 
 
 @in_virtual_time

@@ -7,18 +7,16 @@ the same code, as a host name or a cache does.
 from __future__ import annotations
 
 import ast
-import dis
 import inspect
 import linecache
 import os
 import sys
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from enum import Enum, EnumMeta
+from enum import Enum
 from functools import cached_property, lru_cache
 from importlib.util import resolve_name
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from zraft.recipes.replicated.machine.classes import HookedClass, StoredClass
@@ -47,20 +45,14 @@ class _Definition(NamedTuple):
 
 
 class DependencyReader(CodeReader):
-    """Describes the commands of a class, and all of the application that they reach by name.
-
-    Attributes:
-        enum_uses: For each stored enum, the attributes that commands read. "" stands for any other use of the class.
-    """
+    """Describes the commands of a class, and all of the application that they reach by name."""
 
     def __init__(self, cls: type, stored: Iterable[StoredClass]) -> None:
         super().__init__(cls)
         self._stored = sorted(stored, key=lambda each: each.cls.__name__)
         self._stored_bases = [base for each in self._stored for base in each.cls.__mro__ if self._is_own(base)]
-        self._enums = {each.cls.__name__: each.cls for each in self._stored if each.kind == "enum"}
         self._defined: set[tuple[int, str, str]] = set()
         self._module: ModuleType | None = None  # what the previous name referred to, as in `prices.TABLE`
-        self.enum_uses: dict[type, set[str]] = defaultdict(set)
 
     def read(self, methods: Iterable[Callable[..., Any]]) -> Iterator[str]:
         yield from super().read(methods)
@@ -135,17 +127,6 @@ class DependencyReader(CodeReader):
             if self._is_own(module := sys.modules[source]):
                 original = next((each.name for each in statement.names if each.asname == name), name)
                 yield from self.describe(_Definition(vars(module), "", original))
-
-    def _code(self, code: CodeType, variables: dict[str, Any]) -> Iterator[str]:
-        steps = [each for each in dis.get_instructions(code) if each.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
-        for number, step in enumerate(steps):
-            if step.opname.startswith("LOAD_") and step.opcode not in dis.hasconst and isinstance(step.argval, str):
-                value = variables.get(step.argval)
-                enum = value if issubclass(type(value), EnumMeta) else self._enums.get(step.argval)
-                if enum is not None and "isinstance" not in [each.argval for each in steps[:number][-3:]]:
-                    following = steps[number + 1]
-                    self.enum_uses[enum].add(following.argval if following.opname == "LOAD_ATTR" else "")
-        return super()._code(code, variables)
 
 
 def _unwrapped(value: Any) -> Any:

@@ -12,7 +12,7 @@ from copy import copy, deepcopy
 from typing import Any, TypeVar
 
 from zraft.recipes.replicated.errors import VersionMismatch, not_replicable
-from zraft.recipes.replicated.machine import migration
+from zraft.recipes.replicated.machine import enums, migration
 from zraft.recipes.replicated.machine.annotations import (
     annotated_classes,
     signature_of,
@@ -102,7 +102,6 @@ class Model:
             raise TypeError(f"{self.name} must be a dataclass, or define snapshot() and the classmethod restore(data)")
         reader = DependencyReader(cls, annotated_classes(cls, self.commands.values()).values())
         self.code = code_id(CodeReader(cls).read(self.commands.values()), reader.read(self.commands.values()))
-        self._enum_uses = reader.enum_uses
         self._context = Context()
         self._decimal: decimal.Context | None = None
         self._query_codec = Codec(annotated_classes(cls, (self.commands | self.queries).values()))
@@ -120,6 +119,13 @@ class Model:
             name: _renamed(list(self._signatures[name].parameters), schema.commands.get(name, []))
             for name in self.commands
         }
+        self._hidden = {
+            stored.cls: added
+            for name, stored in self._query_codec.matching(schema.classes).items()
+            if isinstance(stored, EnumClass) and (added := frozenset(stored.parts) - set(schema.classes[name][1:]))
+        }
+        for enum in self._hidden:
+            enums.allow_hiding(enum)
         self._codec = codec = self._query_codec.restricted_to(schema.classes)
         self._state = (
             SnapshotState(self.cls, codec) if self.has_snapshot else FieldState(self.cls, codec, schema.fields)
@@ -133,14 +139,12 @@ class Model:
         model._use(schema)
         return model
 
-    def check_stored_classes(self, schema: Schema) -> None:
-        """Reject classes that would treat the same values differently than those in the schema, and diverge."""
+    def check_nested_fields(self, schema: Schema) -> None:
+        """Reject records that would store the same values differently than those in the schema, and diverge."""
         for name, stored in self._query_codec.matching(schema.classes).items():
             kind, *recorded = schema.classes[name]
             if kind == stored.kind and isinstance(stored, RecordClass):
                 self._check_fields(stored, set(recorded))
-            elif kind == stored.kind and isinstance(stored, EnumClass):
-                self._check_members(stored, set(recorded))
 
     def _check_fields(self, stored: RecordClass, recorded: set[str]) -> None:
         if missing := recorded.difference(stored.parts):
@@ -151,14 +155,6 @@ class Model:
                 self._isolated(stored.check_added, field)
             except TypeError as error:
                 raise VersionMismatch(str(error)) from None
-
-    def _check_members(self, stored: EnumClass, recorded: set[str]) -> None:
-        name, changed = stored.cls.__name__, recorded.symmetric_difference(stored.parts)
-        if changed and not self._enum_uses[stored.cls] <= recorded:
-            raise VersionMismatch(
-                f"{name}.{min(changed)} was added or removed, and the commands of version {self.version} look up the "
-                f"members of {name}: keep {name} as it was, and give the new version its own enum"
-            )
 
     def recorded_commands(self) -> dict[str, list[str]]:
         """Return the commands of this code, with the names that the log has for their parameters."""
@@ -178,6 +174,8 @@ class Model:
         context = self._context.copy()
         if self._decimal is not None:  # it is mutable, so a copy of the variable is not enough
             context.run(decimal.setcontext, self._decimal.copy())
+        if self._hidden:
+            context.run(enums.HIDDEN.set, self._hidden)
         return context.run(function, *arguments)
 
     # ---- calls ---------------------------------------------------------------------------------------------------

@@ -93,7 +93,7 @@ class Replica:
             raise VersionMismatch(f"version {version} of the class is required: {advice}")
         model = self._models[version]
         if version in self.schemas:
-            model.check_stored_classes(self.schemas[version])
+            model.check_nested_fields(self.schemas[version])
             return model.restricted_to(self.schemas[version])
         if data and not model.has_snapshot:  # without a schema, only the checkpoint knows the order of the fields
             return model.restricted_to(model.schema._replace(fields=list(unpack_parts(data))))
