@@ -58,8 +58,7 @@ class _Hiding(EnumMeta):
         return (member for member in members if member.name not in _hidden_names(cls))
 
     def __reversed__(cls) -> Iterator[Any]:
-        members: list[Any] = [*iter(cls)]
-        return reversed(members)
+        yield from reversed([*iter(cls)])
 
     def __len__(cls) -> int:
         return sum(1 for _ in cls)
