@@ -118,6 +118,17 @@ async def crash(replica):
     await replica._running().follower.stop(zraft.Closed("killed"))
 
 
+def delay_checkpoints(replica, seconds):
+    checkpointer = replica._running().checkpointer
+    write = checkpointer._write
+
+    async def write_later(checkpoint):
+        await asyncio.sleep(seconds)
+        await write(checkpoint)
+
+    checkpointer._write = write_later
+
+
 def freeze(replica):
     """Pause a replica as SIGSTOP would. Return a function that wakes it."""
     engine, is_awake = replica._running(), asyncio.Event()

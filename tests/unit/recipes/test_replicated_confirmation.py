@@ -2,15 +2,16 @@
 
 import asyncio
 import logging
-from dataclasses import dataclass
 
 import pytest
 
 import zraft
+from tests.unit.recipes.priced_shop import Refactored, as_0_4_0, load, marked, replica_of, saved, shop, total
 from tests.unit.recipes.replicated_scene import (
     before_writes_to,
     busy,
     crash,
+    delay_checkpoints,
     freeze,
     logged,
     opened,
@@ -20,75 +21,13 @@ from tests.unit.recipes.replicated_scene import (
     seconds_until,
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.recipes import Diverged, VersionMismatch, command, query
-from zraft.recipes.replicated.machine.records import Checksum
+from zraft.recipes import Diverged, VersionMismatch
 from zraft.recipes.replicated.runtime.checksums import BUSY_PER_CHECKSUM_SECONDS, PROBE_SECONDS
 from zraft.recipes.replicated.runtime.confirmation import PROOF_SECONDS, REQUEST_SECONDS, SILENCE_SECONDS
 from zraft.recipes.replicated.store import loading
-from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
+from zraft.recipes.replicated.store.transfer import locate
 
 pytestmark = pytest.mark.slow
-
-
-def shop(price=10, has_snapshot=False, on_snapshot=lambda: None):
-    @dataclass
-    class Shop:
-        bill: int = 0
-
-        @command
-        def buy(self):
-            self.bill += price
-
-        @command
-        def visit(self):
-            pass
-
-        @query
-        def total(self):
-            return self.bill
-
-        if has_snapshot:
-
-            def snapshot(self):
-                on_snapshot()
-                return self.bill
-
-            restore = classmethod(lambda cls, data: cls(data))
-
-    return Shop
-
-
-class Refactored(shop()):
-    @command
-    def visit(self):
-        self.bill += 0
-
-
-def replica_of(node, cls, is_read_only=False):
-    replica = opened(node, cls)
-    client = replica._new_engine.args[0]
-
-    async def txn(conditions, operations=(), *arguments, **options):
-        if "put(" in repr(operations):
-            raise zraft.PermissionDenied("read-only")
-        return await node.client.txn(conditions, operations, *arguments, **options)
-
-    if is_read_only:
-        client.txn, client.cas = txn, lambda *_: raising(zraft.PermissionDenied("read-only"))()
-    return replica
-
-
-async def total(node, cls, is_read_only=False):
-    async with replica_of(node, cls, is_read_only) as replica:
-        return await replica.call.total()
-
-
-async def marked(node):
-    return Checksum.decode(await node.client.get("j/live/mark")).position
-
-
-def as_0_4_0(replica):
-    replica._running()._checksums.attachments = list
 
 
 # ---- opening beside running replicas -------------------------------------------------------------------------------
@@ -162,6 +101,58 @@ async def test_a_frozen_replica_does_not_block_an_opening_and_compares_when_it_w
             assert {type(each.error) for each in (old, new)} == {type(None) if price == 10 else Diverged}
 
 
+@in_virtual_time
+async def test_an_opening_waits_for_a_slow_replica_that_has_published_an_earlier_checkpoint(node):
+    async with opened(node, shop()) as watcher:
+        delay_checkpoints(watcher, 1.2)
+        caller = await opened(node, shop()).start()
+        delay_checkpoints(caller, 60)
+        await caller.call.visit()
+        await loading.request_checkpoint(node.client, await locate(node.client, b"j"))
+        await caller.call.buy()
+        await crash(caller)
+        assert await seconds_to_fail(node, Diverged, total(node, shop(20))) > SILENCE_SECONDS
+        assert watcher.error is None
+
+
+@in_virtual_time
+async def test_a_reader_of_a_large_state_waits_for_the_next_mark(node):
+    async with opened(node, shop(10, True)) as old, busy(old.call.visit, 0.08):
+        old._running().follower.checksum_seconds = 0.15
+        await old.call.buy()
+        reader = total(node, shop(20, True, lambda: node.block(0.15)), is_read_only=True)
+        assert await seconds_to_fail(node, Diverged, reader) > PROOF_SECONDS + 1
+
+
+@pytest.mark.parametrize("saved_calls", [1, 5])
+@in_virtual_time
+async def test_an_object_that_is_restored_during_an_opening_is_confirmed_again(node, saved_calls):
+    async with opened(node, shop()) as old:
+        for _ in range(saved_calls):
+            await old.call.buy()
+    dump = await saved(node)
+    await node.client.delete_prefix("j/")
+    await crash_together(node, Refactored, Refactored)
+    opening = asyncio.Task(total(node, shop()))
+    await asyncio.sleep(0.1)
+    await load(node, dump)
+    assert (await seconds_until(node, opening.done) < 1, opening.result()) == (True, 10 * saved_calls)
+
+
+@in_virtual_time
+async def test_a_restored_replica_does_not_reuse_its_checksum_of_the_same_position(node):
+    async with opened(node, shop()) as old:
+        await old.call.buy()
+    dump = await saved(node)
+    await node.client.delete_prefix("j/")
+    async with opened(node, shop()) as replica:
+        await replica.call.visit()
+        await asyncio.sleep(0.2)
+        await load(node, dump)
+        await asyncio.sleep(0.2)
+        assert await replica.call.total() == 10
+
+
 # ---- running replicas ----------------------------------------------------------------------------------------------
 
 
@@ -170,13 +161,7 @@ async def test_a_frozen_replica_does_not_block_an_opening_and_compares_when_it_w
 async def test_an_edit_that_had_nothing_to_replay_fails_alone(node, checkpoint_every):
     canary = await opened(node, shop(20), checkpoint_every=checkpoint_every).start()
     async with opened(node, shop()) as old, busy(old.call.visit):
-        write = old._running().checkpointer._write
-
-        async def write_later(checkpoint):
-            await asyncio.sleep(0.1)
-            await write(checkpoint)
-
-        old._running().checkpointer._write = write_later
+        delay_checkpoints(old, 0.1)
         await old.call.buy()
         assert await seconds_until(node, lambda: canary.error) < 2 * PROBE_SECONDS
         assert (type(canary.error), await old.call.total(), await total(node, shop())) == (Diverged, 10, 10)
@@ -251,8 +236,8 @@ async def test_a_dump_of_a_busy_object_has_its_last_mark(node):
     async with opened(node, shop()) as old, busy(old.call.visit):
         await old.call.buy()
         await asyncio.sleep(2 * PROBE_SECONDS)
-        dump = Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
-    await Loader(node.client, b"j").load(dump, True, lambda done, total: None)
+        dump = await saved(node)
+    await load(node, dump)
     assert await seconds_to_fail(node, Diverged, total(node, shop(20))) < 0.1
     assert await total(node, shop()) == 10
 
@@ -260,7 +245,7 @@ async def test_a_dump_of_a_busy_object_has_its_last_mark(node):
 @in_virtual_time
 async def test_a_dump_that_0_4_0_has_loaded_lacks_the_new_keys_and_has_an_old_mark(node, monkeypatch):
     await total(node, shop())
-    dump = Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
+    dump = await saved(node)
     async with opened(node, shop()) as old:
         await old.call.buy()
     await node.client.delete("j/live/probe"), await node.client.delete("j/live/recovered")
@@ -268,7 +253,7 @@ async def test_a_dump_that_0_4_0_has_loaded_lacks_the_new_keys_and_has_an_old_ma
     monkeypatch.setattr(
         loading, "initial_keys", lambda *given: {k: v for k, v in initial_keys(*given).items() if not k.endswith(new)}
     )
-    await Loader(node.client, b"j").load(dump, True, lambda done, total: None)
+    await load(node, dump)
     async with opened(node, shop()) as old, busy(old.call.visit):
         await asyncio.sleep(2 * PROBE_SECONDS)
         assert (await marked(node) > 1, await old.call.total()) == (True, 0)
@@ -341,101 +326,3 @@ async def test_releases_that_compute_different_states_do_not_vouch_for_each_othe
     await crash_together(node, shop(), Edited)
     for cls in (shop(), Edited, shop()):
         await seconds_to_fail(node, VersionMismatch, total(node, cls))
-
-
-# ---- recovery ------------------------------------------------------------------------------------------------------
-
-
-async def diverge(node):
-    old, canary = await opened(node, shop()).start(), await opened(node, shop(20)).start()
-    await old.call.buy()
-    await canary.call.buy()
-    await asyncio.sleep(0.5)
-    assert (type(old.error), type(canary.error)) == (Diverged, Diverged)
-    await canary.close()
-    return old
-
-
-async def recover(node):
-    await (await opened(node, shop(), recover=True).start()).close()
-
-
-@in_virtual_time
-async def test_diverged_replicas_resume_after_each_recovery(node):
-    replicas = []
-    for number in (1, 2):
-        replicas.append(await diverge(node))
-        await asyncio.sleep(3)
-        assert {type(each.error) for each in replicas} == {Diverged}
-        await recover(node)
-        assert await seconds_until(node, lambda: not any(each.error for each in replicas)) < 1.1
-        await replicas[0].call.buy()
-        assert [await each.call.total() for each in replicas] == [30 * number] * number
-        await replicas[0].checkpoint()
-
-
-@in_virtual_time
-async def test_a_replica_that_stopped_alone_resumes_after_a_rollback_and_a_recovery(node):
-    async with opened(node, shop()) as old:
-        async with opened(node, shop(20)) as canary:
-            await canary.call.buy()
-        await asyncio.sleep(3)
-        assert (type(old.error), await node.client.get("j/live/diverged")) == (Diverged, b"0")
-        await recover(node)
-        await seconds_until(node, lambda: not old.error)
-        assert await old.call.total() == 10
-
-
-@in_virtual_time
-async def test_diverged_replicas_resume_from_a_dump_but_not_when_the_object_is_deleted(node):
-    await total(node, shop())
-    dump = Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
-    old = await diverge(node)
-    await node.client.delete_prefix("j/")
-    await asyncio.sleep(3)
-    assert (type(old.error), await node.client.range("j/")) == (Diverged, [])
-    await Loader(node.client, b"j").load(dump, False, lambda done, total: None)
-    await seconds_until(node, lambda: not old.error)
-    assert await old.call.total() == 0
-
-
-@in_virtual_time
-async def test_a_closed_replica_does_not_resume(node):
-    old = await diverge(node)
-    start = node.now
-    await old.close()
-    assert node.now - start < 0.1
-    await recover(node)
-    await asyncio.sleep(3)
-    await seconds_to_fail(node, Diverged, old.call.total())
-
-
-@in_virtual_time
-async def test_a_replica_that_wakes_after_the_recovery_does_not_stop_the_object_again(node):
-    async with opened(node, shop()) as late, opened(node, shop(20)) as canary:
-        await late.call.buy()
-        wake = freeze(late)
-        await canary.call.buy()
-        await canary.close()
-        async with opened(node, shop(), recover=True) as recovered:
-            wake()
-            await seconds_until(node, lambda: late.error)
-            await seconds_until(node, lambda: not late.error)
-            assert (await late.call.total(), recovered.error) == (20, None)
-
-
-@in_virtual_time
-async def test_a_command_that_was_rejected_is_not_sent_after_the_recovery(node):
-    node.client.timeout = 30
-    async with opened(node, shop()) as old:
-        await old.call.visit()
-        before_writes_to(node, "live/log", lambda: asyncio.sleep(0.2))
-        calls = [asyncio.Task(old.call.visit())]
-        await asyncio.sleep(0.01)
-        calls.append(asyncio.Task(old.call.buy()))
-        await node.client.set("j/live/diverged", "1")
-        assert [type(each) for each in await asyncio.gather(*calls, return_exceptions=True)] == [Diverged] * 2
-        await recover(node)
-        await seconds_until(node, lambda: not old.error)
-        await old.call.visit()
-        assert await old.call.total() == 0

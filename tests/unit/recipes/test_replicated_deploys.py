@@ -16,6 +16,7 @@ from tests.unit.recipes.replicated_scene import (
     about,
     before_writes_to,
     crash,
+    delay_checkpoints,
     entries,
     keys,
     logged,
@@ -134,13 +135,7 @@ async def test_beside_a_busy_object_an_edit_fails_alone_and_a_refactoring_opens(
 @in_virtual_time
 async def test_a_canary_that_had_nothing_to_replay_publishes_nothing_and_fails_alone(node, checkpoint_every):
     async with opened(node, Account, checkpoint_every=checkpoint_every) as account, opened(node, Edited) as canary:
-        write = account._running().checkpointer._write
-
-        async def write_later(checkpoint):
-            await asyncio.sleep(0.5)
-            await write(checkpoint)
-
-        account._running().checkpointer._write = write_later
+        delay_checkpoints(account, 0.5)
         account._running()._checksums.quiet_seconds = lambda: 0.4
         await account.call.deposit(10)
         await asyncio.sleep(1)

@@ -379,3 +379,27 @@ async def test_the_checkpoint_before_a_decision_is_still_verified(node):
         assert await failure_of(caller.call.add("overflow")) is OSError
         undo()
         await seconds_to_fail(node, Diverged, opened(node, Edited).start())
+
+
+@pytest.mark.parametrize("is_before_the_decision", [True, False])
+@in_virtual_time
+async def test_a_mark_that_includes_a_call_and_the_decision_to_skip_it_exclude_each_other(node, is_before_the_decision):
+    async def store_mark():
+        undo()
+        await node.client.txn([], mark)
+
+    async with opened(node, EVERYWHERE) as caller, opened(node, NOWHERE) as slow:
+        slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
+        slow._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        await slow.call.drop(0)
+        failing = asyncio.Task(failure_of(caller.call.add("overflow")))
+        await asyncio.sleep(0.05)
+        await node.client.set("j/live/probe", "")
+        await asyncio.sleep(0.05)
+        mark = slow._running()._checksums.attachments()
+        undo = before_writes_to(node, "j/claim", store_mark if is_before_the_decision else lambda: asyncio.sleep(0))
+        await failing
+        await store_mark()
+        await crash(slow), await crash(caller)
+    async with opened(node, NOWHERE) as late:
+        assert late.stale.read() == ["overflow"] * is_before_the_decision

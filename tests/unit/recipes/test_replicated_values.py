@@ -327,6 +327,13 @@ def test_a_renamed_or_reordered_class_has_the_same_encoding():
     assert new.encode(new.decode(data)) == data
 
 
+def test_a_class_that_was_only_renamed_is_not_taken_for_another_that_has_grown():
+    small, large = make_dataclass("Small", ["a"]), make_dataclass("Large", ["a", "b"])
+    grown, renamed = make_dataclass("Grown", ["a", ("c", int, 0)]), make_dataclass("Renamed", ["a", "b"])
+    old, new = edited(small | large, grown | renamed)
+    assert new.decode(old.encode(old.cls([small(1), large(2, 3)]))).value == [grown(1), renamed(2, 3)]
+
+
 def test_a_new_field_keeps_its_default_until_the_upgrade():
     before, after = make_dataclass("Task", ["a"]), make_dataclass("Task", ["a", ("b", int, 7)])
     old, new = edited(before, after)

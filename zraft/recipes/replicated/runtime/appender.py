@@ -89,7 +89,7 @@ class Appender:
 
     @staticmethod
     def _fits(batch: CallBatch, version: int, call: bytes, deadline: float) -> bool:
-        is_compatible = batch.version == version and bool(batch.calls) and batch.error is None
+        is_compatible = batch.version == version and bool(batch.calls)
         return (
             is_compatible and batch.size + len(call) <= BATCH_BYTES and abs(deadline - batch.deadline) < GRACE_SECONDS
         )

@@ -47,17 +47,17 @@ class Confirmation:
         follower, started = self._follower, self._follower.waiting.now()
         if self._is_proven():
             return
-        claim = (await loading.read_status(self._client, self._keys)).claim
-        silence = started + SILENCE_SECONDS + 2 * load_seconds
-        if await self._wait_for_proof(silence):
+        published = follower.manifest
+        if await self._wait_for_proof(started + SILENCE_SECONDS + 2 * load_seconds):
             return
-        latest = (await loading.read_status(self._client, self._keys)).claim
-        is_silent = not self._is_busy() and latest.value != YES and latest.mod_revision == claim.mod_revision
+        status = await loading.read_status(self._client, self._keys)
+        is_silent = not self._is_busy() and status.claim.value != YES and status.manifest == published
         if is_silent and await self._is_vouched_for():
             await self._accept(
                 "no replica is running", logging.WARNING if follower.evidence.other_code else logging.INFO
             )
             return
+        follower.checksum()  # how long that takes tells how often callers probe
         patience = PROOF_SECONDS + follower.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
         if await self._wait_for_proof(started + patience + probe_interval(follower)):
             return
@@ -72,8 +72,7 @@ class Confirmation:
             )
 
     def _is_proven(self) -> bool:
-        evidence = self._follower.evidence
-        return evidence.verified >= min(self._target, evidence.changed)  # a restore can shorten the log
+        return self._follower.evidence.verified >= self._target
 
     def _is_busy(self) -> bool:
         return self._follower.evidence.changed > self._target
@@ -84,7 +83,7 @@ class Confirmation:
     async def _wait_for_proof(self, deadline: float) -> bool:
         follower, now = self._follower, self._follower.waiting.now
         request_at = now() + REQUEST_SECONDS
-        while follower.watch is None or (not self._is_proven() and now() < deadline):
+        while not self._is_proven() and now() < deadline:
             if now() >= request_at and not self._is_read_only:
                 request_at = now() + REQUEST_SECONDS
                 try:
@@ -92,6 +91,9 @@ class Confirmation:
                 except PermissionDenied:
                     self._is_read_only = True
             await self._advance(max(0, min(REQUEST_SECONDS, deadline - now())))
+            while follower.watch is None:  # it is reloading, perhaps another history
+                await self._advance(0)
+                self._target = follower.evidence.changed
         return self._is_proven()
 
     async def _is_vouched_for(self) -> bool:
@@ -124,5 +126,5 @@ class Confirmation:
         if not all(map(is_comparable, evidence.other_code)):
             reason = "they were written by another version of Python"
         log.log(level, "%s: %s are accepted unverified, because %s", self._keys.title, self._unverified(), reason)
-        evidence.verify(min(self._target, evidence.changed))
+        evidence.verify(self._target)
         await Checksums(self._client, self._keys, self._follower).store_accepted()
