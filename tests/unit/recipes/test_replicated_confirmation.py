@@ -82,6 +82,7 @@ async def test_a_busy_replica_that_confirms_nothing_does_not_block_an_opening(no
     async with busy((old := await opened(node, shop()).start()).call.visit, 0.08):
         as_0_4_0(old)
         await old.call.buy()
+        await loading.request_checkpoint(node.client, await locate(node.client, b"j"))  # so that no other is written
         start = node.now
         new = await replica_of(node, cls, is_read_only).start()
         assert (new.stale.total(), node.now - start >= PROOF_SECONDS) == (10, True)
