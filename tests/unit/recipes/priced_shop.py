@@ -1,5 +1,6 @@
 """A class whose price its code id cannot see, and helpers for the tests of the object "j" that runs it."""
 
+import asyncio
 from dataclasses import dataclass
 
 import zraft
@@ -82,4 +83,5 @@ async def load(node, dump):
 
 
 def as_0_4_0(replica):
-    replica._running()._checksums.attachments = list
+    checksums = replica._running()._checksums
+    checksums.attachments, checksums.store_overdue = list, lambda: asyncio.sleep(0)

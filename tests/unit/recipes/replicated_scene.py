@@ -118,6 +118,12 @@ async def crash(replica):
     await replica._running().follower.stop(zraft.Closed("killed"))
 
 
+def store_no_checksums(replica):
+    """Leave only those that travel with commands, and the one at closing."""
+    checksums = replica._running()._checksums
+    checksums.store_if_quiet = checksums.store_overdue = lambda: asyncio.sleep(0)
+
+
 def delay_checkpoints(replica, seconds):
     checkpointer = replica._running().checkpointer
     write = checkpointer._write
@@ -157,6 +163,7 @@ def freeze(replica):
 
     follower._handle, follower.follow = stash, follow_later  # a `follow` that is already waiting gets one more batch
     hold(engine._checksums, "store_if_quiet")
+    hold(engine._checksums, "store_overdue")
     hold(engine.checkpointer, "_step")
     return is_awake.set
 

@@ -229,7 +229,7 @@ async def outcome(replica, expression):
     try:
         return await replica.call.run(expression)
     except (KeyError, ValueError) as error:
-        return type(error)
+        return type(error), "Stage" in expression and str(error)
 
 
 @in_virtual_time

@@ -1,5 +1,6 @@
 """What the second part of a code id covers. It decides about the last commands of replicas that were killed."""
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -11,15 +12,26 @@ from zraft.recipes.replicated.store.layout import Layout, code_of
 
 SOURCES = {
     "rates": """
+import os
 from functools import cache
 BASE = 3
 TAX = {"high": 19 + BASE}
 SHIPPING = [4, 5]
 DISCOUNT: tuple = ("day", 7)
 
+for size, days in [("small", 12)]:
+    TAX[size] = days
+
+class Lazy:
+    def __getattribute__(self, name):
+        raise RuntimeError("the settings are not configured")
+
+class Helper:
+    settings = Lazy()
+
 @cache
-def rounded(amount):
-    return round(amount, 2)
+def rounded(amount, step=0.5, host=os.environ.get("SHOP_HOST"), settings=Lazy()):
+    return Helper and round(amount, 2)
 
 def unused():
     return 11
@@ -109,6 +121,8 @@ class Shop:
     [
         ('"book": 10', '"book": 20'),
         ('["pen"] = 2', '["pen"] = 3'),
+        ("step=0.5", "step=0.25"),
+        ('"small", 12', '"small", 13'),
         ("ink=6", "ink=7"),
         ("days=30", "days=31"),
         ('"EUR"', '"USD"'),
@@ -162,6 +176,13 @@ def test_a_module_without_usable_source_still_has_an_id(deploy, damage):
     shop = deploy(**SOURCES)
     damage(Path(shop.__file__))
     assert is_same_code(Model(shop.Shop).code.partition(b"~")[0], whole)
+
+
+def test_a_class_whose_dependencies_cannot_be_read_works_with_a_warning(deploy, caplog):
+    chain = "".join(f"def step{number}(): return step{number + 1}()\n" for number in range(sys.getrecursionlimit()))
+    cls = deploy(**edited(SOURCES, "def unused():", chain + "rounded = step0\ndef unused():")).Shop
+    assert Model(cls).code == Model(cls).code
+    assert ["does not cover" in each.getMessage() for each in caplog.records] == [True]
 
 
 @pytest.mark.parametrize("code", [b"", b"3.11:0123456789ab", b"3.11:0123456789ab~01234567"])

@@ -19,6 +19,7 @@ from tests.unit.recipes.replicated_scene import (
     raising,
     seconds_to_fail,
     seconds_until,
+    store_no_checksums,
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, VersionMismatch
@@ -192,9 +193,55 @@ async def test_a_closing_replica_records_its_commands_in_a_busy_log(node):
 
 
 @in_virtual_time
+async def test_closing_beside_other_callers_leaves_no_command_unverified_or_without_a_result(node):
+    async def buy_until_closed():
+        with pytest.raises(zraft.Closed):
+            while True:
+                bought.append(await old.call.buy())
+
+    bought = []
+    async with opened(node, shop()) as old:
+        callers = []
+        for _ in range(4):
+            callers.append(asyncio.Task(buy_until_closed()))
+            await asyncio.sleep(0.0107)
+    await asyncio.gather(*callers)
+    start = node.now
+    assert (await total(node, Refactored), node.now - start < 0.1) == (10 * len(bought), True)
+
+
+@pytest.mark.parametrize("other", ["dies", "records nothing", "is absent during an outage"])
+@in_virtual_time
+async def test_a_caller_records_its_command_if_no_later_one_does(node, other):
+    old, later = await opened(node, shop()).start(), await opened(node, shop()).start()
+    as_0_4_0(later)
+    await old.call.buy()
+    if other == "dies":
+        await later.call.visit()
+        await crash(later)
+    elif other != "records nothing":
+        undo = before_writes_to(node, "live/mark", raising(zraft.Unavailable("down")))
+        await asyncio.sleep(3)
+        undo()
+    async with busy(later.call.visit if other == "records nothing" else later.call.total):
+        await asyncio.sleep(1)
+    await crash(old), await crash(later)
+    assert await seconds_to_fail(node, Diverged, total(node, shop(20))) < 0.1
+
+
+@in_virtual_time
+async def test_a_snapshot_that_only_seems_reordered_is_not_confirmed(node):
+    async with opened(node, shop(0x0102, True)) as old:
+        await old.call.buy()
+        await asyncio.sleep(0.2)
+        await seconds_to_fail(node, Diverged, total(node, shop(0x0201, True)))
+        assert old.error is None
+
+
+@in_virtual_time
 async def test_a_closing_replica_probes_again_if_its_probe_was_replaced(node):
     async with opened(node, shop()) as other:
-        other._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        store_no_checksums(other)
         async with opened(node, shop()) as closing:
             await closing.call.buy()
             steps = [other.call.visit, lambda: node.client.set("j/live/probe", "")]

@@ -231,8 +231,6 @@ async def test_the_same_code_with_a_snapshot_in_varying_order_still_opens(node, 
     async with opened(node, Unsorted) as journal:
         await asyncio.gather(journal.call.add("a"), journal.call.add("b"))
     orders.append(-1)
-    async with opened(node, Unsorted) as journal:
-        assert (journal.stale.read(), len(logged(caplog, logging.WARNING))) == (["a", "b"], 1)
 
     class Changed(Unsorted):
         @command
@@ -241,6 +239,8 @@ async def test_the_same_code_with_a_snapshot_in_varying_order_still_opens(node, 
             return len(self.items)
 
     await seconds_to_fail(node, Diverged, opened(node, Changed).start())
+    async with opened(node, Unsorted) as journal:
+        assert (sorted(journal.stale.read()), len(logged(caplog, logging.WARNING))) == (["a", "b"], 1)
 
 
 @in_virtual_time

@@ -19,6 +19,7 @@ from tests.unit.recipes.replicated_scene import (
     raising,
     seconds_to_fail,
     seconds_until,
+    store_no_checksums,
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
 from tests.wording import facts
@@ -221,7 +222,7 @@ async def test_a_replica_that_succeeded_too_late_follows_the_decision_or_stops_a
         await asyncio.gather(caller.call.drop(0), slow.call.drop(0))
         await asyncio.sleep(1)
         slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
-        slow._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        store_no_checksums(slow)
         calls = [caller.call.add("overflow"), *([slow.call.add("a")] if has_acknowledged else [])]
         results = await asyncio.gather(*map(failure_of, calls))
         await asyncio.sleep(0.5)
@@ -375,7 +376,7 @@ async def test_the_checkpoint_before_a_decision_is_still_verified(node):
     async with opened(node, EVERYWHERE) as caller:
         await caller.call.drop(0)
         undo = before_writes_to(node, "live/manifest", lambda: asyncio.sleep(0.2))
-        caller._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        store_no_checksums(caller)
         assert await failure_of(caller.call.add("overflow")) is OSError
         undo()
         await seconds_to_fail(node, Diverged, opened(node, Edited).start())
@@ -390,7 +391,7 @@ async def test_a_mark_that_includes_a_call_and_the_decision_to_skip_it_exclude_e
 
     async with opened(node, EVERYWHERE) as caller, opened(node, NOWHERE) as slow:
         slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
-        slow._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        store_no_checksums(slow)
         await slow.call.drop(0)
         failing = asyncio.Task(failure_of(caller.call.add("overflow")))
         await asyncio.sleep(0.05)

@@ -30,7 +30,7 @@ from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
-from zraft.recipes.replicated.runtime import follower, lifecycle
+from zraft.recipes.replicated.runtime import engine, follower, lifecycle
 from zraft.recipes.replicated.runtime.appender import GRACE_SECONDS
 from zraft.recipes.replicated.store import loading
 from zraft.sim.programs import TIMEOUT_SECONDS
@@ -243,17 +243,19 @@ async def test_results_that_nobody_awaits_are_not_kept(node):
         assert journal._running().follower.outcomes == {}
 
 
+@pytest.mark.parametrize(("delay", "outcome"), [(1, int), (1.5, ResultLost)])
 @in_virtual_time
-async def test_closing_fails_queued_commands_and_reports_a_committed_one(node):
+async def test_closing_fails_queued_commands_and_reports_a_committed_one(node, monkeypatch, delay, outcome):
+    monkeypatch.setattr(engine, "CHECKSUM_SECONDS", 1)
     journal = await opened(node).start()
     await journal.call.add("a")
-    before_writes_to(node, "live/log", lambda: asyncio.sleep(1))
-    sent = asyncio.Task(seconds_to_fail(node, ResultLost, journal.call.add("sent")))
+    before_writes_to(node, "live/log", lambda: asyncio.sleep(delay))
+    sent, start = asyncio.gather(journal.call.add("sent"), return_exceptions=True), node.now
     await asyncio.sleep(0.1)
     queued = asyncio.Task(seconds_to_fail(node, zraft.Closed, journal.call.add("queued")))
     await asyncio.sleep(0.1)
     await journal.close()
-    assert [await sent, await queued] == [about(1), about(0.1)]
+    assert (type((await sent)[0]), node.now - start, await queued) == (outcome, about(delay), about(0.1))
     assert await loaded(node) == ["a", "sent"]
 
 

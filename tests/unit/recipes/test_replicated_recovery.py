@@ -11,6 +11,7 @@ from tests.unit.recipes.replicated_scene import (
     opened,
     seconds_to_fail,
     seconds_until,
+    store_no_checksums,
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged
@@ -76,7 +77,7 @@ async def test_a_recovery_that_a_replica_has_seen_does_not_count_for_a_later_div
     async with opened(node, shop()) as old:
         await recover(node)
         canary = await opened(node, shop(20)).start()
-        canary._running()._checksums.store_if_quiet = lambda: asyncio.sleep(0)
+        store_no_checksums(canary)
         await old.call.visit(), await canary.call.buy()
         await canary.close()
         await asyncio.sleep(3)

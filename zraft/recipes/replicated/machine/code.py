@@ -20,12 +20,11 @@ from typing import Any
 _PYTHON = b"%d.%d:" % sys.version_info[:2]
 
 
-def code_id(commands: Iterable[str], dependencies: Iterable[str]) -> bytes:
-    """Hash what a `CodeReader` and a `DependencyReader` have read."""
-    return _PYTHON + _hash(commands)[:12] + b"~" + _hash(dependencies)[:8]
+def code_id(cls: type, commands: Iterable[Callable[..., Any]], dependencies: bytes) -> bytes:
+    return _PYTHON + hash_lines(CodeReader(cls).read(commands))[:12] + b"~" + dependencies[:8]
 
 
-def _hash(lines: Iterable[str]) -> bytes:
+def hash_lines(lines: Iterable[str]) -> bytes:
     return hashlib.sha256("\n".join(lines).encode(errors="backslashreplace")).hexdigest().encode()
 
 

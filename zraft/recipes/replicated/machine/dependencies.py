@@ -7,8 +7,8 @@ the same code, as a host name or a cache does.
 from __future__ import annotations
 
 import ast
-import inspect
 import linecache
+import logging
 import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -18,9 +18,11 @@ from functools import cached_property, lru_cache
 from importlib.util import resolve_name
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
+from zraft.recipes.replicated.machine.annotations import annotated_classes
 from zraft.recipes.replicated.machine.classes import HookedClass, StoredClass
-from zraft.recipes.replicated.machine.code import CodeReader, is_generated, package_of
+from zraft.recipes.replicated.machine.code import CodeReader, hash_lines, is_generated, package_of
 
 _STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 _INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
@@ -28,12 +30,28 @@ _MUTATORS = ("add", "append", "extend", "setdefault", "update")
 
 Statements = dict[str, list[ast.stmt]]
 
+log = logging.getLogger(__name__)
+_hashes: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
+
 
 def is_application(package: str, file: str, packages: Collection[str]) -> bool:
     """The user's code is that of `packages`, and everything that is not installed."""
     if package in packages:
         return True
     return not (package == "zraft" or file.startswith(_STANDARD_LIBRARY) or any(map(file.__contains__, _INSTALLED)))
+
+
+def hash_dependencies(cls: type, commands: Iterable[Callable[..., Any]]) -> bytes:
+    """Return the second part of a code id. It is computed once, because an application may open many objects."""
+    if cls not in _hashes:
+        commands = list(commands)
+        reader = _DependencyReader(cls, annotated_classes(cls, commands).values())
+        try:
+            _hashes[cls] = hash_lines(reader.read(commands))
+        except Exception as error:  # an id is only a hint, so a class must work without this part
+            log.warning("the code id of %s does not cover its constants and helpers: %r", cls.__name__, error)
+            _hashes[cls] = hash_lines([])
+    return _hashes[cls]
 
 
 class _Definition(NamedTuple):
@@ -44,7 +62,7 @@ class _Definition(NamedTuple):
     name: str
 
 
-class DependencyReader(CodeReader):
+class _DependencyReader(CodeReader):
     """Describes the commands of a class, and all of the application that they reach by name."""
 
     def __init__(self, cls: type, stored: Iterable[StoredClass]) -> None:
@@ -63,10 +81,16 @@ class DependencyReader(CodeReader):
                 yield from super().read(stored.hook)
 
     def describe(self, value: Any) -> Iterator[str]:
-        if isinstance(value, _Definition):
+        if type(value) is _Definition:
             yield from self._definition(value)
-        else:
+        elif _callables(value):
             yield from super().describe(_unwrapped(value))
+
+    def _function(self, function: FunctionType) -> Iterator[str]:
+        owner, _, name = function.__qualname__.rpartition(".")
+        yield from self.describe(_Definition(function.__globals__, owner.rpartition(".")[2], name))  # its defaults
+        yield from self._code(function.__code__, function.__globals__)
+        yield from self.describe(vars(function).get("__wrapped__"))
 
     def _is_own(self, value: Any) -> bool:
         module = value if isinstance(value, ModuleType) else sys.modules.get(value.__module__)
@@ -81,11 +105,11 @@ class DependencyReader(CodeReader):
     def _members(self, cls: type, is_wanted: Callable[[str], bool]) -> Iterator[str]:
         """Describe the values and defaults in the body of a class, and some of its methods."""
         variables = _variables_of(cls)
-        names = list(_statements(_source(variables), cls.__name__))
+        names = [each for each in _statements(_source(variables), cls.__name__) if not _callables(vars(cls).get(each))]
         for name in names if issubclass(cls, Enum) else sorted(names):  # the order decides the values of `auto()`
             yield from self.describe(_Definition(variables, cls.__name__, name))
         for name, member in sorted(vars(cls).items()):
-            if is_wanted(name) and inspect.isfunction(method := _unwrapped(member)) and not is_generated(method):
+            if is_wanted(name) and type(method := _unwrapped(member)) is FunctionType and not is_generated(method):
                 yield from self.describe(method)
 
     def _named(self, name: str, variables: dict[str, Any], opname: str) -> list[object]:
@@ -101,8 +125,8 @@ class DependencyReader(CodeReader):
         return found
 
     def _global(self, name: str, variables: dict[str, Any]) -> list[object]:
-        value = variables.get(name)
-        if issubclass(type(value), ModuleType):  # `isinstance` would evaluate a lazy proxy
+        value: Any = variables.get(name)
+        if issubclass(type(value), ModuleType):
             self._module = value if self._is_own(value) else None
             return []
         return [*_callables(value), _Definition(variables, "", name)]
@@ -137,6 +161,7 @@ def _unwrapped(value: Any) -> Any:
 
 
 def _callables(value: object) -> list[object]:
+    """Return a function or a class, and nothing else. `isinstance` and `getattr` would evaluate a lazy proxy."""
     return [value] if issubclass(type(_unwrapped(value)), FunctionType | type) else []
 
 
@@ -182,7 +207,14 @@ def _assignments(body: Iterable[ast.AST]) -> Iterator[tuple[str, ast.stmt]]:
                 targets = [node.target]
             case ast.Expr(value=ast.Call(func=ast.Attribute(value=target, attr=method))) if method in _MUTATORS:
                 targets = [target]
-            case ast.If() | ast.For() | ast.With() | ast.Try() | ast.ExceptHandler():
+            case ast.FunctionDef(args=arguments) if defaults := [
+                *arguments.defaults,
+                *filter(None, arguments.kw_defaults),
+            ]:
+                yield node.name, ast.fix_missing_locations(ast.Expr(ast.Tuple(defaults, ast.Load())))
+            case ast.For():
+                yield from ((name, node) for name in dict(_assignments(node.body)))
+            case ast.If() | ast.With() | ast.Try() | ast.ExceptHandler():
                 yield from _assignments(ast.iter_child_nodes(node))
         if isinstance(node, ast.stmt):
             yield from (

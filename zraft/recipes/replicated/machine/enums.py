@@ -30,16 +30,16 @@ def _without_hidden_bits(flag: Any) -> Any:
 
 
 class _Hiding(EnumMeta):
-    def __call__(cls: Any, *args: Any, **kwargs: Any) -> Any:
-        member, hidden = super().__call__(*args, **kwargs), _hidden_names(cls)
+    def __call__(cls: Any, value: Any, *args: Any, **kwargs: Any) -> Any:
+        member, hidden = super().__call__(value, *args, **kwargs), _hidden_names(cls)
         if not hidden:
             return member
         if issubclass(cls, Flag):
             member = _without_hidden_bits(member)
         elif member.name in hidden:
-            member = cls._missing_(member.value)
+            member = cls._missing_(value)
         if member is None:
-            raise ValueError(f"{cls.__name__} has no such member before the upgrade")
+            raise ValueError(f"{value!r} is not a valid {cls.__qualname__}")  # commands may return the usual text
         return member
 
     @property

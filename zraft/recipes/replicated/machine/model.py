@@ -20,8 +20,8 @@ from zraft.recipes.replicated.machine.annotations import (
     unstored_attributes,
 )
 from zraft.recipes.replicated.machine.classes import EnumClass, RecordClass, cached_names, field_names
-from zraft.recipes.replicated.machine.code import CodeReader, code_id
-from zraft.recipes.replicated.machine.dependencies import DependencyReader
+from zraft.recipes.replicated.machine.code import code_id
+from zraft.recipes.replicated.machine.dependencies import hash_dependencies
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Schema
 from zraft.recipes.replicated.machine.state import FieldState, SnapshotState
@@ -100,8 +100,7 @@ class Model:
         self.has_snapshot = all(hasattr(cls, name) and name not in self._signatures for name in ("snapshot", "restore"))
         if not self.has_snapshot and not dataclasses.is_dataclass(cls):
             raise TypeError(f"{self.name} must be a dataclass, or define snapshot() and the classmethod restore(data)")
-        reader = DependencyReader(cls, annotated_classes(cls, self.commands.values()).values())
-        self.code = code_id(CodeReader(cls).read(self.commands.values()), reader.read(self.commands.values()))
+        self.code = code_id(cls, self.commands.values(), hash_dependencies(cls, self.commands.values()))
         self._context = Context()
         self._decimal: decimal.Context | None = None
         self._query_codec = Codec(annotated_classes(cls, (self.commands | self.queries).values()))

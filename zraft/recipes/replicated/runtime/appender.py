@@ -10,13 +10,13 @@ from copy import copy
 from dataclasses import dataclass, field
 
 from zraft.client.txn import key, put
-from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
+from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import ResultLost
 from zraft.recipes.replicated.machine.outcome import Outcome
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.machine.values import is_extended
-from zraft.recipes.replicated.runtime.checksums import Checksums
+from zraft.recipes.replicated.runtime.checksums import Checksums, probe_interval
 from zraft.recipes.replicated.runtime.follower import Follower
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import placeholder
@@ -50,6 +50,10 @@ class CallBatch:
     error: ZraftError | None = None
     outcomes: list[Outcome] = field(default_factory=list)
 
+    @property
+    def is_finished(self) -> bool:
+        return bool(self.outcomes or self.error or not self.calls)
+
 
 class Appender:
     def __init__(
@@ -65,13 +69,16 @@ class Appender:
         self._writer = 0
         self._sequence = 0
         self._sent: deque[CallBatch] = deque()
-        self._unchecked: CallBatch | None = None  # the last batch, until the log has become quiet after it
+        self._unchecked: CallBatch | None = None  # the last batch, until its effect is recorded
+        self._is_closing = False
 
     async def call(self, version: int, call: bytes, deadline: float) -> Outcome:
         """Append a call for this class version, and wait until the replica has applied it in log order."""
         if len(call) > MAX_CALL_BYTES:
             raise InvalidRequest(f"a command is limited to {MAX_CALL_BYTES} bytes, not {len(call)}: split it")
         with self.lock:
+            if self._is_closing:
+                raise self._closed()
             batch = self._queue[-1] if self._queue else None
             if batch is None or not self._fits(batch, version, call, deadline):
                 self._queue.append(batch := CallBatch(version, deadline))
@@ -122,6 +129,20 @@ class Appender:
                 follower.check()
         raise copy(batch.error) or OutcomeUnknown(f"{self._keys.title}: timed out; the command may be applied")
 
+    async def drain(self, deadline: float) -> None:
+        """Reject unsent commands, and wait for the outcomes of the others, so that a last checksum covers them all."""
+        follower = self._follower
+        with self.lock:
+            self._is_closing, last = True, self._unchecked
+            for batch in self._queue:
+                batch.error = batch.error or self._closed()
+        follower.changed.notify()
+        if last is not None:
+            await follower.changed.wait(lambda: last.is_finished or follower.failure or follower.outage, deadline)
+
+    def _closed(self) -> Closed:
+        return Closed(f"{self._keys.title}: it is closed")
+
     def has_work(self) -> bool:
         return bool(self._queue or self._unchecked)
 
@@ -151,11 +172,15 @@ class Appender:
         quiet = follower.waiting.now() + self._checksums.quiet_seconds()
         if await follower.wait(lambda: self._queue, quiet) or batch is None:
             return
-        await follower.wait(lambda: self._queue or batch.outcomes or batch.error or not batch.calls, batch.deadline)
-        self._unchecked = None
-        # A later caller does it instead. A request has no caller, and its checkpoint may fail.
+        await follower.wait(lambda: self._queue or batch.is_finished, batch.deadline)
+        # A later caller goes first. A request has no caller, and its checkpoint may fail.
         if follower.evidence.acknowledged == follower.replica.position or follower.last_key == self._keys.request:
             await self._checksums.store_if_quiet()
+        overdue = follower.waiting.now() + 2 * probe_interval(follower)
+        if not await follower.wait(lambda: self._queue or follower.evidence.is_recorded, overdue):
+            await self._checksums.store_overdue()  # that caller may have died, or record nothing while it is busy
+        elif not self._queue:
+            self._unchecked = None
 
     async def _send(self, batch: CallBatch) -> None:
         follower, keys = self._follower, self._keys

@@ -13,6 +13,7 @@ from zraft.client.txn import Operation, key, put, txn
 from zraft.errors import ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.store.layout import Layout
 
 QUIET_SECONDS = 0.1
@@ -54,6 +55,10 @@ class Checksums:
     async def store_if_quiet(self) -> None:
         with suppress(ZraftError):  # a starting replica can ask for a checkpoint instead
             await self._store(self._client.timeout)
+
+    async def store_overdue(self) -> None:
+        if self._follower.phase is Phase.FOLLOWING:
+            await self.store_last(self._client.timeout)
 
     async def store_last(self, timeout: float) -> None:
         """Record the effect of all commands that were acknowledged here, even if other callers keep the log busy."""

@@ -27,7 +27,7 @@ from zraft.recipes.replicated.store.loading import request_checkpoint
 log = logging.getLogger(__name__)
 
 CHECKSUM_SECONDS = 2.0
-"""How long closing waits for the cluster to take a checksum."""
+"""How long closing waits for the commands in flight, and then for the cluster to take a checksum."""
 
 
 class Progress(NamedTuple):
@@ -99,6 +99,7 @@ class Engine:
 
         try:
             if not self.is_interrupted():
+                await self._appender.drain(follower.waiting.now() + CHECKSUM_SECONDS)
                 await self.store_checksum()
                 # Otherwise an object that only short-lived processes use would never be trimmed.
                 await follower.changed.wait(is_finished, self._checkpoint_deadline())

@@ -300,12 +300,14 @@ class Follower:
         own = self.checksum() if theirs.position == self.replica.position else self.probe.checksum
         if own is None or own.position != theirs.position:
             return  # the probe came before this replica was loaded
-        if own.value != theirs.value:
-            # 0.3.0 allowed a lone replica a snapshot whose order varies, such as a list made from a set.
-            if not self.replica.model.has_snapshot or self.evidence.other_code or not theirs.may_be_reordered(own):
-                raise Diverged(f"replicas disagree on the state at position {theirs.position}")
-            log.warning("%s: `snapshot` differs between processes: sort what comes from sets", self._keys.title)
-        self.evidence.verify(theirs.position)
+        if own.value == theirs.value:
+            self.evidence.verify(theirs.position)
+        elif self.replica.model.has_snapshot and not self.evidence.other_code and theirs.may_be_reordered(own):
+            # 0.3.0 allowed a lone replica a snapshot whose order varies. This proves nothing, so a checkpoint must.
+            advice = "check that the code is the same, and sort what comes from sets"
+            log.warning("%s: `snapshot` differs between processes: %s", self._keys.title, advice)
+        else:
+            raise Diverged(f"replicas disagree on the state at position {theirs.position}")
 
     def _published(self, manifest: Manifest) -> None:
         self.replica.verify(manifest.position, manifest.running_hash)
