@@ -20,7 +20,7 @@ QUIET_SECONDS = 0.1
 QUIET_PER_CHECKSUM_SECONDS = 20
 """A large state waits longer, so that checksums take at most a twentieth of the time."""
 PROBE_SECONDS = 0.25
-BUSY_PER_CHECKSUM_SECONDS = 50
+BUSY_PER_CHECKSUM_SECONDS = 100
 
 
 def probe_interval(follower: Follower) -> float:
