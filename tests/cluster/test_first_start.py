@@ -40,6 +40,7 @@ def test_a_node_without_a_leader_says_why(tmp_path):
 
         n1.start()
         n2.start()
+        cluster.leader()
         cluster.wait_converged()  # a leader alone does not mean that it has heard from both remaining voters
         cluster.run("zraft-cli", "members", "remove", "n3")
         eventually("n3 knows of its removal", lambda: n3.status()["role"] == "removed")
