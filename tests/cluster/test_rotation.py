@@ -68,7 +68,7 @@ def running(tmp_path_factory):
 @pytest.fixture
 def site(running, monkeypatch):
     monkeypatch.setenv("ZRAFT_CREDENTIALS", str(running.credentials))
-    monkeypatch.setattr("zraft.client.rotation.RELOAD_SECONDS", 0.3)
+    monkeypatch.setattr("zraft.client.io.rotation.RELOAD_SECONDS", 0.3)
     return running
 
 
@@ -171,7 +171,7 @@ def test_pending_calls_outlast_remove_and_add_while_the_file_is_half_written(sit
 def test_a_forwarded_call_waits_for_the_leader_to_get_the_key_that_its_follower_accepts(site):
     path, follower = site.add("behind"), site.followers()[0]
     with Client([follower.endpoint], 20, credentials=path) as client, ThreadPoolExecutor(1) as pool:
-        client._thread.act(lambda core: core.confine())
+        client._thread.act(lambda core: core.disable_discovery())
         client.set("behind/key", "before")
         directory.rotate(site.auth, "behind")
         directory.retire(site.auth, "behind")

@@ -12,7 +12,7 @@ def test_a_client_that_reaches_only_an_old_follower_is_told_why(releases, versio
         cluster.start()
         (follower,) = cluster.followers()
         with zraft.Client(follower.endpoint, timeout=1) as client:
-            client._thread._core.confine()
+            client._thread._core.disable_discovery()
             with pytest.raises(zraft.Unavailable, match="older version that cannot forward"):
                 client.set("k", "v")
 
@@ -26,7 +26,7 @@ def test_a_follower_of_either_version_forwards_to_a_leader_of_the_other(releases
         for leader, follower in (("n1", "n2"), ("n2", "n1")):
             cluster.lead(leader)
             with zraft.Client(cluster.nodes[follower].endpoint, timeout=15) as client:
-                client._thread._core.confine()
+                client._thread._core.disable_discovery()
                 client.set(leader, value)
                 assert client.get(leader) == value
         assert cluster.complaints() == []

@@ -44,7 +44,7 @@ SCOPE = {
     "cli/client_commands/backup_directory.py cli/client_commands/backup_download.py": """
         cli/client_commands/test_backup.py""",
     # the client
-    "client/rotation.py": "client/test_rotation.py",
+    "client/io/rotation.py": "client/test_rotation.py",
     "client/core/denials.py": "client/test_core_denials.py client/test_credentials.py",
     "client/core/streams.py": "client/test_core_streams.py client/test_core_watches.py client/test_client_watches.py",
     "client/namespace.py": "client/test_namespaces.py client/test_client_txn.py client/test_client_watches.py",

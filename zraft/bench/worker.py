@@ -18,7 +18,7 @@ from typing import Any
 from zraft.bench.load import FILL_IN_FLIGHT, TIMEOUT_SECONDS, Load, Outcome, Plan
 from zraft.client.core.core import ClientCore
 from zraft.client.credentials import find_credentials
-from zraft.client.polling import ExactPolling
+from zraft.client.io.polling import ExactPolling
 from zraft.errors import ZraftError
 
 

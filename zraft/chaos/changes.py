@@ -31,7 +31,7 @@ class ChangeWatch:
         """Collect the changes after revision `since` until canceled."""
         async with AsyncClient(self._endpoints) as client:
             if self._is_confined:
-                AsyncAdapter(client).confine()
+                AsyncAdapter(client).disable_discovery()
             try:
                 async for change in await client.watch(self._prefix, prefix=True, since=since):
                     self.changes.append(change)

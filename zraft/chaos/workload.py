@@ -132,7 +132,7 @@ class ChaosWorker:
             endpoints = self._endpoints[:1] if self.is_confined else self._endpoints
             async with AsyncClient(endpoints, TIMEOUT_SECONDS) as client:
                 if self.is_confined:
-                    AsyncAdapter(client).confine()
+                    AsyncAdapter(client).disable_discovery()
                 for _ in range(self._rng.randint(*CALLS_PER_CLIENT)):
                     if self._stopping or not await self._run_operation(client):
                         break

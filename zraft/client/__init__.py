@@ -11,8 +11,6 @@ through these layers:
   implements `ttl=` and `fence=`, `durations` validates times, `usage` reports what applications store, and
   `quota_changes` limits it. `processes` identifies the program in its leases. `namespace` adds a prefix to finished
   requests.
-- Runners: `thread` (with `polling`) and `event_loop` pass requests to the core and frames to `sockets`. `survey`
-  collects the status of all nodes, and `connection_log` logs lost and regained connections. `rotation` moves the
-  connections to new credentials.
-- The core: `core` handles routing, batching, retries and sessions.
+- I/O: `io` runs the core in a thread or an event loop. `survey` collects the status of all nodes.
+- The core: `core` handles routing, batching, retries and sessions. It imports nothing from the layers above.
 """

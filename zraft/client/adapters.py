@@ -13,8 +13,8 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
 from zraft.client.contention import Turns
+from zraft.client.core.leases import GuardedKey
 from zraft.client.core.position import Selection
-from zraft.client.leases import GuardedKey
 from zraft.client.namespace import full_request
 from zraft.client.operations import Step, Steps
 from zraft.client.requests import Data, Request
@@ -92,9 +92,9 @@ class AsyncAdapter(_Adapter[AsyncClient]):
         runner = self._client._runner
         return 0 if runner is None else runner._core.cluster_id
 
-    def confine(self) -> None:
+    def disable_discovery(self) -> None:
         """Use only the configured endpoints, so that a follower among them has to forward the requests."""
-        self._client._running(asyncio.get_running_loop())._core.confine()
+        self._client._running(asyncio.get_running_loop())._core.disable_discovery()
 
     async def run(self, steps: Steps[T], timeout: float | None = None) -> T:
         """Execute an operation. `timeout` covers all its steps, and defaults to the client's."""

@@ -17,24 +17,25 @@ from zraft.client.administration import ALL_OPERATIONS, AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.contention import Turns
 from zraft.client.core.core import ClientCore
+from zraft.client.core.leases import KeptLease
 from zraft.client.core.position import Selection
 from zraft.client.core.streams import Subscription
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.event_loop import EventLoopRunner, Waiters
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease, LeaseId, lease_id
+from zraft.client.io.event_loop import EventLoopRunner, Waiters
+from zraft.client.io.sockets import Sockets
+from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, lease_id
 from zraft.client.methods import describe, rename_methods, renamed
-from zraft.client.namespace import confined, nested_prefix, revoke_within
+from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
 from zraft.client.pages import Scan
 from zraft.client.processes import ProcessGrants
 from zraft.client.requests import Data, Request, checked_key
-from zraft.client.sockets import Sockets
 from zraft.client.survey import STATUS_SECONDS
 from zraft.client.txn import Keys, read
 from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
-from zraft.client.waiting import TASKS, slept
+from zraft.client.waiting import TASKS, suspended_seconds
 from zraft.client.watch import WatchReader, select
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest, ZraftError
@@ -286,10 +287,10 @@ class AsyncClient:
             The lease, which is also an async context manager.
         """
         loop = asyncio.get_running_loop()
-        sent_at = loop.time() + slept()
+        sent_at = loop.time() + suspended_seconds()
         granted = await self._run(self._grants.grant(ttl, sent_at), timeout)
         lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
-        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - slept(), lost, slept)
+        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
         self._running(loop).keep(kept)
         return AsyncLease(kept, self)
 
@@ -403,7 +404,7 @@ class _Namespace(AsyncClient):
         return await self._root_client._run(revoke_within(self._namespace_prefix, lease_id(lease)), timeout)
 
     async def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
-        return await self._root_client._run(confined(self._namespace_prefix, steps), timeout)
+        return await self._root_client._run(in_namespace(self._namespace_prefix, steps), timeout)
 
     def _running(self, loop: asyncio.AbstractEventLoop) -> EventLoopRunner:
         return self._root_client._running(loop)

@@ -1,6 +1,6 @@
 """Namespaces: adds a prefix to the keys of requests, and removes it from those of responses.
 
-Operations and recipes know nothing of this. They build their requests with relative keys, and `confined` translates
+Operations and recipes know nothing of this. They build their requests with relative keys, and `in_namespace` translates
 each on its way to the core, which sees only full keys. A request that has no rule here is rejected, so a new kind of
 request cannot escape a namespace by oversight.
 """
@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zraft.client import leases, requests
+from zraft.client.core.requests import key_not_found
 from zraft.client.operations import At, Step, Steps
 from zraft.client.requests import Data, Request, checked_key
 from zraft.client.txn import FullComparison
@@ -26,7 +27,7 @@ from zraft.protocol.txn_schema import Operation
 T = TypeVar("T")
 
 
-def confined(prefix: bytes, steps: Steps[T]) -> Steps[T]:
+def in_namespace(prefix: bytes, steps: Steps[T]) -> Steps[T]:
     """Run an operation in the namespace `prefix`."""
     try:
         step = next(steps)
@@ -42,7 +43,7 @@ def confined(prefix: bytes, steps: Steps[T]) -> Steps[T]:
         return result
     except KeyNotFound as error:
         name, key = vars(error)["_missing"]
-        raise requests.key_not_found(name, key.removeprefix(prefix)) from None
+        raise key_not_found(name, key.removeprefix(prefix)) from None
 
 
 def revoke_within(prefix: bytes, lease: int) -> Steps[int]:

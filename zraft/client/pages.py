@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterator
 from time import monotonic
 from typing import Any
 
-from zraft.client.requests import Request, query
+from zraft.client.core.requests import Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
 from zraft.protocol.codec import Query

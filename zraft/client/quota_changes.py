@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from zraft.client import requests
+from zraft.client.core.requests import invalid
 from zraft.client.requests import Data, Request, checked_key
 from zraft.client.usage import PrefixQuota, Steps
 from zraft.errors import OutcomeUnknown, Unavailable, Unsupported
@@ -38,7 +38,7 @@ def _change(name: str, prefix: Data, size_bytes: int | None) -> Request:
     try:
         check_quota(checked, size_bytes)
     except CodecError as error:
-        raise requests.invalid(name, str(error)) from None
+        raise invalid(name, str(error)) from None
     body = json.dumps({"prefix": prefix_text(checked), "bytes": size_bytes}).encode()
     # Not retried while an attempt may still take effect: a retry could undo changes that were made since.
     return Request(name, RequestKind.QUOTA, lambda response: decode_result(response[1]), body, repeatable=False)
@@ -50,4 +50,4 @@ def _send_change(request: Request) -> Steps[Any]:
         return value
     if classify(value) is Reason.NO_PREFIX_QUOTAS:
         raise Unsupported(f"{request.name}: {value}")
-    raise requests.invalid(request.name, value)
+    raise invalid(request.name, value)

@@ -7,130 +7,30 @@ anything is sent.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from zraft.client.core.requests import OPEN_SESSION as OPEN_SESSION
+from zraft.client.core.requests import Origin as Origin
+from zraft.client.core.requests import Request as Request
+from zraft.client.core.requests import command as command
+from zraft.client.core.requests import query as query
+from zraft.client.core.requests import watch as watch
 from zraft.client.endpoints import is_endpoint
-from zraft.client.values import Change, ChangeBatch, key_value
 from zraft.errors import (
-    Closed,
-    Compacted,
-    FutureRevision,
     InvalidRequest,
-    KeyNotFound,
-    LeaseExists,
-    LeaseNotFound,
-    OutcomeUnknown,
-    RevisionCompacted,
-    Unavailable,
-    ZraftError,
 )
 from zraft.net.addresses import WILDCARD_HOSTS, split_endpoint
-from zraft.protocol.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
-from zraft.protocol.command_schema import check_arguments
+from zraft.protocol.codec import Op, Query, encode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
-from zraft.protocol.query_schema import WatchDetails
-from zraft.protocol.rejections import Reason, classify, with_reason
+from zraft.protocol.rejections import Reason, with_reason
 from zraft.protocol.wire.clients import unpack_chunk
 
 Data = bytes | str
 """A key or a value. A str is encoded as UTF-8."""
-
-
-class Origin:
-    """The cluster to which the revisions of a watch refer.
-
-    A `cluster_id` of 0 binds the watch to the cluster that receives its first request. None binds it to the cluster
-    that last returned a revision to the caller.
-    """
-
-    def __init__(self, cluster_id: int | None = 0) -> None:
-        self.cluster_id = cluster_id
-
-    @classmethod
-    def of(cls, since: int) -> Origin:
-        """Return the origin of a revision that a caller has passed. Revision 0 is the same in every cluster."""
-        return cls(None if since else 0)
-
-
-class FenceCheck(NamedTuple):
-    """The position of a transaction's comparison that checks a fence, and whether its holder has lost that."""
-
-    position: int
-    is_lost: Callable[[], bool]
-
-
-class Request(NamedTuple):
-    """A request, and how to convert its response.
-
-    Attributes:
-        name: The label of the request in error messages.
-        convert: Builds the caller's result from the decoded result of a command or query. For other kinds of request it
-            receives `(0, body)`.
-        body: The encoded request. A write in a session is instead encoded from `op` and `arguments` when it is sent.
-        repeatable: Whether the request may be retried while an earlier attempt can still take effect.
-        returns_revision: Whether the response contains a revision from which the caller may start a watch.
-        origin: For a watch, the cluster to which its revisions refer.
-        fences: A transaction's comparisons that must fail if another cluster replaces this one.
-        accepted_code: A result code besides OK that is passed to `convert` instead of being raised.
-        cleans_up: Whether it is part of a write that must revoke its unused leases. Its error is then returned instead
-            of being raised, and a grant or revocation outlives its caller: see `core.cleanup`.
-    """
-
-    name: str
-    kind: RequestKind
-    convert: Callable[[tuple[Any, ...]], Any]
-    body: bytes = b""
-    op: int = 0
-    arguments: tuple[Any, ...] = ()
-    repeatable: bool = True
-    returns_revision: bool = False
-    origin: Origin | None = None
-    fences: tuple[FenceCheck, ...] = ()
-    accepted_code: int = 0
-    cleans_up: bool = False
-
-
-def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = False) -> ZraftError:
-    """Return the error for an abandoned request. `closed` means that the caller closed the client."""
-    has_effect = request.kind.has_effect
-    if has_effect and may_be_applied:
-        return OutcomeUnknown(f"{request.name}: {reason}; it may have been applied, or may still be")
-    text = f"{request.name}: {reason}" + "; it was not applied" * has_effect
-    return Closed(text) if closed else Unavailable(text)
-
-
-def invalid(name: str, text: str) -> InvalidRequest:
-    """Return the error for a rejection by the schemas, whose texts are the same in a node and in the client."""
-    return with_reason(InvalidRequest(f"{name}: {text}"), classify(text))
-
-
-def rejection(request: Request, code: int, value: Any) -> ZraftError | None:
-    """Return the error for a result code that rejects the request, or None for any other code."""
-    if code == ResultCode.BAD_COMMAND:
-        return invalid(request.name, value)
-    if code == ResultCode.FORGOTTEN:
-        return Compacted(value) if request.kind.is_watch else RevisionCompacted(value)
-    if code == ResultCode.FUTURE:
-        return FutureRevision(value)
-    if code == ResultCode.KEY_UNKNOWN:
-        return key_not_found(request.name, value)
-    if code == ResultCode.LEASE_UNKNOWN:
-        error = LeaseNotFound(f"{request.name}: lease {value} has expired, was revoked or never existed")
-        error.lease = value
-        return error
-    if code == ResultCode.LEASE_EXISTS:
-        return LeaseExists(f"{request.name}: lease {value} already exists: choose another id, or omit it")
-    return None
-
-
-def key_not_found(name: str, key: bytes) -> KeyNotFound:
-    error = KeyNotFound(f"{name}: key {key!r} does not exist, so its value or lease cannot be kept")
-    vars(error)["_missing"] = name, key  # a namespace raises it again, without its prefix
-    return error
 
 
 _first = itemgetter(1)
@@ -175,27 +75,7 @@ def _checked(what: str, data: Data, limit_bytes: int) -> bytes:
     return data
 
 
-def command(name: str, op: Op, arguments: tuple[Any, ...], convert: Callable[[tuple[Any, ...]], Any]) -> Request:
-    """Build a command that needs feature level 2. Raises `InvalidRequest` if the arguments are invalid."""
-    try:
-        check_arguments(op, arguments)
-    except CodecError as error:
-        raise invalid(name, str(error)) from None
-    return Request(name, RequestKind.COMMAND, convert, op=op, arguments=arguments)
-
-
-def query(name: str, convert: Callable[[tuple[Any, ...]], Any], kind: Query, *arguments: Any) -> Request:
-    """Build a linearizable query. Raises `InvalidRequest` if the arguments are invalid."""
-    try:
-        return Request(name, RequestKind.READ, convert, encode_query(kind, *arguments))
-    except CodecError as error:
-        raise invalid(name, str(error)) from None
-
-
 # ---- writes ------------------------------------------------------------------------------------------------------
-
-OPEN_SESSION = Request("open session", RequestKind.WRITE, _first, encode_command(0, 0, 0, Op.OPEN_SESSION))
-CLOSE_SESSION = Request("close session", RequestKind.WRITE, _nothing, op=Op.CLOSE_SESSION)
 
 # These lack only their `arguments`. Looking up the enum members for each request would take a third longer.
 _set = partial(Request, "set", RequestKind.WRITE, _first, b"", Op.SET)
@@ -243,45 +123,6 @@ def _to_value(result: tuple[Any, ...]) -> bytes | None:
 
 GET_REVISION = get_at_revision(b"")
 PING = get_value(b"")._replace(name="ping")
-
-
-def watch(
-    since: int, start: bytes, end: bytes | None, origin: Origin | None = None, details: WatchDetails | None = None
-) -> Request:
-    """Long-poll for changes after revision `since` to the keys from `start` up to, but excluding, `end`.
-
-    The response is a `ChangeBatch`, which is empty if nothing changes for a few seconds. All requests of one watch
-    share an `origin`. Without `details`, the request uses the basic query that every version supports. Raises
-    `InvalidRequest` if `since` is not a valid revision.
-    """
-    kind, more = (Query.WATCH, ()) if details is None else (Query.CHANGES, tuple(details))
-    if details is not None and not details.established:
-        more = more[: 4 if details.offset is None else 5]  # 0.2.0 nodes reject the later fields
-    request = query("watch", _to_batch, kind, since, start, end, *more)
-    return request._replace(kind=RequestKind.WATCH, returns_revision=True, origin=origin or Origin())
-
-
-class WatchFragment(NamedTuple):
-    """Some changes of the revision after `revision`. A watch request with this `offset` returns the next ones."""
-
-    changes: list[Change]
-    revision: int
-    offset: int
-
-
-def _to_batch(result: tuple[Any, ...]) -> ChangeBatch | WatchFragment:
-    _, rows, revision, *offset = result
-    changes = list(map(_to_change, rows))
-    return WatchFragment(changes, int(revision), int(offset[0])) if offset else ChangeBatch(changes, int(revision))
-
-
-def _to_change(fields: tuple[Any, ...]) -> Change:
-    padded: tuple[Any, ...] = (*fields, 0, None)  # 0.1.0 nodes omit the lease and the previous entry
-    key, value, revision, create_revision, version, lease, previous, *_ = padded
-    if value is None and version:
-        value = b""  # a `keys_only` put, not a deletion
-    before = None if previous is None else key_value(previous)
-    return Change(key, value, revision, create_revision, version, lease, before)
 
 
 # ---- about the cluster -------------------------------------------------------------------------------------------

@@ -16,23 +16,24 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.administration import ALL_OPERATIONS, AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.contention import Turns
+from zraft.client.core.leases import KeptLease
 from zraft.client.core.position import Selection
 from zraft.client.core.streams import Subscription
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease, LeaseId, lease_id
+from zraft.client.io.thread import FOREVER_SECONDS, ChangeSignal, ClientThread, run_in_thread
+from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, lease_id
 from zraft.client.methods import describe, rename_methods, renamed
-from zraft.client.namespace import confined, nested_prefix, revoke_within
+from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
 from zraft.client.pages import Scan
 from zraft.client.processes import ProcessGrants
 from zraft.client.requests import Data, Request, checked_key
 from zraft.client.survey import STATUS_SECONDS
-from zraft.client.thread import FOREVER_SECONDS, ClientThread, News, run_in_thread
 from zraft.client.txn import Keys, read
 from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
-from zraft.client.waiting import THREADS, finish, slept
+from zraft.client.waiting import THREADS, finish, suspended_seconds
 from zraft.client.watch import WatchReader, select
 from zraft.client.writes import Fence
 from zraft.errors import Closed, Unavailable, ZraftError
@@ -284,10 +285,10 @@ class Client:
         Returns:
             The lease, which is also a context manager.
         """
-        sent_at = time.monotonic() + slept()
+        sent_at = time.monotonic() + suspended_seconds()
         granted = self._run(self._grants.grant(ttl, sent_at), timeout)
         lost = (lambda: None) if on_lost is None else partial(run_in_thread, on_lost)
-        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - slept(), lost, slept)
+        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
         self._serving().act(lambda core: core.leases.add(kept))
         return Lease(kept, self)
 
@@ -395,7 +396,7 @@ class _Namespace(Client):
         return self._root_client._run(revoke_within(self._namespace_prefix, lease_id(lease)), timeout)
 
     def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
-        return self._root_client._run(confined(self._namespace_prefix, steps), timeout)
+        return self._root_client._run(in_namespace(self._namespace_prefix, steps), timeout)
 
     def _serving(self) -> ClientThread:
         return self._root_client._serving()
@@ -507,7 +508,7 @@ class Watch:
     """
 
     def __init__(self, selection: Selection, since: int, serving: Callable[[], ClientThread], prefix: bytes) -> None:
-        self._news = News()
+        self._news = ChangeSignal()
         self._reader = WatchReader(selection, since, self._news.announce, prefix)
         self._serving = serving
         self._closed = False

@@ -8,9 +8,10 @@ from math import inf
 from operator import index
 from typing import Any, Generic, NamedTuple, SupportsIndex, TypeVar
 
+from zraft.client.core.requests import FenceCheck, Request, command
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, checked_ttl, lease_id
-from zraft.client.requests import Data, FenceCheck, Request, checked_bound, checked_key, checked_value, command
+from zraft.client.requests import Data, checked_bound, checked_key, checked_value
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest
 from zraft.protocol import txn_schema

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
 
-from zraft.client.thread import PendingResponse
+from zraft.client.io.thread import PendingResponse
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Future
@@ -18,7 +18,7 @@ T = TypeVar("T")
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
 
-def slept() -> float:
+def suspended_seconds() -> float:
     """Return the seconds spent in system suspend, plus an arbitrary constant. Leases expire during that time."""
     return 0.0 if _CLOCK is None else time.clock_gettime(_CLOCK) - time.monotonic()
 

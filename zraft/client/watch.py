@@ -12,9 +12,10 @@ from functools import partial
 
 from zraft.client import txn
 from zraft.client.core.position import Selection
+from zraft.client.core.requests import Origin, watch
 from zraft.client.core.streams import Subscription
 from zraft.client.namespace import full_range, relative_changes
-from zraft.client.requests import Data, Origin, watch
+from zraft.client.requests import Data
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.protocol.query_schema import WatchDetails

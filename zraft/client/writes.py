@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from zraft.client import leases, txn
-from zraft.client.requests import Request, command, query, rejection
+from zraft.client.core.requests import Request, command, query, rejection
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, OutcomeUnknown, Unsupported, ZraftError
 from zraft.protocol.codec import Op, Query, ResultCode

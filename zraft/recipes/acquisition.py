@@ -196,7 +196,7 @@ class Acquisition:
         """Stop renewing, so that the key expires even if a signal handler interrupts the rest of the release."""
         self._is_released = True
         if (place := self._place) is not None:
-            place.lease.kept.unwanted = True
+            place.lease.kept.is_abandoned = True
 
     async def _release(self, timeout: float | None = None) -> None:
         self._abandon()

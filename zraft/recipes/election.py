@@ -10,8 +10,8 @@ from typing import TypeVar
 from zraft.client import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
+from zraft.client.io.thread import FOREVER_SECONDS
 from zraft.client.requests import Data
-from zraft.client.thread import FOREVER_SECONDS
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, InvalidRequest
 from zraft.protocol.key_layout import name_of

@@ -13,9 +13,9 @@ from typing import Any
 
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
+from zraft.client.io.thread import run_in_thread
 from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.requests import Data, checked_value
-from zraft.client.thread import run_in_thread
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError

@@ -138,7 +138,7 @@ class _Item:
             self._lease = None
             self._queue._idle_leases.append(lease)
         elif self._lease is not None:
-            lease.kept.unwanted = True
+            lease.kept.is_abandoned = True
         return result.succeeded
 
     async def _exit(self, error_type: type[BaseException] | None) -> None:
@@ -333,7 +333,7 @@ class _Queue(Generic[ClientT, ItemT]):
         except QuotaExceeded:  # the places of idle workers may hold the last leases, and then nobody could claim
             await self._search.line.leave()
             lease = await self._client.lease(self._ttl)
-        finalize(lease, setattr, lease.kept, "unwanted", True)  # a garbage-collected item returns to the queue
+        finalize(lease, setattr, lease.kept, "is_abandoned", True)  # a garbage-collected item returns to the queue
         self._leases.add(lease)
         return lease
 

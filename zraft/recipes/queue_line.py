@@ -120,7 +120,7 @@ class Line:
     def _abandon(self) -> None:
         """Leave in the background, which delays neither a cancellation nor the error of an outage."""
         if (lease := self._forget()) is not None:
-            lease.kept.unwanted = True
+            lease.kept.is_abandoned = True
             clean_up(lease, delete_key(self._last_key))
 
     def _forget(self) -> AnyLease | None:
@@ -157,7 +157,7 @@ class Line:
         lease, self._place = self._lease, None
         if lease is None or lease.lost:
             lease = await self._client.lease(PLACE_TTL)
-            finalize(lease, setattr, lease.kept, "unwanted", True)
+            finalize(lease, setattr, lease.kept, "is_abandoned", True)
         key = b"%s%016x-%x" % (self._prefix, revision, lease.id)
         self._last_key, self._lease, self._stuck_checks = key, lease, 0
         return await self._read(key, txn.put(key, b"", lease=lease))

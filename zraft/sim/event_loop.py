@@ -114,6 +114,7 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     )
     return replaced(
         (queue, "time", clock), (queue, "secrets", drawn), (queue_search, "random", chosen),
-        (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic), (aio, "slept", lambda: 0.0),
+        (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic),
+        (aio, "suspended_seconds", lambda: 0.0),
         (queue_line, "PLACE_TTL", 2.0), (processes, "this_process", lambda: "simulated:1"),
     )  # fmt: skip

@@ -9,7 +9,7 @@ from typing import Any
 from zraft import txn
 from zraft.client import leases
 from zraft.client.core.core import ClientCore
-from zraft.client.leases import KeptLease
+from zraft.client.core.leases import KeptLease
 from zraft.client.requests import Request, delete_key
 from zraft.client.txn import transaction
 from zraft.sim.shared import Shared
@@ -63,7 +63,7 @@ class SimLease:
             self._check_expiry(kept)
             self._reset()
         elif stopping or now_us >= self._release_us:
-            kept.unwanted = True
+            kept.is_abandoned = True
             if not stopping and self._rng.random() < 0.02:
                 self._is_revoked = True
                 self._submit(delete_key(self._key_of(kept.id)) if self._auto_revoke else leases.revoke(kept.id))

@@ -11,8 +11,8 @@ from typing import Any, cast
 from zraft.client.aio import AsyncClient
 from zraft.client.core.core import ClientCore
 from zraft.client.core.outbox import Outgoing
-from zraft.client.event_loop import EventLoopRunner
-from zraft.client.sockets import Sockets
+from zraft.client.io.event_loop import EventLoopRunner
+from zraft.client.io.sockets import Sockets
 from zraft.sim.event_loop import SimLoop
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared

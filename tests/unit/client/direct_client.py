@@ -1,7 +1,7 @@
 """A client without a connection, for tests in which each request must be cheap."""
 
 from zraft import Client
-from zraft.client.requests import rejection
+from zraft.client.core.requests import rejection
 from zraft.errors import OutcomeUnknown
 from zraft.protocol.codec import Op, decode_result, encode_command
 from zraft.protocol.kinds import RequestKind

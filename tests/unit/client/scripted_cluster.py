@@ -145,7 +145,7 @@ class Script:
                 items = items[1:]
             is_forwarded = items[0][1] == RequestKind.FORWARD
             items = items[is_forwarded:]
-            if outgoing.is_lookout:
+            if outgoing.is_leader_probe:
                 self.lookouts.append(SentAttempt(outgoing.endpoint, *items[0], cluster))
                 continue
             if [kind for _, kind, _ in items] == [RequestKind.ENDPOINTS]:

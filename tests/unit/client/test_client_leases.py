@@ -9,7 +9,8 @@ import pytest
 import zraft
 from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
 from tests.wording import facts
-from zraft.client.leases import HeldLease, KeptLease, KeptLeases
+from zraft.client.core.leases import KeptLease, KeptLeases
+from zraft.client.leases import HeldLease
 from zraft.errors import PermissionDenied
 from zraft.protocol.codec import Op, ResultCode, encode_result
 from zraft.protocol.kinds import RequestKind
@@ -24,8 +25,8 @@ class Scene:
         self.script = Script().with_session()
         self.begin = self.script.now
         self.lost_at = []
-        self.slept = 5.0
-        self.lease = KeptLease(7, 10.0, self.begin + 10.0, self.on_lost, lambda: self.slept)
+        self.suspended_seconds = 5.0
+        self.lease = KeptLease(7, 10.0, self.begin + 10.0, self.on_lost, lambda: self.suspended_seconds)
         self.script.core.leases.add(self.lease)
 
     def on_lost(self):
@@ -94,10 +95,10 @@ def test_validity_counts_from_the_send_time_of_the_last_acknowledged_renewal(sce
 
 def test_system_suspend_counts_against_the_ttl(scene):
     attempt, _ = scene.next_renewal()
-    scene.slept += 4.0  # before the answer
+    scene.suspended_seconds += 4.0  # before the answer
     scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.lease.valid_until == pytest.approx(scene.begin + 3.33 + 10.0 - 4.0, abs=0.01)
-    scene.slept += 6.0
+    scene.suspended_seconds += 6.0
     assert scene.lease.valid_until <= scene.script.now
     scene.wait(4.0)
     assert len(scene.lost_at) == 1
@@ -122,7 +123,7 @@ def test_a_failed_renewal_is_retried(scene):
 
 def test_an_unwanted_lease_is_left_to_expire(scene):
     attempt, _ = scene.next_renewal()
-    scene.lease.unwanted = True
+    scene.lease.is_abandoned = True
     scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.wait(20.0) == []
     assert scene.lost_at == []

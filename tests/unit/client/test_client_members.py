@@ -11,7 +11,7 @@ import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from tests.wording import facts
-from zraft.client.sockets import Sockets
+from zraft.client.io.sockets import Sockets
 from zraft.diagnosis import most_authoritative
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus
@@ -196,7 +196,7 @@ def test_the_blocking_client_follows_membership_and_closes_unused_sockets(monkey
             super().__init__(security)
             made.append(self)
 
-    monkeypatch.setattr("zraft.client.polling.Sockets", Watched)
+    monkeypatch.setattr("zraft.client.io.polling.Sockets", Watched)
     store = Store()
     with FakeNode(store) as first, FakeNode(store) as second:
         first.members = [first.endpoint, second.endpoint]

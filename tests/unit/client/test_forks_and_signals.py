@@ -18,7 +18,7 @@ import pytest
 import zraft
 from tests.unit.client.forking import in_forked_child
 from tests.wording import facts
-from zraft.client.thread import GRACE_SECONDS, Wakeup
+from zraft.client.io.thread import GRACE_SECONDS, Wakeup
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchReader, select
 from zraft.protocol.codec import Op, encode_command

@@ -7,9 +7,9 @@ import pytest
 import zmq
 
 from zraft.auth.files import write_credentials
-from zraft.client import rotation
 from zraft.client.credentials import CredentialsFile
-from zraft.client.rotation import PATIENCE_SECONDS, RELOAD_SECONDS, ROTATION_PATIENCE_SECONDS, URGENT_RELOAD_SECONDS
+from zraft.client.io import rotation
+from zraft.client.io.rotation import PATIENCE_SECONDS, RELOAD_SECONDS, ROTATION_PATIENCE_SECONDS, URGENT_RELOAD_SECONDS
 from zraft.net.curve import new_pair
 from zraft.net.options import HANDSHAKE_SECONDS
 

@@ -283,7 +283,7 @@ def test_a_backoff_that_ends_just_before_polling_is_not_missed(monkeypatch, node
         assert client.set("k", "v") == 2
         refusals = iter(range(3))
         node.intercept = lambda item: (ResponseStatus.NOT_LEADER, b"") if next(refusals, None) is not None else None
-        monkeypatch.setattr("zraft.client.polling.time", SlowClock())
+        monkeypatch.setattr("zraft.client.io.polling.time", SlowClock())
         started = time.monotonic()
         assert client.set("k", "w", timeout=60.0) == 3
         assert time.monotonic() - started < 3.0

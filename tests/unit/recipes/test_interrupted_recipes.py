@@ -42,7 +42,7 @@ def is_interrupted(function, at):
 
 def renewed_keys(client):
     """Return the keys whose leases the client is still renewing."""
-    leases = [lease.id for lease in list(client._thread._core.leases._leases) if not lease.unwanted]
+    leases = [lease.id for lease in list(client._thread._core.leases._leases) if not lease.is_abandoned]
     return [key for lease in leases for key in client.show_lease(lease).keys or ()]
 
 

@@ -66,21 +66,11 @@ RULES = {
         (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol", "zraft.flow.costs"),
     ),
     "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol")),
-    "the client core is pure": Allowed(
+    "the client core is pure, and self-contained": Allowed(
         ("zraft/client/core/",),
-        (
-            *PURE,
-            "zraft.client.core",
-            "zraft.client.requests",
-            "zraft.client.values",
-            "zraft.client.leases",
-            "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
-            "zraft.client.endpoints",
-            "zraft.protocol",
-            "zraft.flow",
-            "zraft.errors",
-        ),
-    ),  # fmt: skip
+        # Logging is write-only, so the protocol stays deterministic.
+        (*PURE, "logging", "zraft.client.core", "zraft.protocol", "zraft.flow", "zraft.errors"),
+    ),
     "the dependencies of raft and statemachine are pure": Allowed(
         ("zraft/messages.py", "zraft/errors.py", "zraft/protocol/enums.py", "zraft/protocol/levels.py"),
         (*PURE, "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels"),
@@ -101,7 +91,8 @@ RULES = {
             "zraft/net/",
             "zraft/bus/",
             "zraft/ports/",
-            "zraft/client/",
+            "zraft/client/io/",
+            "zraft/client/credentials.py",
             "zraft/node/process.py",
             "zraft/node/ports.py",
             "zraft/node/devices.py",
@@ -124,7 +115,7 @@ RULES = {
             "zraft/ports/guard.py",
             "zraft/node/process.py",
             "zraft/node/child.py",
-            "zraft/client/thread.py",
+            "zraft/client/io/thread.py",
             "zraft/recipes/",
             "zraft/cli/sim_workers.py",
             "zraft/cli/client_commands/backup_download.py",
@@ -394,6 +385,7 @@ def test_functions_fit_on_a_page():
         ("raft is pure", "zraft/raft/log.py", "from zraft import messages", False),
         ("raft is pure", "zraft/raft/log.py", "from zraft import wire", True),
         ("raft is pure", "zraft/config.py", "import os", False),
+        ("the client core is pure, and self-contained", "zraft/client/core/link.py", "from .. import requests", True),
         ("statemachine is pure", "zraft/statemachine/machine.py", "import zraft.raft.log", True),
         ("storage handles only bytes", "zraft/storage/log/wal.py", "from zraft.raft import log", True),
         ("storage handles only bytes", "zraft/storage/log/wal.py", "import os, msgpack", True),
@@ -406,7 +398,7 @@ def test_functions_fit_on_a_page():
         ("only codecs use msgpack", "zraft/actors/applier/actor.py", "from msgpack import packb", True),
         ("pickle is not used", "zraft/bus/encoding.py", "import pickle", True),
         ("threading is restricted", "zraft/client/aio.py", "from threading import Thread", True),
-        ("threading is restricted", "zraft/client/thread.py", "from threading import Thread", False),
+        ("threading is restricted", "zraft/client/io/thread.py", "from threading import Thread", False),
     ],
 )
 def test_the_import_rules_detect_violations(name, path, source, is_caught):

@@ -2,9 +2,11 @@
 
 `outbox` packs calls into frames, and `route` chooses their destination. `link` holds the state of calls and
 connections, `calls` completes calls, and `session` numbers writes. `carry_over` handles pending calls when the cluster
-is replaced, and `denials` holds them while credentials are rotated. `streams` and `position` run the watches.
+is replaced, and `denials` holds them while credentials are rotated. `streams` and `position` run the watches,
+and `leases` renews leases. `requests`, `values` and `endpoints` define what the core shares with its callers, and
+`connection_log` logs lost and regained connections.
 
 The core also sends requests of its own: `cluster_check` identifies the cluster, `discovery` finds its members, and
-`term_check` fetches a second node's term so that a read takes a single round trip. `lookout` waits for a new or a
-directly reachable leader, and `cleanup` revokes the leases of abandoned calls.
+`term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits for a new or
+a directly reachable leader, and `cleanup` revokes the leases of abandoned calls.
 """

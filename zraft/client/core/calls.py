@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import inf
 
 from zraft.client.core.link import Call, Link
-from zraft.client.requests import failure
+from zraft.client.core.requests import failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import Reason, classify, with_reason

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from zraft.client.core.calls import Calls
+from zraft.client.core.leases import revoke
 from zraft.client.core.link import Call, OnDone
-from zraft.client.leases import revoke
-from zraft.client.requests import Request
+from zraft.client.core.requests import Request
 from zraft.errors import ZraftError
 from zraft.protocol.codec import Op
 

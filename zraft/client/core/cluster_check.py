@@ -18,8 +18,8 @@ from typing import Any
 from zraft.client.core.calls import Calls
 from zraft.client.core.discovery import Leaderless
 from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link
+from zraft.client.core.requests import Origin, Request
 from zraft.client.core.route import Route, last_error
-from zraft.client.requests import Origin, Request
 from zraft.errors import Compacted, ZraftError
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus, cluster_text, unpack_term_report

@@ -3,7 +3,7 @@
 Time is passed in as `now`, in monotonic seconds. A runner drives the core with this loop:
 
     for each received frame:              core.on_frame(endpoint, frame, now)
-    if now >= core.denials.due_at:        check the credentials, see `zraft.client.rotation`
+    if now >= core.denials.due_at:        check the credentials, see `zraft.client.io.rotation`
     core.tick(now)                        # after the frames, so that their senders do not appear silent
     for endpoint in core.dropped_endpoints():
         close its DEALER, if one is open
@@ -27,22 +27,22 @@ from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Any
 
-from zraft.client.connection_log import ConnectionLog
 from zraft.client.core.calls import CLOSED, Calls
 from zraft.client.core.carry_over import CarryOver, with_void_fences
 from zraft.client.core.cleanup import Cleanup, with_error_as_response
 from zraft.client.core.cluster_check import ClusterCheck
+from zraft.client.core.connection_log import ConnectionLog
 from zraft.client.core.denials import Denials
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery, Leaderless
+from zraft.client.core.leader_probe import LeaderProbe
+from zraft.client.core.leases import KeptLeases
 from zraft.client.core.link import PING_AFTER_SECONDS, SEND_RETRY_SECONDS, Call, Link, OnDone
-from zraft.client.core.lookout import Lookout
 from zraft.client.core.outbox import HEADING_ID, Outgoing, RequestOutbox, number, split_request_id, split_results
+from zraft.client.core.requests import CLOSE_SESSION, OPEN_SESSION, READ_ANYTHING, Request, rejection
 from zraft.client.core.route import Random, Route, describe_timeout, last_error
 from zraft.client.core.session import ClientSession
 from zraft.client.core.streams import Streams
 from zraft.client.core.term_check import TermChecks
-from zraft.client.leases import KeptLeases
-from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, Request, get_value, rejection
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.flow.limits import RENEWAL_RESERVE
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
@@ -69,7 +69,7 @@ class ClientCore:
         self._route = Route(endpoints, rng)
         self._discovery = Discovery(self._route)
         self._outbox = RequestOutbox(self._route)
-        self._lookout = Lookout(self._route)
+        self._leader_probe = LeaderProbe(self._route)
         self._checks = TermChecks(self._route)
         self._calls = Calls()
         self._leaderless = Leaderless(self.submit)
@@ -81,7 +81,7 @@ class ClientCore:
         self.leases = KeptLeases(self.submit)
         self.streams = Streams(self.submit, self.cancel, self._cluster)
         self._opening = False
-        self._probe: Call | None = None  # see _look_for_leader
+        self._search_read: Call | None = None  # see _look_for_leader
         self._last_error = ""  # the most recent failure, for error messages
 
     # ---- the caller's side ---------------------------------------------------------------------------------------
@@ -100,9 +100,9 @@ class ClientCore:
         """Whether the client asks the nodes to forward its requests, because it could not reach the leader."""
         return self._route.is_forwarding
 
-    def confine(self) -> None:
+    def disable_discovery(self) -> None:
         """Use only the configured endpoints, as if no other node could be reached. The chaos tool needs this."""
-        self._route.is_confined = True
+        self._route.discovers = False
 
     def submit(self, request: Request, deadline: float, on_done: OnDone, endpoint: str | None = None) -> Call:
         """Queue a request for the leader, or for the node at `endpoint`. Return a handle for `cancel`.
@@ -179,7 +179,7 @@ class ClientCore:
         if self._cluster.is_agreed:
             yield from self._frames_for_leader(now)
             if route.is_forwarding or route.target.ping_sent_at is not None:
-                yield from map(outbox.ask_when_leader, self._lookout.take_due(now))
+                yield from map(outbox.ask_when_leader, self._leader_probe.take_due(now))
 
     def _frames_for_leader(self, now: float) -> Iterator[Outgoing]:
         route, outbox = self._route, self._outbox
@@ -216,8 +216,8 @@ class ClientCore:
         self._outbox.unsend(link, outgoing.calls)
         link.send_failed_at, link.last_error = now, last_error
         self._checks.on_send_failed(link)
-        if outgoing.is_lookout and not is_cut:
-            return self._lookout.on_send_failed(link)  # no call depends on it, so it explains no error
+        if outgoing.is_leader_probe and not is_cut:
+            return self._leader_probe.on_send_failed(link)  # no call depends on it, so it explains no error
         if any(call.pinned for call in outgoing.calls):
             link.pinned_hold_until = now + SEND_RETRY_SECONDS
         if is_cut or not outgoing.calls or (link.connected and not link.pending):
@@ -245,8 +245,8 @@ class ClientCore:
     def on_writable(self, endpoint: str, now: float) -> None:
         link = self._route.links.get(endpoint)
         if link is not None:
-            self._route.writable(link)
-            self._lookout.on_writable(link)
+            self._route.on_writable(link)
+            self._leader_probe.on_writable(link)
 
     # ---- the network's side: in ----------------------------------------------------------------------------------
 
@@ -321,7 +321,7 @@ class ClientCore:
     def _on_response_without_call(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
         if request_id == HEADING_ID:
             self._on_not_forwarded(link, status, body, now)
-        elif request_id != link.lookout_id:
+        elif request_id != link.leader_probe_id:
             self._checks.on_term_report(link, request_id, status, body)  # or a ping or completed call
         elif status == ResponseStatus.OK and body == LEADER_ONLY:  # an older node responds at once, without a body
             former = self._route.target
@@ -333,7 +333,7 @@ class ClientCore:
         """Handle a response to FORWARD, which is sent only if something is wrong."""
         if status == ResponseStatus.UNKNOWN:  # the leader has changed, or the tunnel to it has closed
             self._reroute(link)
-            self._route.busy(link, now)  # backs off, because the retries may get the same response
+            self._route.on_busy(link, now)  # backs off, because the retries may get the same response
         elif status == ResponseStatus.REFUSED:
             link.forwarding_error = body.decode(errors="replace")
         elif status in (ResponseStatus.INVALID, ResponseStatus.FORBIDDEN):  # for older nodes, an unknown kind
@@ -456,10 +456,10 @@ class ClientCore:
         if status == ResponseStatus.NOT_LEADER:
             self._route.not_leader(link, text, now)
         elif status == ResponseStatus.OTHER_CLUSTER:
-            self._route.lost(link, now)
+            self._route.on_lost(link, now)
         else:
             link.window.on_busy(call.request_id)
-            self._route.busy(link, now)
+            self._route.on_busy(link, now)
 
     def _on_frontend_restart(self, link: Link, frontend_id: int, last_seen_at: float) -> None:
         """Retry the calls that were sent before the node's frontend restarted, because it has lost them.
@@ -509,7 +509,7 @@ class ClientCore:
             wakeup = min(wakeup, self._discovery.due_at, self._cluster.due_at(is_waiting))
         wakeup = min(wakeup, self.denials.due_at, self._route.next_wakeup(is_waiting and self._cluster.is_agreed, now))
         if self._route.target.ping_sent_at is not None and self._cluster.is_agreed:
-            wakeup = min(wakeup, self._lookout.due_at())
+            wakeup = min(wakeup, self._leader_probe.due_at())
         return None if wakeup == inf else wakeup
 
     def _check_link(self, link: Link, now: float) -> None:
@@ -534,12 +534,12 @@ class ClientCore:
         movable = [call for call in calls if not may_wait or self._moves_without_leader(call)]
         link.is_silent = len(movable) < len(calls)
         self._retry(link, movable, why)
-        self._route.lost(link, now)
+        self._route.on_lost(link, now)
 
     def _moves_without_leader(self, call: Call) -> bool:
         # A stale read tries each node only once, because repeating a large response would congest a slow link.
         may_move = call.request.kind == RequestKind.READ_HERE and len(call.earlier) + 1 < len(self.endpoints)
-        return may_move or call is self._probe
+        return may_move or call is self._search_read
 
     def _retry(self, link: Link, calls: Sequence[Call], why: str) -> None:
         """Retry, in their original order, calls whose latest attempt on `link` appears to be lost."""
@@ -607,8 +607,8 @@ class ClientCore:
 
     def _look_for_leader(self, now: float) -> None:
         # A watch may get no response for seconds, so probe for the leader with a cheap read.
-        if self._probe is None or self._probe.done:
-            self._probe = self.submit(get_value(b""), now + OPEN_SECONDS, lambda value, error: None)
+        if self._search_read is None or self._search_read.done:
+            self._search_read = self.submit(READ_ANYTHING, now + OPEN_SECONDS, lambda value, error: None)
 
     # ---- sessions ------------------------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """Holds the calls whose credentials a node no longer accepts, while the runner looks for other credentials.
 
 A denied attempt had no effect, and sessions belong to the name of the credentials, not to their key. So the call can be
-retried on a new connection, and a write is still applied once. `zraft.client.rotation` does the I/O.
+retried on a new connection, and a write is still applied once. `zraft.client.io.rotation` does the I/O.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Denials:
         self._retry(link, link.calls(), "was reconnected")
         self._release(link)
         link.last_error = ""
-        self._route.writable(link)
+        self._route.on_writable(link)
         self._route.hang_up(link)
         return True
 

@@ -16,8 +16,8 @@ from math import inf
 from typing import Any, NamedTuple
 
 from zraft.client.core.link import Call, Link, OnDone
+from zraft.client.core.requests import Request
 from zraft.client.core.route import Route
-from zraft.client.requests import Request
 from zraft.errors import ZraftError
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import WHY_NO_LEADER

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, NamedTuple
 
+from zraft.client.core.requests import Request
 from zraft.client.core.session import ClientSession
-from zraft.client.requests import Request
 from zraft.errors import ZraftError
 from zraft.flow.windows import ByteWindow
 from zraft.protocol.wire.clients import WATCH_MS
@@ -165,7 +165,7 @@ class Link:
         """When the link was first skipped for silence since its last frame."""
         self.leaderless_since = inf
         """When the node began to respond that it has no leader for this client."""
-        self.lookout_id = 0
+        self.leader_probe_id = 0
         """The id of the latest request that the node responds to once it leads."""
         self.can_forward = True
         """False if the node's version is too old to forward requests."""

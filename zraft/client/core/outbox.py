@@ -9,10 +9,10 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from zraft.client.core.link import Call, Link
+from zraft.client.core.requests import OPEN_SESSION
 from zraft.client.core.route import Route
 from zraft.client.core.session import ClientSession
 from zraft.client.core.term_check import MAX_CHECKED_READS, TermCheck
-from zraft.client.requests import OPEN_SESSION
 from zraft.flow.limits import RENEWAL_RESERVE, SMALL_BYTES
 from zraft.protocol.codec import CodecError, Op, ResultCode, batch_results, decode_result, pack_batch, pack_command
 from zraft.protocol.kinds import RequestKind
@@ -65,7 +65,7 @@ class Outgoing(NamedTuple):
     endpoint: str
     frame: bytes
     calls: Sequence[Call]
-    is_lookout: bool = False
+    is_leader_probe: bool = False
 
 
 class RequestOutbox:
@@ -153,9 +153,9 @@ class RequestOutbox:
         return _pack_bare(endpoint, self.new_request_id(), RequestKind.PING)
 
     def ask_when_leader(self, link: Link) -> Outgoing:
-        """Build the request of `Lookout`. It has the cluster id, so that the leader of another cluster rejects it."""
-        link.lookout_id = self.new_request_id()
-        request = (link.lookout_id << _MORE_BITS, RequestKind.PING, LEADER_ONLY)
+        """Build the request of `LeaderProbe`, with the cluster id so that the leader of another cluster rejects it."""
+        link.leader_probe_id = self.new_request_id()
+        request = (link.leader_probe_id << _MORE_BITS, RequestKind.PING, LEADER_ONLY)
         return Outgoing(link.endpoint, pack_requests([self._heading, request]), (), True)
 
     def _headings(self, link: Link) -> list[WireRequest]:

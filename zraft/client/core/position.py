@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zraft.client.requests import Origin, Request, WatchFragment, watch
-from zraft.client.values import ChangeBatch
+from zraft.client.core.requests import Origin, Request, WatchFragment, watch
+from zraft.client.core.values import ChangeBatch
 from zraft.errors import Compacted, Unsupported, ZraftError
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.rejections import Reason, reason_of

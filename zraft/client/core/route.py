@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from math import inf
 from typing import Protocol
 
+from zraft.client.core.endpoints import DEFAULT_ENDPOINTS, is_endpoint
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link
-from zraft.client.endpoints import DEFAULT_ENDPOINTS, is_endpoint
 from zraft.flow.limits import MAX_IN_FLIGHT
 from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.wire.clients import ResponseStatus
@@ -56,7 +56,7 @@ class Route:
     all known ones are down or the search takes too long.
 
     Once a redirect cannot be followed, the client asks every node to forward its requests (`is_forwarding`). The
-    target may then be a follower, until `Lookout` finds a direct route.
+    target may then be a follower, until `LeaderProbe` finds a direct route.
     """
 
     def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
@@ -68,8 +68,8 @@ class Route:
         self.is_searching = True
         """True until the target proves that it is the leader or can reach it."""
         self.is_forwarding = False
-        self.is_confined = False
-        """Whether to ignore all endpoints but the configured ones."""
+        self.discovers = True
+        """Whether to use other endpoints than the configured ones."""
         self.all_failed = False
         """Set when a search has tried all nodes without success. The core resets it."""
         self.dropped: set[str] = set()
@@ -151,7 +151,7 @@ class Route:
         if self.is_searching:
             self.add_known([hint])
 
-    def busy(self, link: Link, now: float) -> None:
+    def on_busy(self, link: Link, now: float) -> None:
         """Handle a BUSY or UNKNOWN response. These are usually transient, so fail over only if they persist."""
         if link is not self.target:
             return
@@ -167,7 +167,7 @@ class Route:
         """Return whether `endpoint` has a link that is down or silent."""
         return endpoint in self.links and self.links[endpoint].is_dead(now)
 
-    def lost(self, link: Link, now: float) -> None:
+    def on_lost(self, link: Link, now: float) -> None:
         """Skip `link` for a while, because it is down or silent."""
         link.dead_until = now + DEAD_SECONDS
         if link.is_silent:
@@ -177,7 +177,7 @@ class Route:
             self._fail(link, now)
             self._try_next(now)
 
-    def writable(self, link: Link) -> None:
+    def on_writable(self, link: Link) -> None:
         """Record that `link` is connected, and make it the target if the current target has never connected."""
         link.send_failed_at = None
         link.pinned_hold_until = 0.0
@@ -268,7 +268,7 @@ class Route:
     def add_known(self, endpoints: Sequence[str]) -> None:
         """Add member endpoints, ignoring malformed ones."""
         for endpoint in endpoints:
-            if endpoint in self._known or self.is_confined or not is_endpoint(endpoint):
+            if endpoint in self._known or not self.discovers or not is_endpoint(endpoint):
                 continue
             if len(self._known) >= MAX_LINKS and not self._evict_one(endpoints):
                 return

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 from zraft.client.core.cluster_check import ClusterCheck
 from zraft.client.core.link import Call, OnDone
 from zraft.client.core.position import Selection, WatchPosition, batch_after
-from zraft.client.requests import Origin, Request
-from zraft.client.values import ChangeBatch
+from zraft.client.core.requests import Origin, Request
+from zraft.client.core.values import ChangeBatch
 from zraft.errors import ZraftError
 from zraft.flow.limits import MAX_BUFFERED_WATCH_BYTES
 from zraft.protocol.kinds import RequestKind

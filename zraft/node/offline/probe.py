@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
 from zraft.auth.node import NodeAuth
-from zraft.client.thread import ClientThread
+from zraft.client.io.thread import ClientThread
 from zraft.diagnosis import ClusterView, Report, describe_error, survivors
 from zraft.net.addresses import split_endpoint
 from zraft.node.config import Config

@@ -11,9 +11,9 @@ from typing import Any
 import zmq
 
 from zraft.client.core.core import CLOSE_SECONDS, ClientCore
-from zraft.client.leases import KeptLease
+from zraft.client.core.leases import KeptLease
+from zraft.client.io.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.requests import Request
-from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.survey import StatusSurvey
 from zraft.errors import ZraftError
 

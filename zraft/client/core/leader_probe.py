@@ -18,7 +18,7 @@ LATE_PING_SECONDS = 0.05  # a leader that is merely slow to commit responds soon
 ASK_EVERY_SECONDS = 1.0  # a node forgets the request if it restarts or the connection is lost
 
 
-class Lookout:
+class LeaderProbe:
     """Decides which links get the request, and when."""
 
     def __init__(self, route: Route) -> None:

@@ -7,7 +7,7 @@ import zmq
 from zraft.client.core.core import ClientCore
 from zraft.client.core.outbox import Outgoing
 from zraft.client.credentials import CredentialsFile
-from zraft.client.rotation import Rotation
+from zraft.client.io.rotation import Rotation
 from zraft.net import shared_context
 from zraft.net.dealer import Dealer
 from zraft.net.descriptors import current_shortage, shortage_behind

@@ -29,8 +29,8 @@ from typing import Any
 from zraft.client import requests
 from zraft.client.core.core import CLOSE_SECONDS, ClientCore
 from zraft.client.core.link import Call
-from zraft.client.polling import Polling
-from zraft.client.requests import Request, failure
+from zraft.client.core.requests import Request, failure
+from zraft.client.io.polling import Polling
 from zraft.client.survey import StatusSurvey
 from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.net.descriptors import shortage_behind
@@ -115,7 +115,7 @@ class PendingResponse:
             self(None, Closed("the request was canceled"))
 
 
-class News:
+class ChangeSignal:
     """Wakes the thread that reads a watch. It calls `expect`, checks once more for news, and then waits."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import zmq
 
 from zraft.client.core.core import ClientCore
-from zraft.client.sockets import POLLIN, POLLOUT, Sockets
+from zraft.client.io.sockets import POLLIN, POLLOUT, Sockets
 from zraft.net.options import Security
 
 _MAX_WAIT_SECONDS = 60.0  # the poll timeout must be finite

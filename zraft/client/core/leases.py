@@ -1,0 +1,215 @@
+"""Renews a client's leases in the background, and notices their loss."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from math import inf
+from typing import Any
+
+from zraft.client.core.link import WATCH_SECONDS, Call, OnDone
+from zraft.client.core.requests import Request, command, query, watch
+from zraft.client.core.values import Change, ChangeBatch, KeyValue, key_value
+from zraft.errors import PermissionDenied, ZraftError
+from zraft.protocol.codec import Op, Query
+from zraft.protocol.limits import MAX_RESPONSE_BYTES
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.txn_schema import Read
+
+RENEWALS = 3
+"""How often a lease is renewed per TTL."""
+
+EARLY_FRACTION = 0.05
+"""When one lease is renewed, so are those that are due within this fraction of their TTL."""
+
+RETRY_FRACTION = 0.1
+"""A failed renewal is retried after this fraction of the TTL."""
+
+
+def renew(lease: int) -> Request:
+    """Renew a lease; the response is its TTL (0 if it does not exist) and the revision."""
+    return command("renew lease", Op.RENEW, ((lease,),), lambda result: (result[1][0] / 1000, result[2]))
+
+
+def revoke(lease: int) -> Request:
+    """Revoke a lease; the response is the revision. Raises `InvalidRequest`."""
+    return command("revoke lease", Op.REVOKE, (lease,), lambda result: result[1])
+
+
+class Loss(Enum):
+    """Why a lease, and whatever depends on it, was lost."""
+
+    TIMED_OUT = "its lease could not be renewed in time"
+    REVOKED = "its lease was revoked"
+    DELETED = "its lease was revoked or its key was deleted"
+    OVERWRITTEN = "its key was overwritten"
+    DISCONNECTED = "the cluster was replaced by another one, or the client failed"
+    FORKED = "it belongs to the parent process"
+    RELEASED = "it was released"
+
+
+class GuardedKey:
+    """A key without which a lease is worthless to its holder, such as the key of a lock.
+
+    `since` is the revision up to which the key was intact, or None if changes may have been missed."""
+
+    def __init__(self, key: bytes, create_revision: int) -> None:
+        self.key = key
+        self.create_revision = create_revision
+        self.since: int | None = create_revision
+        self.is_watched = False
+
+    def request(self) -> Request:
+        """Watch the key or, after missed changes, read it. Either response is a `ChangeBatch`."""
+        start, end = self.key, self.key + b"\0"
+        if self.since is not None:
+            # The application never sees this revision, so it must not affect which cluster its own watches refer to.
+            return watch(self.since, start, end, details=WatchDetails(keys_only=True))._replace(returns_revision=False)
+        return query("get", self._to_batch, Query.READ, 0, MAX_RESPONSE_BYTES, *Read(start, end, keys_only=True))
+
+    def _to_batch(self, result: tuple[Any, ...]) -> ChangeBatch:
+        _, entries, _, _, revision, *_ = result
+        found = key_value(entries[0]) if entries else KeyValue(self.key, b"", 0, 0, 0)
+        change = Change(self.key, None, revision, found.create_revision, found.version, found.lease)
+        return ChangeBatch([change], revision)
+
+
+class KeptLease:
+    """The client's state of a lease that it renews.
+
+    Attributes:
+        valid_until: One TTL after the last acknowledged renewal was *sent*, on the client's clock. The cluster counts
+            from a later moment, so the lease cannot expire earlier.
+        on_lost: Called once, when `loss` is set.
+        denial: The error message if the latest renewal was denied, which tells that apart from an outage.
+        suspended_seconds: See `waiting.suspended_seconds`.
+        is_abandoned: Stops the renewals, so that the lease expires. Any thread may set this.
+        cleanup: For an abandoned lease, a request to send if the cluster can be reached before the lease expires.
+    """
+
+    def __init__(
+        self,
+        lease: int,
+        ttl: float,
+        valid_until: float,
+        on_lost: Callable[[], object],
+        suspended_seconds: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        self.id = lease
+        self.ttl = ttl
+        self.suspended_seconds = suspended_seconds
+        self.valid_until = valid_until
+        self.on_lost = on_lost
+        self.renew_at = valid_until - ttl + ttl / RENEWALS
+        self.renewal: Call | None = None
+        self.is_abandoned = False
+        self.guard: GuardedKey | None = None
+        self.cleanup: Request | None = None
+        self.loss: Loss | None = None
+        self.denial = ""
+
+    @property
+    def valid_until(self) -> float:
+        """Moves earlier by the time for which the computer is suspended."""
+        return self._valid_until - self.suspended_seconds()
+
+    @valid_until.setter
+    def valid_until(self, at: float) -> None:
+        self._valid_until = at + self.suspended_seconds()
+
+
+class KeptLeases:
+    """Renews leases and watches their guarded keys. It does no I/O, and sends requests through the core's `submit`."""
+
+    def __init__(self, submit: Callable[[Request, float, OnDone], Call]) -> None:
+        self._submit = submit
+        self._leases: dict[KeptLease, None] = {}  # not a set, so that they are renewed in a known order
+        self._sweep_size = 0
+        self.due_at = inf
+        """When `tick` has something to do."""
+
+    def add(self, lease: KeptLease) -> None:
+        """Start to renew a lease. Add it again after giving it a new guard, or a cleanup request."""
+        if lease.loss is not None:
+            return
+        if lease.cleanup is not None:
+            self._submit(lease.cleanup, lease.valid_until, lambda _response, _error: None)
+            return
+        self._leases[lease] = None
+        # A tick visits every lease, so an extra one that drops the abandoned runs only when their number has doubled.
+        self.due_at = 0.0 if len(self._leases) > self._sweep_size else min(self.due_at, lease.renew_at)
+        self._watch(lease)
+
+    def close(self, are_lost: bool) -> None:
+        """Stop all renewals. If `are_lost` is true, notify the holders."""
+        leases, self._leases = self._leases, {}
+        self.due_at = inf
+        for lease in leases if are_lost else ():
+            self._lose(lease, Loss.DISCONNECTED)
+
+    def tick(self, now: float) -> None:
+        """Renew the leases that are due, and give up those that may have expired."""
+        for lease in list(self._leases):
+            if lease.is_abandoned or now >= lease.valid_until:
+                self._lose(lease, Loss.TIMED_OUT)
+            elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_FRACTION:
+                self._renew(lease, now)
+                self._watch(lease)  # resumes a watch that failed
+        times = [lease.renew_at if lease.renewal is None else lease.valid_until for lease in self._leases]
+        self.due_at = min(times, default=inf)
+        self._sweep_size = 2 * len(self._leases)
+
+    def _lose(self, lease: KeptLease, loss: Loss) -> None:
+        self._leases.pop(lease, None)
+        if not lease.is_abandoned:
+            lease.loss = loss
+            lease.valid_until = -inf
+            lease.on_lost()
+
+    def _is_kept(self, lease: KeptLease) -> bool:
+        return lease in self._leases and not lease.is_abandoned
+
+    def _renew(self, lease: KeptLease, now: float) -> None:
+        sent_at = now + lease.suspended_seconds()
+
+        def on_done(response: Any, error: ZraftError | None) -> None:
+            if not self._is_kept(lease):
+                return
+            lease.renewal = None
+            lease.denial = str(error) if isinstance(error, PermissionDenied) else ""
+            if error is not None:
+                lease.renew_at = now + lease.ttl * RETRY_FRACTION
+            elif response[0]:
+                lease.valid_until = sent_at + lease.ttl - lease.suspended_seconds()
+                lease.renew_at = now + lease.ttl / RENEWALS
+            else:
+                self._lose(lease, Loss.REVOKED)
+            self.due_at = min(self.due_at, lease.renew_at, lease.valid_until)
+
+        call = self._submit(renew(lease.id), lease.valid_until, on_done)
+        lease.renewal = None if call.done else call
+
+    def _watch(self, lease: KeptLease) -> None:
+        """Wait for the next change of the guarded key, unless a request for that is already in flight."""
+        guard = lease.guard
+        if guard is None or guard.is_watched or not self._is_kept(lease):
+            return
+
+        def on_done(batch: ChangeBatch, error: ZraftError | None) -> None:
+            guard.is_watched = False
+            if lease.guard is not guard or not self._is_kept(lease):
+                return
+            if error is not None:
+                was_watching, guard.since = guard.since is not None, None
+                if was_watching:  # otherwise the read failed as well, and the next renewal tries again
+                    self._watch(lease)
+            elif any(change.create_revision != guard.create_revision for change in batch.changes):
+                self._lose(lease, Loss.DELETED)
+            elif any(change.lease != lease.id for change in batch.changes):
+                self._lose(lease, Loss.OVERWRITTEN)
+            else:
+                guard.since = batch.revision
+                self._watch(lease)
+
+        guard.is_watched = True
+        self._submit(guard.request(), lease.valid_until + WATCH_SECONDS, on_done)
