@@ -28,7 +28,7 @@ from zraft.auth.files import (
     write_credentials,
     write_file,
 )
-from zraft.auth.passwords import PASSWORD_SUFFIX, write_password
+from zraft.auth.passwords import PASSWORD_SUFFIX, read_password, write_password
 from zraft.auth.prefix_text import normalize
 from zraft.auth.redaction import redact
 from zraft.errors import ConfigError
@@ -170,13 +170,23 @@ def _public_key_in(path: Path) -> str | None:
     return None
 
 
-def set_password(directory: Path, name: str, password: str) -> Path:
-    """Set the password of existing credentials, and return the path of its hash. Raises ConfigError on failure."""
+def set_password(directory: Path, name: str, password: str, if_changed: bool = False) -> Path:
+    """Set the password of existing credentials, and return the path of its hash. Raises ConfigError on failure.
+
+    The new salt revokes all tokens. With `if_changed`, a file that already has this password is kept.
+    """
     path = password_path(directory, name)
     with _locked(directory):
         read_credentials(credentials_path(directory, name))
-        write_password(path, password)
+        if not (if_changed and _has_password(path, password)):
+            write_password(path, password)
     return path
+
+
+def _has_password(path: Path, password: str) -> bool:
+    with suppress(ConfigError):  # a missing or damaged file is replaced
+        return read_password(path).matches(password.encode())
+    return False
 
 
 def remove_password(directory: Path, name: str) -> None:

@@ -14,10 +14,11 @@ from zraft.auth.passwords import PasswordHash
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS, Api, Method
-from zraft.etcd.identities import CredentialsDirectory, Identities, user_field
+from zraft.etcd.identities import CredentialsDirectory, Identities
 from zraft.etcd.load import too_many_requests
 from zraft.etcd.probes import HEALTH_METHODS
 from zraft.etcd.tls import RejectionLog
+from zraft.etcd.tokens import user_field
 
 AUTHENTICATE, AUTH_STATUS = HTTP_PATHS["auth/authenticate"], HTTP_PATHS["auth/status"]
 
@@ -158,16 +159,23 @@ class IdentityAuthentication(Authentication):
     def _identity(self, transport: asyncio.BaseTransport, token: str) -> str:
         has_passwords, policy = self._directory.has_passwords, self._policy
         if token and has_passwords:
-            token = token.removeprefix("Bearer ")
-            account = self._directory.accounts.get(token.partition(".")[0])
-            if account is None or not account.accepts(token, policy.token_ttl_seconds):
-                raise errors.invalid_token()
-            account.transports.add(transport)
-            return account.name
+            return self._user_of(transport, token.removeprefix("Bearer "))
         name: str = transport.get_extra_info("common_name") if policy.uses_certificates else policy.anonymous
         if not name and (has_passwords or not policy.uses_certificates):
             raise errors.invalid_token() if token else errors.no_user()
         return name
+
+    def _user_of(self, transport: asyncio.BaseTransport, token: str) -> str:
+        account = self._directory.accounts.get(token.partition(".")[0])
+        if account is None:
+            self._rejections.add(transport, f"the user of its token has no password in {self._directory.path}")
+        elif (claims := account.tokens.verify(token)) is None:
+            hint = f"unless it was revoked, check that all gateways have the same files for {account.name!r}"
+            self._rejections.add(transport, f"its token has an invalid signature: {hint}")
+        elif not claims.is_expired(self._policy.token_ttl_seconds):
+            account.transports.add(transport)
+            return account.name
+        raise errors.invalid_token()
 
     async def _authenticate(
         self, transport: asyncio.BaseTransport, request: pb.AuthenticateRequest, needs_leader: bool
@@ -178,7 +186,8 @@ class IdentityAuthentication(Authentication):
         expected = account.password if account else None
         if await self._logins.check(host, request.name, request.password.encode(), expected) and account is not None:
             header = await self._identities.api_of(account.name, transport).header()
-            return pb.AuthenticateResponse(header=header, token=account.issue_token(self._policy.token_ttl_seconds))
+            token = account.tokens.issue(account.name, self._policy.token_ttl_seconds)
+            return pb.AuthenticateResponse(header=header, token=token)
         if account is not None:
             reason = f"wrong password for {account.name!r}"
         elif request.name in self._directory.clients:

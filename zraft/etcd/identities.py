@@ -1,17 +1,11 @@
 """Maps the names of users and client certificates to zraft credentials.
 
 Each identity has its own client and its own `Api`, so the nodes check every request, and no watch or cache is shared.
-
-A token is `USER.ISSUED.TTL.SIGNATURE`. The signing key is derived from the identity's secret key and its password hash.
-So every gateway with the same two files accepts the token, and it ends when either of them changes.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hmac
-import os
-import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -25,41 +19,19 @@ from zraft.etcd.api import Api
 from zraft.etcd.errors import permission_denied
 from zraft.etcd.load import ConnectionTable
 from zraft.etcd.tls import RejectionLog
+from zraft.etcd.tokens import TokenSigner, user_field
 from zraft.net.curve import ClientSecurity
 from zraft.system.paths import exists
-
-
-def user_field(name: str) -> str:
-    """Encode a name for a token, which must be valid in an HTTP header and as a WebSocket subprotocol."""
-    return os.fsencode(name).hex()
 
 
 class Account:
     """An identity with one password. `transports` holds the connections that have used its tokens."""
 
-    def __init__(self, name: str, credentials: ClientSecurity, password: PasswordHash) -> None:
+    def __init__(self, name: str, password: PasswordHash, tokens: TokenSigner) -> None:
         self.name = name
-        self.credentials = credentials
         self.password = password
+        self.tokens = tokens
         self.transports: WeakSet[asyncio.BaseTransport] = WeakSet()
-        self._key = hmac.digest(credentials.pair.secret.encode(), b"zraft-etcd token " + password.digest, "sha256")
-
-    def issue_token(self, ttl_seconds: int) -> str:
-        """Return a token that expires after `ttl_seconds`, or never if that is 0."""
-        claims = f"{user_field(self.name)}.{int(time.time() * 1000)}.{ttl_seconds}"
-        return f"{claims}.{self._sign(claims)}"
-
-    def accepts(self, token: str, max_ttl_seconds: int) -> bool:
-        """Check a token. The current `max_ttl_seconds` also applies, so that lowering it affects existing tokens."""
-        claims, _, signature = token.rpartition(".")
-        if not token.isascii() or not hmac.compare_digest(self._sign(claims), signature):
-            return False
-        _, issued_ms, ttl_seconds = claims.split(".")
-        age_seconds = time.time() - int(issued_ms) / 1000
-        return not (0 < int(ttl_seconds) <= age_seconds or 0 < max_ttl_seconds <= age_seconds)
-
-    def _sign(self, claims: str) -> str:
-        return hmac.digest(self._key, b"token " + claims.encode(), "sha256").hex()
 
 
 class CredentialsDirectory:
@@ -122,9 +94,14 @@ class CredentialsDirectory:
         self._passwords[path.stem] = read_password(path)
 
     def _account(self, name: str) -> Account:
-        """Return the existing account, unless one of its files has changed."""
-        account, files = self.accounts.get(user_field(name)), (self._credentials[name], self._passwords[name])
-        return account if account and (account.credentials, account.password) == files else Account(name, *files)
+        """Return the existing account, unless its password has changed. A key rotation keeps its connections open."""
+        client_name, _ = self._owners[name]
+        account, password = self.accounts.get(user_field(name)), self._passwords[name]
+        tokens = TokenSigner(client_name, self._credentials[name], password)
+        if account is None or account.password != password:
+            return Account(name, password, tokens)
+        account.tokens = tokens
+        return account
 
 
 def _files(entries: list[Path], suffix: str) -> dict[str, Path]:

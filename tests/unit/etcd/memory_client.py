@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 from zraft import AsyncClient
 from zraft.client.core.link import Call
+from zraft.client.core.requests import Request, rejection
 from zraft.client.core.streams import Streams
 from zraft.client.operations import At, Survey
-from zraft.client.requests import Request, rejection
 from zraft.errors import QuotaExceeded, ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.maintenance import MemberDirectory

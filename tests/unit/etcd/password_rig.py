@@ -13,7 +13,7 @@ from google.protobuf.json_format import MessageToDict
 from tests.unit.etcd.memory_client import MemoryClient
 from tests.unit.etcd.raw_client import RawClient, until
 from zraft.auth import directory
-from zraft.auth.files import write_credentials
+from zraft.auth.files import read_credentials, write_credentials
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
 from zraft.etcd.authentication import AuthPolicy
@@ -54,6 +54,10 @@ class Rig:
 
     def issue(self, name):
         write_credentials(self.folder / f"{name}.key", name, new_pair(), new_pair().public)
+
+    def rotate(self, name, client_name=None):
+        path = self.folder / f"{name}.key"
+        write_credentials(path, client_name or name, new_pair(), read_credentials(path).cluster)
 
     def copy(self, source, target):
         shutil.copy(self.folder / source, self.folder / target)

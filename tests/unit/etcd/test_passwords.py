@@ -14,8 +14,8 @@ from zraft.auth import directory
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
 from zraft.etcd.errors import Code
-from zraft.etcd.identities import user_field
 from zraft.etcd.probes import HEALTH_METHODS
+from zraft.etcd.tokens import user_field
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def login(name="app", password=PASSWORD):
 def clock(monkeypatch):
     """The clock of tokens, which is `ahead_s` seconds fast."""
     clock = SimpleNamespace(ahead_s=0, time=lambda: time.time() + clock.ahead_s)
-    monkeypatch.setattr("zraft.etcd.identities.time", clock)
+    monkeypatch.setattr("zraft.etcd.tokens.time", clock)
     return clock
 
 
@@ -60,6 +60,8 @@ async def test_every_method_requires_a_valid_token(rig, protocol, clock):
         revoked: INVALID_TOKEN,
         PASSWORD: INVALID_TOKEN,
         f"{user}.{int(issued) + 60_000}.{ttl}.{signature}": INVALID_TOKEN,
+        expired.replace(".60_", ".0_"): INVALID_TOKEN,
+        f"{valid.partition('_')[0]}.{valid.rpartition('.')[2]}": INVALID_TOKEN,
         f"{user}.é": INVALID_TOKEN,
         valid.replace(user, user_field("other"), 1): INVALID_TOKEN,
         valid[:-1]: INVALID_TOKEN,
@@ -157,10 +159,20 @@ async def test_a_stream_outlives_the_expiry_of_its_token(rig, clock):
         (lambda rig: directory.set_password(rig.folder, "app", "new"), FAILED),
         (lambda rig: directory.set_password(rig.folder, "app", PASSWORD), OK),
         (lambda rig: directory.remove_password(rig.folder, "app"), FAILED),
+        (lambda rig: directory.set_password(rig.folder, "app", "new", if_changed=True), FAILED),
         (lambda rig: rig.issue("app"), OK),
+        (lambda rig: rig.rotate("app", client_name="admin"), OK),
         (lambda rig: (rig.folder / "app.key").unlink(), FAILED),
     ],
-    ids=["new password", "same password", "no password", "new credentials", "no credentials"],
+    ids=[
+        "new password",
+        "same password",
+        "no password",
+        "if changed",
+        "other cluster",
+        "other client",
+        "no credentials",
+    ],
 )
 @with_rig
 async def test_a_change_ends_the_tokens_and_streams_of_that_identity(rig, change, login_again):
@@ -173,6 +185,48 @@ async def test_a_change_ends_the_tokens_and_streams_of_that_identity(rig, change
     assert await rig.grpc(LOGIN, login()) == login_again
     assert await rig.grpc("kv/put", PUT, other) == OK
     assert not kept.closed
+
+
+@with_rig
+async def test_tokens_and_streams_survive_a_key_rotation(rig):
+    rig.copy("app.key", "before")
+    await rig.start()
+    earlier = await rig.login()
+    client, received = await watching(rig, earlier)
+    signer = rig.directory.accounts[user_field("app")].tokens
+    rig.rotate("app")
+    directory.set_password(rig.folder, "app", PASSWORD, if_changed=True)
+    await until(lambda: rig.directory.accounts[user_field("app")].tokens is not signer)
+    later = await rig.login()
+    assert await rig.json("kv/put", pb.PutRequest(key=b"k", value=b"rotated"), earlier) == OK
+    await until(lambda: b"rotated" in received)
+
+    await rig.start()
+    assert await rig.served_as(earlier) == ["app"], "a gateway that has never had the old key"
+    rig.copy("before", "app.key")
+    await rig.start()
+    assert await rig.served_as(later) == ["app"], "a gateway that does not have the new key yet"
+
+    directory.set_password(rig.folder, "app", PASSWORD)
+    await until(lambda: client.closed)
+
+
+@with_rig
+async def test_a_token_from_a_gateway_with_other_files_is_logged_with_a_hint(rig, clock, caplog):
+    await rig.start(token_ttl_seconds=60)
+    token, other = await rig.login(), await rig.login("other")
+    clock.ahead_s = 60
+    assert await rig.json("kv/put", PUT, token) == INVALID_TOKEN
+    assert "refused" not in caplog.text, "expiry is routine"
+    directory.set_password(rig.folder, "app", PASSWORD)
+    directory.remove_password(rig.folder, "other")
+    await rig.start()
+    for each in (token, token, other):
+        assert await rig.json("kv/put", PUT, each) == INVALID_TOKEN
+    assert mentions(caplog.text, "127.0.0.1 ... invalid signature ... all gateways ... 'app'")
+    assert mentions(caplog.text, "token has no password")
+    assert caplog.text.count("invalid signature") == 1
+    assert token not in caplog.text
 
 
 @with_rig

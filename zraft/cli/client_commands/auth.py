@@ -191,19 +191,21 @@ def retire_command(session: CliSession, directory: Path, name: str) -> None:
 @auth_group.command("set-password", context_settings={"allow_extra_args": True, "ignore_unknown_options": True})
 @DIRECTORY
 @click.argument("name")
+@click.option("--if-changed", is_flag=True, help="If NAME already has this password, keep its file and its tokens.")
 @click.pass_context
-def set_password_command(context: click.Context, directory: Path, name: str) -> None:
+def set_password_command(context: click.Context, directory: Path, name: str, if_changed: bool) -> None:
     """Set the password with which etcd clients log in as NAME. Prints the path of the file with its hash.
 
     Prompts for the password, or reads one line from stdin if that is not a terminal. Then copy NAME.key and
-    NAME.password to the --credentials-dir of every zraft-etcd. Tokens for the previous password become invalid.
+    NAME.password to the --credentials-dir of every zraft-etcd. This revokes the tokens of NAME, even if the password
+    is the same.
     """
     from zraft.auth.directory import set_password
 
     if context.args:  # click's own error would print the password
         raise Failure("expected only DIR and NAME: enter the password at the prompt or on stdin", ExitStatus.USAGE)
     password = _read_password()
-    path = set_password(directory, name, password)
+    path = set_password(directory, name, password, if_changed)
     if password != password.strip():  # Windows' `echo secret | ...` adds a space
         click.echo("warning: the password begins or ends with whitespace, which clients must send too", err=True)
     context.obj.print([str(path)], path)

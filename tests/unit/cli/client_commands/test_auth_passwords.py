@@ -93,6 +93,18 @@ def test_whoever_can_read_the_credentials_can_read_the_hash(folder, fast_hash, m
     fchown.assert_called_once_with(ANY, key.st_uid, key.st_gid)
 
 
+def test_if_changed_keeps_only_a_file_with_the_same_password(folder, fast_hash):
+    def set_password(password, *options):
+        assert run("auth", "set-password", folder, "admin", *options, stdin=password).exit_code == 0
+        assert read_password(folder / "admin.password").matches(password.encode())
+        return (folder / "admin.password").read_text()
+
+    first = set_password("hunter2", "--if-changed")
+    assert set_password("hunter2", "--if-changed") == first
+    assert set_password("hunter2") != first
+    assert set_password("hunter3", "--if-changed") != first
+
+
 def test_a_password_survives_a_rotation_but_not_its_identity(folder, fast_hash):
     path = directory.set_password(folder, "admin", "hunter2")
     saved = path.read_text()

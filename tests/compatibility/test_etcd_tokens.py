@@ -1,0 +1,45 @@
+"""Gateways of 0.4.0 and current ones accept each other's tokens, so they can be upgraded one at a time."""
+
+from urllib.error import HTTPError
+
+import pytest
+
+pytest.importorskip("google.protobuf")
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli
+from tests.compatibility.warehouse_data import PASSWORD, gateway, log_in, post
+from zraft.auth import directory
+from zraft.local.cluster import eventually
+from zraft.protocol.kinds import Role
+
+
+def accepts(url, token):
+    try:
+        post(f"{url}/v3/auth/status", {}, token)
+    except HTTPError as error:
+        with error:
+            assert error.code == 401
+        return False
+    return True
+
+
+def test_mixed_gateways_share_tokens_before_and_after_a_rotation(releases):
+    with Cluster(CURRENT_CODE, nodes=1, auth=True) as cluster:
+        folder = cluster.credentials.parent
+        directory.add(folder, "warehouse", Role.WRITE)
+        cli(releases["0.4.0"], "auth", "set-password", folder, "warehouse", stdin=PASSWORD)
+        cluster.start()
+        with gateway(releases["0.4.0"], cluster) as old, gateway(CURRENT_CODE, cluster) as new:
+            old_token, new_token = log_in(old), log_in(new)
+            assert accepts(new, old_token) and accepts(old, new_token)
+
+            directory.rotate(folder, "warehouse")
+            eventually("both have the new key", lambda: not accepts(old, old_token) and not accepts(new, old_token))
+            assert accepts(new, new_token)
+            tokens = [log_in(old), log_in(new)]
+            assert all(accepts(url, token) for url in (old, new) for token in tokens)
+
+            directory.set_password(folder, "warehouse", PASSWORD)
+            eventually(
+                "all are revoked", lambda: not any(accepts(url, token) for url in (old, new) for token in tokens)
+            )
