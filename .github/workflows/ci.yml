@@ -38,12 +38,13 @@ jobs:
       - name: Prepare Linux
         if: runner.os == 'Linux'
         run: |
-          sudo apt-get update # .ci/run downloads etcd and promtool without root
+          sudo apt-get update # .ci/run downloads etcd, promtool and HAProxy without root
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # the slow-link tests need user namespaces
 
       - name: Prepare macOS
         if: runner.os == 'macOS'
         run: |
+          brew install haproxy
           # The tests look for the browser on the PATH. A link would keep it from finding its frameworks.
           cat >"$RUNNER_TEMP/google-chrome" <<'END'
           #!/bin/sh
