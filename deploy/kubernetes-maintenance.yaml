@@ -1,6 +1,6 @@
 # A pod with the volume and configuration of a stopped node of kubernetes.yaml, for offline commands. Set `image`, then:
 #   sed s/NODE/zraft-0/ kubernetes-maintenance.yaml | kubectl apply -f -
-#   kubectl exec -it zraft-0-maintenance -- zraft-cli -c /tmp/node.yaml recover
+#   kubectl exec -it zraft-0-maintenance -- zraft-cli -c /tmp/node.yaml recover  # or set-aside
 # See docs/guides/kubernetes.md for the steps before and after.
 apiVersion: v1
 kind: Pod

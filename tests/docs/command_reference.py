@@ -24,7 +24,7 @@ TASKS = {
         "coordinate processes": "lease lock elect locks objects",
         "check a cluster": "status health top usage",
         "administer a cluster": "members leader auth quota snapshot finalize-upgrade",
-        "back up and recover": "backup inspect restore salvage recover",
+        "back up and recover": "backup inspect restore salvage recover set-aside",
         "set up the shell": "completion",
     },
     "zraft-chaos": {

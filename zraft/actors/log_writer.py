@@ -42,7 +42,7 @@ from zraft.messages import (
     TermAndVote,
 )
 from zraft.protocol.status import LogWriterStatus
-from zraft.storage.errors import CorruptLog, DiskFull
+from zraft.storage.errors import REWRITTEN, CorruptLog, DiskFull
 from zraft.storage.log.format import Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.marker import COPY_NAME
@@ -110,7 +110,7 @@ class LogWriter(Actor):
         self.handlers |= self.log_handlers()
         self.scrubber = Scrubber(self.log.scrub, self.log.can_open, self.context.now_ms())
         self.wakeup_ms = self.scrubber.next_ms
-        self.report_damage()
+        self.report_damage(self.log.rewritten)
 
     def open_with_room(self) -> WriteAheadLog:
         """Open the log. The files that a repair has set aside may occupy the space that the new store needs."""
@@ -269,16 +269,16 @@ class LogWriter(Actor):
     # --- damage
 
     def check_files(self) -> None:
-        for path in self.log.check_files():
-            self.damage_count += 1
-            log.error("%s was missing or damaged, and was rewritten: check the disk", path)
-        self.report_damage()
+        self.report_damage(self.log.check_files())
         if self.log.damage:
             self.context.send("consensus", LogDamaged(self.log.healing_index))
         if self.repairs is not None and self.log.marker is not None and self.repairs.expire_copy(self.log.marker):
             log.info("removed the files that the last repair set aside")
 
-    def report_damage(self) -> None:
+    def report_damage(self, rewritten: Iterable[str]) -> None:
+        for what in rewritten:
+            self.damage_count += 1
+            log.error("%s %s", what, REWRITTEN)
         damage = self.log.damage
         if damage and damage != self.reported_damage:
             self.damage_count += 1

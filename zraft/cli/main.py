@@ -43,6 +43,7 @@ COMMANDS = {
     "restore": "restore:restore_command",
     "salvage": "inspection:salvage_command",
     "set": "key_values:set_command",
+    "set-aside": "set_aside:set_aside_command",
     "snapshot": "backup:snapshot_command",
     "status": "status:status_command",
     "top": "top:top_command",

@@ -6,6 +6,7 @@ import errno
 
 from zraft.errors import StorageError
 
+REWRITTEN = "was missing or damaged, and was rewritten: check the disk"
 MISSING = "the file is missing"
 TRUNCATED = "the file was truncated"
 RECORD_DAMAGED = "a durable record is damaged or missing"

@@ -12,6 +12,8 @@ from tests.cluster.runbooks.host import SECONDS, TUNING, Host, install_zraft
 from tests.cluster.runbooks.stand_in import Failed, StandIn, install
 
 PATHS = ("/etc/zraft", "/etc/systemd/", "/opt/zraft", "/var/lib/zraft")
+DATA_DIRS = {"n1": "../../var/lib/zraft", "n2": '"/var/lib/zraft"', "n3": "'../../var/lib/zraft/'  # a comment"}
+"""Other spellings of the manual's `data_dir`, which every runbook must accept. Other nodes keep the manual's."""
 
 
 class Machine(Host):
@@ -38,13 +40,18 @@ class Machine(Host):
     def configure(self, text, node):
         """Install a configuration from the manual, and the keys."""
         shutil.copytree(self.home / "auth", self.config.parent / "auth", ignore=shutil.ignore_patterns("admin.key"))
-        self.config.write_text(self.localize(re.sub(r"^node: \w+", f"node: {node}", text)) + TUNING)
+        text = re.sub(r"^node: \w+", f"node: {node}", text)
+        if node in DATA_DIRS:
+            text, count = re.subn(r"^data_dir: .*", f"data_dir: {DATA_DIRS[node]}", text, flags=re.MULTILINE)
+            assert count == 1
+        self.config.write_text(self.localize(text) + TUNING)
 
     def copy_node_from(self, other):
+        """Copy a node's files, and change its own addresses to those of this machine."""
         shutil.copytree(other.data, self.data)
         shutil.copytree(other.config.parent, self.config.parent)
         text = other.config.read_text().replace(str(other.root), str(self.root))
-        self.config.write_text(text.replace(f'"{other.address}:', f'"{self.address}:'))
+        self.config.write_text(text.replace(f"{other.address}:", f"{self.address}:"))
 
     @property
     def is_running(self):

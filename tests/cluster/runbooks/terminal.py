@@ -65,6 +65,11 @@ class Operator:
         assert status == 0, output
         return output
 
+    def fail(self, host, step, message, **options):
+        """Run a step that must fail with this message."""
+        status, output = self.run(host, step, **options)
+        assert status != 0 and message in output, output
+
     def run(self, host, step, *, answer="", interrupt_after=None, **replacements):
         """Run a step in the operator's home directory on `host`. The keywords replace names and placeholders."""
         self.pending.discard(step)

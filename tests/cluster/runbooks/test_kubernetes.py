@@ -43,7 +43,7 @@ class Deployment(Host):
         operator.observers += [lambda: self.kubernetes.changes, self.writer.membership_index]
 
     def enable_join(self):
-        """Follow the comment in kubernetes.yaml."""
+        """Follow the last step of the deployment."""
         manifest = self.home / "kubernetes.yaml"
         manifest.write_text(manifest.read_text().replace("    data_dir:", "    join: true\n    data_dir:"))
         self.operator.once(self, "kubectl apply -f kubernetes.yaml")
@@ -114,6 +114,7 @@ def test_scheduled_backup_and_restore(own, operator):
 
 def test_quorum_loss(own, operator):
     orphan, recover, reset, release, start, add = operator.steps("Recover on Kubernetes")
+    own.enable_join()
     pods, lost = own.kubernetes.pods, own.kubernetes.claims["data-zraft-2"]
     pods["zraft-1"].stop(force=True)
     own.writer.progress()
@@ -122,7 +123,8 @@ def test_quorum_loss(own, operator):
 
     operator.follow(own, orphan, again="NotFound")
     operator.follow(own, recover, answer="zraft-0")
-    operator.follow(own, reset, again="/data/node")
+    operator.fail(own, reset, "zraft-0 is the only voter", **{"zraft-1": "zraft-0"})
+    operator.follow(own, reset)
     operator.follow(own, release, again="NotFound")
     operator.follow(own, start)
     wait_for(lambda: operator.run(own, "zraft-cli status").output.count("joining") == 2, "the joining nodes")

@@ -148,11 +148,11 @@ def test_restore(site, operator):
     operator.once(site.own, "zraft-cli backup cluster.backup")
     later = site.writer.progress() - saved
 
-    # One node is restored by mistake, and returns to its data.
+    # One node is restored by mistake, and is replaced.
     operator.once(m2, stop)
-    kept = re.findall(r"before-restore-\d", operator.follow(m2, restore))[-1]
+    operator.follow(m2, restore)
     operator.once(m2, start)
-    operator.follow(m2, undo, **{"before-restore-1": kept})
+    operator.follow(m2, undo)
     site.expect_voters(n1=m1, n2=m2, n3=m3)
     site.writer.verify()
 
@@ -174,16 +174,19 @@ def test_quorum_loss(site, operator):
     status, recover, reset, start, add = operator.steps("Recover from quorum loss")
     m1, m2, m3 = site.start()
 
-    for _ in range(2):
-        # n1 has every write once n2 is down. n2 returns later with its old data, and n3 with a new disk.
-        m2.crash()
+    # The second time, the first survivor is among those that return.
+    for name, survivor, late, names in (("n1", m1, m2, {}), ("n2", m2, m1, {"n2": "n1", m2.address: m1.address})):
+        # The survivor has every write once `late` is down. That returns with its old data, and n3 with a new disk.
+        late.crash()
         site.writer.progress()
         m3.lose_disk()
-        wait_for(lambda: "the best survivor is n1" in operator.run(site.own, status).output, "the best survivor")
-        operator.follow(m1, recover, answer="n1")
-        for machine in (m2, m3):
+        best = f"the best survivor is {name}"
+        wait_for(lambda best=best: best in operator.run(site.own, status).output, best)
+        operator.follow(survivor, recover, answer=name)
+        operator.fail(survivor, reset, "is the only voter")
+        for machine in (late, m3):
             operator.follow(machine, reset)
-        operator.follow(m1, start)
-        operator.follow(site.own, add, again="is already a")
+        operator.follow(survivor, start)
+        operator.follow(site.own, add, again="is already a", **names)
         site.expect_voters(n1=m1, n2=m2, n3=m3)
         assert site.writer.missing() == set()

@@ -43,6 +43,57 @@ def test_restore_after_a_move_with_a_wrong_file(site, operator):
     site.expect_voters(n1=m1, n2=m5, n3=m3, n4=m4)
 
 
+def test_each_recovery_step_on_the_wrong_machine(site, operator):
+    status, recover, reset, start, add = blocks("Recover from quorum loss")
+    m1, m2, m3 = site.start()
+    m2.crash()
+    site.writer.progress()
+    m3.lose_disk()
+
+    wait_for(lambda: "the best survivor is n1" in operator.run(m3, status).output, "the best survivor")
+    operator.fail(m2, recover, "n1 has a newer log", answer="n1")
+    operator.fail(m3, recover, "no node data found", answer="n1")
+    operator.once(m1, recover, answer="n1")
+    operator.fail(m1, reset, "n1 is the only voter")
+    operator.once(m2, start)  # with the old cluster's data
+    operator.once(m1, start)
+    operator.fail(m2, add, "set-aside")
+    operator.fail(m1, reset, "n1 is the only voter")
+
+    for machine in (m2, m3):
+        operator.once(machine, reset)
+    operator.once(m1, start)
+    operator.once(m3, add)
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+
+    operator.once(m1, reset)  # now an ordinary member, so the others have all its data
+    operator.once(m1, "zraft-cli members replace n1")
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+    assert site.writer.missing() == set()
+
+
+def test_each_membership_and_restore_step_on_the_wrong_machine(site, operator):
+    [add], (stop_n2, move), (_, disable) = map(blocks, ("Add a node", "Move a node", "Remove a node"))
+    _, _, restore, start, _ = blocks("Restore a backup")
+    [undo] = blocks("A restored node waits")
+    m1, m2, m3 = site.start()
+    operator.once(site.own, "zraft-cli backup cluster.backup")
+
+    operator.fail(m1, add, "no node answers")
+    operator.fail(m1, move, "no node answers")
+    for step in (stop_n2, disable):
+        operator.once(m1, step)
+        site.writer.progress()
+        operator.once(m1, start)
+        site.expect_voters(n1=m1, n2=m2, n3=m3)
+
+    operator.fail(m1, restore, "in use by a running node")
+    operator.fail(m1, undo, "nothing to replace")  # n1 now waits, and n2 keeps its data
+    operator.once(m1, "zraft-cli members replace n1")
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+    site.writer.verify()
+
+
 def test_recovery_with_a_learner_and_a_name_at_a_new_address(site, operator):
     status, recover, reset, start, add = blocks("Recover from quorum loss")
     m1, m2, m3 = site.start()
@@ -74,7 +125,7 @@ def test_recovery_with_a_learner_and_a_name_at_a_new_address(site, operator):
     assert site.writer.missing() == set()
 
 
-def test_recovery_after_a_node_has_returned_to_the_data_before_a_restore(site, operator):
+def test_recovery_after_a_restored_node_was_replaced(site, operator):
     _, stop, restore, start, _ = blocks("Restore a backup")
     _, recover, reset, _, add = blocks("Recover from quorum loss")
     m1, m2, m3 = site.start()

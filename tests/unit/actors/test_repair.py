@@ -466,6 +466,17 @@ def test_running_nodes_replace_damaged_files_by_themselves(file, kind, is_idle):
     assert not replaced(scene)
 
 
+def test_a_meta_file_that_is_rewritten_at_startup_is_reported(caplog):
+    scene = started(writes=3)
+    machine = scene.pick("follower")
+    machine.crash(power=True)
+    flip(scene, machine, f"/{machine.name}/meta", 20)
+    machine.start()
+    scene.run_until(lambda: status(machine).get("role") == "follower")
+    assert actor(machine, "log_writer").status()["log_damage_found"] == 1
+    assert mentions(caplog.text, f"/{machine.name}/meta ... rewritten ... check the disk")
+
+
 @pytest.mark.parametrize("suffix", [".snapshot", ".wal"])
 @pytest.mark.thorough
 def test_a_leader_with_a_damaged_file_still_brings_a_new_node_up_to_date(monkeypatch, suffix):

@@ -12,8 +12,9 @@ from tests.wording import facts, mentions
 from zraft.storage import checksums, scrub
 from zraft.storage.checksums import BlockChecksums, read_readable
 from zraft.storage.errors import DirectoryInUse, DirectoryLost
-from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.format import CHECKPOINT_START, Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.marker import Marker, Stage, save_marker
 
 FIRST, SECOND = "/data/0000000000000001.wal", "/data/0000000000000002.wal"
 
@@ -143,3 +144,19 @@ def test_a_directory_that_now_holds_another_store_is_not_written_to(script):
     with pytest.raises(DirectoryLost):
         script.log.check_files()
     assert other.names["/data/meta"].view == before
+
+
+@pytest.mark.parametrize(
+    ("path", "offset"),
+    [("/data/meta", 20), ("/data/repair", 20), (FIRST, CHECKPOINT_START), (SECOND, CHECKPOINT_START)],
+)
+def test_opening_lists_what_it_rewrites(script, path, offset):
+    script.log.close()
+    save_marker(script.disk, "/data", Marker(Stage.DONE, "a repair", 1, 2, (1_800_000_000,)))
+    script.disk.write(script.disk.open(path), offset, [b"damage"])
+    log = open_log(script.disk)
+    assert [what.split()[-1] for what in log.rewritten] == [path] and not log.damage
+    log.close()
+    log = open_log(script.disk)
+    assert log.rewritten == []
+    assert log.marker.repaired_at, "the node still must not bootstrap a cluster"

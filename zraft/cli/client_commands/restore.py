@@ -207,4 +207,5 @@ def recover_command(session: CliSession, yes: bool, ignore_warnings: bool, small
         f"new cluster {cluster_id} of {config.node} alone, with {made.keys} keys; the old data is in {old}",
     )
     if not session.as_json:
-        echo(f"next, stop the other nodes and move their data aside; then start {config.node} and add them", err=True)
+        others = "stop each other node and run `zraft-cli -c CONFIG set-aside` there"
+        echo(f"next, {others}; then start all nodes, and add the others to {config.node}", err=True)

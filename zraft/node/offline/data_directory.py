@@ -43,9 +43,16 @@ MARK_NAME = "restore.unfinished"
 OLD_DATA_PREFIX = "before-restore-"
 """Begins the name of each subdirectory with data that a restore replaced."""
 
-_MOVING_NAME = f"{OLD_DATA_PREFIX}incomplete"
+SET_ASIDE_PREFIX = "set-aside-"
+"""Begins the name of each subdirectory with data that an operator set aside."""
+
+MOVING_NAME = f"{OLD_DATA_PREFIX}incomplete"
+"""Receives the old data while the marker file exists, and is renamed once it has all of it."""
+
+UNFINISHED = "a restore or set-aside did not finish: run the same `zraft-cli set-aside` or `zraft-cli restore` again"
+
 _NODE_FILE = re.compile(r"meta|spare|repair|damaged|[0-9]{16}\..+|.+\.unfinished(\..+)?")
-_EXPECTED_FILE = re.compile(r"lock|lost\+found|\..+|before-.+|force-new-cluster\.used")
+_EXPECTED_FILE = re.compile(r"lock|lost\+found|\..+|before-.+|set-aside-.+|force-new-cluster\.used")
 
 Progress = Callable[[int, int], None]
 
@@ -78,7 +85,7 @@ def require_unused(data_dir: Path, replace: bool = False) -> None:
     try:
         if not exists(data_dir) or exists(data_dir / MARK_NAME):
             return
-        has_data = bool(_node_files(data_dir))
+        has_data = bool(node_files(data_dir))
         others = sorted(path.name for path in data_dir.iterdir() if not _EXPECTED_FILE.fullmatch(path.name))
     except OSError as error:
         raise StorageError(f"{data_dir}: cannot read this directory: {error.strerror}") from error
@@ -91,7 +98,7 @@ def require_unused(data_dir: Path, replace: bool = False) -> None:
         raise StorageError(f"{data_dir}: not empty, and not a data directory (it has {others[0]!r}): check the path")
 
 
-def _node_files(data_dir: Path) -> list[Path]:
+def node_files(data_dir: Path) -> list[Path]:
     """Return the files and subdirectories that make up a node's data."""
     return [path for path in data_dir.iterdir() if _NODE_FILE.fullmatch(path.name) and path.name != MARK_NAME]
 
@@ -155,7 +162,7 @@ def write_store(data_dir: Path, node: str, state: State, term: int, replace: boo
     disk, mark = RealDisk(), data_dir / MARK_NAME
     with _marked(disk, data_dir, replace):
         try:
-            _move_old_data(disk, data_dir)
+            move_old_data(disk, data_dir, OLD_DATA_PREFIX)
             _write_or_remove(disk, data_dir, node, state, term)
             mark.unlink()
             disk.sync_directory(str(data_dir))
@@ -170,13 +177,11 @@ def _marked(disk: RealDisk, data_dir: Path, replace: bool) -> Iterator[None]:
         try:
             disk.make_directory(str(data_dir))
             with ExitStack() as node_lock:
-                if _node_files(data_dir) and not exists(data_dir / MARK_NAME):
+                if node_files(data_dir) and not exists(data_dir / MARK_NAME):
                     require_unused(data_dir, replace)  # a node may have started while the backup was being read
                     node_lock.callback(disk.close, _lock_out_the_node(disk, data_dir))
-                    disk.make_directory(str(data_dir / _MOVING_NAME))
-                locks.callback(disk.close, disk.lock(str(data_dir / MARK_NAME)))
-        except BlockingIOError as error:
-            raise StorageError(f"{data_dir}: another process is restoring into this directory") from error
+                    disk.make_directory(str(data_dir / MOVING_NAME))
+                locks.callback(disk.close, lock_marker(disk, data_dir))
         except OSError as error:
             raise StorageError(
                 f"{data_dir}: cannot create this data directory: {error.strerror}: {error.filename or data_dir}"
@@ -186,9 +191,21 @@ def _marked(disk: RealDisk, data_dir: Path, replace: bool) -> Iterator[None]:
         except BaseException:
             with suppress(OSError):
                 # Where data was replaced the marker stays, or the node would start as if it had never had any.
-                if not _node_files(data_dir) and not any(data_dir.glob(f"{OLD_DATA_PREFIX}*")):
+                if not node_files(data_dir) and not _has_old_data(data_dir):
                     (data_dir / MARK_NAME).unlink()
             raise
+
+
+def _has_old_data(data_dir: Path) -> bool:
+    return any(path.name.startswith((OLD_DATA_PREFIX, SET_ASIDE_PREFIX)) for path in data_dir.iterdir())
+
+
+def lock_marker(disk: RealDisk, data_dir: Path) -> int:
+    """Create and lock the marker file, and return its handle. Raises StorageError if it is locked, or `OSError`."""
+    try:
+        return disk.lock(str(data_dir / MARK_NAME))
+    except BlockingIOError as error:
+        raise StorageError(f"{data_dir}: another process is restoring into this directory") from error
 
 
 def _lock_out_the_node(disk: RealDisk, data_dir: Path) -> int:
@@ -198,17 +215,17 @@ def _lock_out_the_node(disk: RealDisk, data_dir: Path) -> int:
         raise DirectoryInUse(f"{data_dir}: in use by a running node: stop all nodes before a restore") from error
 
 
-def _move_old_data(disk: RealDisk, data_dir: Path) -> None:
-    """Move the old data, or the part that an interrupted restore did not move, into a new subdirectory."""
+def move_old_data(disk: RealDisk, data_dir: Path, prefix: str) -> None:
+    """Move the old data, or the part that an interrupted call did not move, into the next subdirectory `prefix`N."""
     disk.sync_directory(str(data_dir))  # the marker must be durable before anything else changes
-    moving = data_dir / _MOVING_NAME
+    moving = data_dir / MOVING_NAME
     if not exists(moving):
         return
-    for path in _node_files(data_dir):
+    for path in node_files(data_dir):
         disk.rename(str(path), str(moving / path.name))
     disk.sync_directory(str(moving))
     disk.sync_directory(str(data_dir))
-    disk.rename(str(moving), str(data_dir / f"{OLD_DATA_PREFIX}{max(_numbers(data_dir), default=0) + 1}"))
+    disk.rename(str(moving), str(data_dir / f"{prefix}{max(_numbers(data_dir, prefix), default=0) + 1}"))
     disk.sync_directory(str(data_dir))
 
 
@@ -218,8 +235,13 @@ def replaced_data(data_dir: Path) -> Path | None:
     A repeated restore replaces only the result of the previous one. That is skipped, because an operator who returns
     to the old data, or decides what to keep, needs the data of the last cluster that ran.
     """
-    newest_first = [data_dir / f"{OLD_DATA_PREFIX}{number}" for number in sorted(_numbers(data_dir), reverse=True)]
+    newest_first = _newest_first(data_dir, OLD_DATA_PREFIX)
     return next(chain(filter(_was_in_a_cluster, newest_first), newest_first), None)
+
+
+def last_set_aside(data_dir: Path) -> Path | None:
+    """Return the subdirectory with the data that an operator set aside last, or None."""
+    return next(iter(_newest_first(data_dir, SET_ASIDE_PREFIX)), None)
 
 
 def _was_in_a_cluster(directory: Path) -> bool:
@@ -230,8 +252,12 @@ def _was_in_a_cluster(directory: Path) -> bool:
     return meta is None or meta.cluster_id != 0
 
 
-def _numbers(data_dir: Path) -> list[int]:
-    suffixes = [path.name.removeprefix(OLD_DATA_PREFIX) for path in data_dir.glob(f"{OLD_DATA_PREFIX}*")]
+def _newest_first(data_dir: Path, prefix: str) -> list[Path]:
+    return [data_dir / f"{prefix}{number}" for number in sorted(_numbers(data_dir, prefix), reverse=True)]
+
+
+def _numbers(data_dir: Path, prefix: str) -> list[int]:
+    suffixes = [path.name.removeprefix(prefix) for path in data_dir.glob(f"{prefix}*")]
     return [int(suffix) for suffix in suffixes if suffix.isdecimal()]
 
 
@@ -249,7 +275,7 @@ def _write_or_remove(disk: RealDisk, data_dir: Path, node: str, state: State, te
 
 
 def _remove_node_files(data_dir: Path) -> None:
-    for path in _node_files(data_dir):
+    for path in node_files(data_dir):
         path.unlink()
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zraft.errors import StorageError
-from zraft.node.offline.data_directory import MARK_NAME, READ_BYTES, Progress
+from zraft.node.offline.data_directory import MARK_NAME, READ_BYTES, UNFINISHED, Progress, last_set_aside
 from zraft.node.offline.new_cluster import NoData, ignore_progress
 from zraft.node.offline.replacement import STAGING_NAME
 from zraft.storage.checksums import read_readable
@@ -19,10 +19,11 @@ from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion
 from zraft.storage.log import meta as meta_file
 from zraft.storage.log.meta import Meta
-from zraft.storage.log.opening import identify, intact_meta
+from zraft.storage.log.opening import NO_BOOTSTRAP, identify, intact_meta
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
 from zraft.storage.marker import COPY_NAME, Marker, Stage, load_marker
+from zraft.storage.marker import NAME as MARKER_NAME
 from zraft.storage.read_only import ReadOnlyDisk
 from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
@@ -34,7 +35,7 @@ class DataHealth(str, Enum):
     INTACT = "intact"
     DAMAGED = "damaged"  # it starts, and replaces the damaged files by itself
     NEEDS_REPAIR = "needs-repair"
-    UNFINISHED = "unfinished"  # a restore or a recovery was interrupted
+    UNFINISHED = "unfinished"  # a restore, a recovery or a set-aside was interrupted
 
 
 class SnapshotFile(NamedTuple):
@@ -128,12 +129,18 @@ def inspect_directory(directory: Path, on_progress: Progress = ignore_progress, 
         names = disk.list_directory(path)
         numbers, indexes = segment_numbers(names), snapshot_indexes(names)
         marker, unfinished = load_marker(disk, path), _unfinished(names)
+        is_marker_damaged = marker is None and MARKER_NAME in names
+        if marker == NO_BOOTSTRAP:  # it records no repair
+            marker = None
         if not (numbers or indexes or marker or unfinished or meta_file.NAME in names):
-            hint = f"try {directory / COPY_NAME}" if COPY_NAME in names else "check the path, and mount the volume"
+            kept = directory / COPY_NAME if COPY_NAME in names else last_set_aside(directory)
+            hint = f"try {kept}" if kept else "check the path, and mount the volume"
             raise NoData(f"{directory}: no node data found: {hint}")
         meta, scan, damage, total = identify(disk, path, ""), None, [], len(numbers) + len(indexes)
         if intact_meta(disk, path) is None:
             damage.append(f"{directory / meta_file.NAME}: the file is missing or damaged")
+        if is_marker_damaged:
+            damage.append(f"{directory / MARKER_NAME}: the file is damaged")
         if not numbers:
             damage.append(f"{directory}: all log segments are missing")
         elif meta is not None:
@@ -149,7 +156,7 @@ def inspect_directory(directory: Path, on_progress: Progress = ignore_progress, 
 
 def _unfinished(names: list[str]) -> str:
     if MARK_NAME in names:
-        return "a restore was interrupted: run the same `zraft-cli restore` again"
+        return UNFINISHED
     return "a recovery was interrupted: run `zraft-cli recover` again" if STAGING_NAME in names else ""
 
 

@@ -20,6 +20,7 @@ from zraft.node.offline.data_directory import (
     Restored,
     State,
     detach,
+    last_set_aside,
     new_store_id,
     read_state,
 )
@@ -31,7 +32,7 @@ from zraft.raft.bootstrap import choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage.disk import RealDisk
-from zraft.storage.errors import CorruptLog, CorruptSnapshot
+from zraft.storage.errors import REWRITTEN, CorruptLog, CorruptSnapshot
 from zraft.storage.log.format import Batch
 from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.snapshots.format import SnapshotHeader
@@ -50,7 +51,7 @@ class Survivor(NamedTuple):
     """The data of a stopped node.
 
     `state` includes every entry in its log, committed or not. `term` is its current term, and `damaged` has an error
-    message for each corrupt snapshot.
+    message for each damaged file that the recovery does not need.
     """
 
     data_dir: Path
@@ -89,9 +90,11 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
     except OSError as error:
         raise StorageError(f"{data_dir}: cannot read this directory: {error.strerror}") from error
     salvage = f"keep this directory, and recover another member, or run `zraft-cli salvage {data_dir} FILE`"
+    kept = last_set_aside(data_dir)
+    if_empty = f": recover another member, or run `zraft-cli salvage {kept} FILE`" if kept else ""
     if not any(name == "meta" or name.endswith(".wal") for name in names):
         has_remains = any(name == "damaged" or name.endswith(".snapshot") for name in names)
-        raise NoData(f"{data_dir}: no node data found" + (f": {salvage}" if has_remains else ""))
+        raise NoData(f"{data_dir}: no node data found" + (f": {salvage}" if has_remains else if_empty))
     disk, store_id = RealDisk(), new_store_id(SystemRandom())
     with ExitStack() as opened:
         try:
@@ -101,9 +104,10 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
         except (CorruptLog, CorruptSnapshot) as error:
             raise NoData(f"{error}: {salvage}") from error
         if not state.machine.last_applied:
-            raise NoData(f"{data_dir}: there is no state to start a cluster from: the log is empty")
+            raise NoData(f"{data_dir}: there is no state to start a cluster from: the log is empty{if_empty}")
         term = wal.hard_state.term if wal.hard_state is not None else 0
-        yield Survivor(data_dir, node, state, max(term, state.term), snapshots.damaged)
+        damaged = [f"{what} {REWRITTEN}" for what in wal.rewritten] + snapshots.damaged
+        yield Survivor(data_dir, node, state, max(term, state.term), damaged)
 
 
 def force_new_cluster(survivor: Survivor, address: Address, small_revisions: bool = False) -> tuple[Restored, Path]:

@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 
 from zraft.errors import StorageError
-from zraft.node.offline.data_directory import MARK_NAME, State, write_store
+from zraft.node.offline.data_directory import MARK_NAME, UNFINISHED, State, write_store
 from zraft.storage.disk import RealDisk, closing_file
 from zraft.storage.log.meta import NAME as META_NAME
 from zraft.storage.log.opening import take_lock
@@ -76,13 +76,11 @@ def record_option_used(data_dir: Path) -> None:
 def settle(data_dir: Path) -> None:
     """Complete or undo an interrupted recovery. Call this before opening a data directory.
 
-    Raises StorageError if that fails, if a recovery is still running, or if a `restore` did not finish.
+    Raises StorageError if that fails, if a recovery is still running, or if a `restore` or `set-aside` did not finish.
     """
     data_dir = data_dir.resolve()
     if os.path.exists(data_dir / MARK_NAME):  # unlike `exists`, this does not raise if access is denied
-        raise StorageError(
-            f"{data_dir}: a restore into this directory did not finish: run the same `zraft-cli restore` again"
-        )
+        raise StorageError(f"{data_dir}: {UNFINISHED}")
     try:
         _settle_beside(RealDisk(), data_dir)
         _settle_inside(RealDisk(), data_dir)

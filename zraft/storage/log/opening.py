@@ -18,17 +18,24 @@ from zraft.storage.log.meta import Meta
 from zraft.storage.log.scan import Scan, read_header
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
+from zraft.storage.marker import NAME as MARKER_NAME
 from zraft.storage.marker import Marker, Stage, load_marker, save_marker, set_aside
 
 LOCK_NAME = "lock"
 
+NO_BOOTSTRAP = Marker(Stage.DONE, "", 0, 0, repaired_at=(0,))
+"""Makes a node without data wait to be added, whatever its configuration says.
+
+It reads as a repair in 1970, which 0.4.0 obeys too, and which counts against no limit.
+"""
+
 
 class Opened(NamedTuple):
-    """A data directory's identity and repair marker. `has_meta` is false if the `meta` file must be written again."""
+    """A data directory's identity and repair marker. `damaged` names those of their files that must be rewritten."""
 
     meta: Meta
     marker: Marker | None
-    has_meta: bool
+    damaged: list[str]
 
 
 def take_lock(disk: Disk, directory: str) -> int:
@@ -52,7 +59,9 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
     """
     for name in sorted({meta_file.UNFINISHED_NAME, spare_file.NAME}.intersection(disk.list_directory(directory))):
         disk.unlink(os.path.join(directory, name))
-    marker = load_marker(disk, directory)
+    marker, damaged = load_marker(disk, directory), []
+    if marker is None and MARKER_NAME in disk.list_directory(directory):
+        marker, damaged = NO_BOOTSTRAP, [MARKER_NAME]  # whatever it said, the directory has belonged to a cluster
     if marker is not None and marker.stage is Stage.APPROVED:
         disk.sync_directory(directory)  # after a process crash, the approval may not be durable yet
         set_aside(disk, directory)
@@ -75,7 +84,9 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
         )
     if marker is not None and marker.stage is Stage.LOST and marker.store_id == meta.store_id:
         raise CorruptLog(marker.reason)
-    return Opened(meta, marker, intact_meta(disk, directory) is not None)
+    if intact_meta(disk, directory) is None:
+        damaged.append(meta_file.NAME)
+    return Opened(meta, marker, damaged)
 
 
 def intact_meta(disk: Disk, directory: str) -> Meta | None:

@@ -59,6 +59,7 @@ class Scan:
         hard_state: The latest hard state that is readable.
         last_marked: The last marked batch that is readable.
         damage: An error for each damaged place.
+        bad_checkpoints: The numbers of the segments whose checkpoint is damaged, which by itself loses nothing.
         damaged_through: The number of the last segment with damage, or 0.
         loss: Why the end of the log or the hard state may be lost, or None if both are intact.
         checksums: Those of the records of each segment. They are meaningless for segments with damage.
@@ -73,6 +74,7 @@ class Scan:
         self.hard_state: HardState | None = None
         self.last_marked: Batch | None = None
         self.damage: list[CorruptLog] = []
+        self.bad_checkpoints: list[int] = []
         self.damaged_through = 0
         self.loss: CorruptLog | None = None
         self.checksums: dict[int, BlockChecksums] = {}
@@ -154,6 +156,8 @@ class Scan:
         elif header is None:
             self._lose(number, 0, "the segment belongs to another store, or has another number")
         checkpoint = layout.decode_checkpoint(data[CHECKPOINT_START:DATA_START], identity)
+        if checkpoint is None and header is not None and header.has_checkpoint:
+            self.bad_checkpoints.append(number)
         return Segment(number, path, identity, data, header, checkpoint)
 
     def _enter(self, segment: Segment) -> None:

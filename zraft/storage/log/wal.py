@@ -28,11 +28,20 @@ from zraft.storage.log.format import (
     encode_checkpoint,
 )
 from zraft.storage.log.index import BatchLocation
-from zraft.storage.log.opening import LOCK_NAME, Opened, intact_meta, load_or_create, recover_tail, take_lock
+from zraft.storage.log.opening import (
+    LOCK_NAME,
+    NO_BOOTSTRAP,
+    Opened,
+    intact_meta,
+    load_or_create,
+    recover_tail,
+    take_lock,
+)
 from zraft.storage.log.reader import Reader, verify_slice
 from zraft.storage.log.scan import Progress, Scan
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
+from zraft.storage.marker import save_marker
 from zraft.storage.scrub import STEP_BYTES
 
 SEGMENT_BYTES = 16 * 1024 * 1024
@@ -46,7 +55,7 @@ class WriteAheadLog:
     reflect durable state. `marker` describes the directory's last repair, if there was one.
 
     An open log outlives damage to its files, because the node still knows what they held. `damage` describes the latest
-    one, until compaction has removed all damaged segments.
+    one, until compaction has removed all damaged segments. `rewritten` names what was damaged and `open` has repaired.
     """
 
     def __init__(
@@ -55,6 +64,7 @@ class WriteAheadLog:
         meta = opened.meta
         self.hard_state = scan.hard_state
         self.marker = opened.marker
+        self.rewritten: list[str] = []
         self.damage = str(scan.damage[-1]) if scan.damage else ""
         self._damaged_through = scan.damaged_through
         self.can_open = disk.can_open
@@ -114,14 +124,27 @@ class WriteAheadLog:
         log = cls(disk, directory, lock, opened, scan, tail, segment_bytes)
         try:
             log._write_checkpoint()
-            with suppress(DiskFull):  # a full disk must not prevent startup; both are tried again
+            with suppress(DiskFull):  # a full disk must not prevent startup; all this is tried again
                 log._seal_previous()
-                if not opened.has_meta:
-                    log._save_meta(opened.meta)
+                log._rewrite(opened, scan)
         except BaseException:
             log.close()
             raise
         return log
+
+    def _rewrite(self, opened: Opened, scan: Scan) -> None:
+        """Rewrite the damaged files that hold no entries, and list all that opening has rewritten."""
+        written = {scan.tail.number} if scan.seal is None else {scan.tail.number - 1, scan.tail.number}
+        for number in sorted(written.intersection(scan.bad_checkpoints)):
+            self.rewritten.append(f"the checkpoint of {segment_path(self._directory, number)}")
+        for name in opened.damaged:
+            path = os.path.join(self._directory, name)
+            if name == meta_file.NAME:
+                self._save_meta(opened.meta)
+            else:
+                with self._guard("writing", path, "it was not changed"):
+                    save_marker(self._disk, self._directory, NO_BOOTSTRAP)
+            self.rewritten.append(path)
 
     @property
     def store_id(self) -> int:

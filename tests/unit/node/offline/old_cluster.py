@@ -17,6 +17,7 @@ from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 from zraft.storage.snapshots.store import SnapshotStore
 
+NOBODY = 65_534
 OLD_CLUSTER = 77
 MEMBERS = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2, 3)}
 CONFIG = Membership(OLD_CLUSTER, MEMBERS).encode()

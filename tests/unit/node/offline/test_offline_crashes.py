@@ -3,12 +3,12 @@
 import errno
 import os
 import shutil
-from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
 
 from tests.sampling import sampled
+from tests.unit.node.offline.crashes import crash_at_the_commit, crashes, interpose, use_disk
 from tests.unit.node.offline.old_cluster import (
     RecoveredNode,
     error_message,
@@ -21,7 +21,7 @@ from tests.unit.node.offline.old_cluster import (
 from tests.wording import facts, mentions
 from zraft.errors import StorageError
 from zraft.node import offline
-from zraft.node.offline import MARK_NAME, data_directory, new_cluster, replacement
+from zraft.node.offline import MARK_NAME, replacement
 from zraft.storage.disk import RealDisk
 from zraft.storage.errors import CorruptLog
 from zraft.storage.log.wal import WriteAheadLog
@@ -30,53 +30,6 @@ pytestmark = pytest.mark.slow
 
 STRIDES = pytest.mark.parametrize("stride", sampled([1, 17], [17]))
 """The distance between the disk operations at which a test crashes."""
-
-
-class Interposed(RealDisk):
-    """Calls `before(number of the operation)` before each operation that changes the disk."""
-
-    before: Callable[[int], None]
-    operations = 0
-
-    def __init__(self):
-        super().__init__()
-        for name in ("sync", "sync_directory", "create", "write", "rename", "unlink", "lock"):
-            setattr(self, name, self._interposed(getattr(self, name)))
-
-    def _interposed(self, operation):
-        def run(*arguments):
-            type(self).operations += 1
-            type(self).before(type(self).operations)
-            return operation(*arguments)
-
-        return run
-
-
-def use_disk(monkeypatch, disk):
-    for module in (data_directory, new_cluster, replacement):
-        monkeypatch.setattr(module, "RealDisk", disk)
-
-
-def interpose(monkeypatch, before):
-    disk = type("Disk", (Interposed,), {"before": staticmethod(before)})
-    use_disk(monkeypatch, disk)
-    return disk
-
-
-def crashes(monkeypatch, call, at):
-    """Run `call` in a child process that crashes at disk operation `at`. Return False if it finished first."""
-    child = os.fork()
-    if not child:
-        status = 1
-        try:
-            interpose(monkeypatch, lambda number: os._exit(9) if number == at else None)
-            call()
-            status = 0
-        finally:
-            os._exit(status)
-    status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    assert status in (0, 9)
-    return status == 9
 
 
 @STRIDES
@@ -129,23 +82,6 @@ def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch, stride):
         if not crashed:
             break
     assert not crashed and outcomes == {True, False}
-
-
-def crash_at_the_commit(monkeypatch, data_dir, commits):
-    """Interrupt a recovery just before or just after the new `meta` moves into place."""
-
-    class Disk(RealDisk):
-        def rename(self, source, target):
-            is_commit = target == str(data_dir / "meta")
-            if commits or not is_commit:
-                super().rename(source, target)
-            if is_commit:
-                raise KeyboardInterrupt
-
-    use_disk(monkeypatch, Disk)
-    with pytest.raises(KeyboardInterrupt):
-        force(data_dir)
-    use_disk(monkeypatch, RealDisk)
 
 
 @pytest.mark.parametrize("commits", [False, True])

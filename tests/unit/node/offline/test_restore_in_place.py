@@ -9,6 +9,7 @@ import pytest
 
 from tests.unit.node.offline.old_cluster import (
     MEMBERS,
+    NOBODY,
     RecoveredNode,
     error_message,
     in_new_cluster,
@@ -25,8 +26,6 @@ from zraft.storage.disk import RealDisk
 from zraft.storage.log.meta import load_meta, save_meta
 
 pytestmark = pytest.mark.slow
-
-NOBODY = 65_534
 
 
 def test_an_ordinary_user_restores_twice_into_a_mount_point(backup):

@@ -1,0 +1,53 @@
+"""`set-aside` beside older releases."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, Node, cli, releases_since
+from zraft.local.cluster import eventually
+
+SECONDS = 60.0
+
+
+def set_aside(cluster: Cluster, node: Node, *options: str) -> None:
+    node.kill()
+    cli(CURRENT_CODE, "-c", cluster.folder / f"{node.name}.yaml", "set-aside", *options)
+    node.start()
+
+
+def role(cluster: Cluster, node: Node) -> str:
+    return cluster.statuses([node]).get(node.name, {}).get("role", "")
+
+
+@pytest.mark.parametrize("version", releases_since("0.4.0"))
+def test_a_release_waits_although_its_configuration_could_bootstrap(releases: dict[str, Path], version: str) -> None:
+    with Cluster(releases[version], nodes=1) as cluster:
+        cluster.start()
+        [node] = cluster.nodes.values()
+        set_aside(cluster, node, "--abandon", cluster.statuses()["n1"]["cluster_id"])
+        eventually("n1 waits", lambda: role(cluster, node) == "joining", SECONDS)
+        assert cluster.statuses()["n1"]["recent_repairs"] == 0
+
+
+def test_a_damaged_node_returns_under_a_leader_that_cannot_repair(releases: dict[str, Path]) -> None:
+    with Cluster(releases["0.3.0"], election_timeout_ms=[1500, 3000]) as cluster, cluster.client(SECONDS) as client:
+        cluster.start()
+        client.set("key", "value")
+        cluster.wait_converged(SECONDS)
+        node = cluster.followers()[0]
+        node.kill()
+        max((cluster.folder / node.name).glob("*.wal")).unlink()
+        node.code = CURRENT_CODE
+        node.start()
+        eventually("it waits for a repair", lambda: role(cluster, node) == "damaged", SECONDS)
+
+        members = ("-e", ",".join(cluster.endpoints), "members")
+        cli(CURRENT_CODE, *members, "remove", node.name)
+        set_aside(cluster, node)
+        eventually("it waits to be added", lambda: role(cluster, node) == "joining", SECONDS)
+        cli(CURRENT_CODE, *members, "add", node.name, "--peer", node.peer, "--client", node.endpoint)
+        assert [member["role"] for member in client.members()] == ["voter"] * 3
+        assert len(cluster.wait_converged(SECONDS)) == 3
