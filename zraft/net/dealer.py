@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import _socket
+import struct
+import sys
 import time
 from contextlib import suppress
 from typing import Any
@@ -19,6 +22,9 @@ CHECK_SECONDS = 1.0  # between connection checks
 LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
 REOPEN_SECONDS = 60.0  # reconnect after this downtime; libzmq stops retrying after a protocol error
 AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, which a node accepts once it has a new access list
+RECEIVING_MS = 3_000  # a transfer on a lossy link can pause for about this long
+
+_IDLE_MS = struct.Struct("=52xI")  # `tcpi_last_data_recv` in Linux's `struct tcp_info`
 
 _send = zmq.backend.Socket.send
 _NOBLOCK = int(zmq.NOBLOCK)
@@ -27,8 +33,7 @@ _NOBLOCK = int(zmq.NOBLOCK)
 class Dealer:
     """A DEALER socket that accepts frames only while connected. Not thread-safe.
 
-    Otherwise frames for a failed node would pile up and all arrive when it restarts. Callers poll and read `socket`
-    directly.
+    Otherwise frames for a failed node would pile up and all arrive when it restarts. Callers poll `socket` directly.
 
     Args:
         send_queue: The send queue limit, in frames.
@@ -57,6 +62,8 @@ class Dealer:
         self._is_connected = False  # at the last check
         self._is_cut = False  # see `take_cut`
         self._connections: Connections | None = None  # only clients detect black holes
+        self._descriptor = -1  # of the TCP connection on which a recent frame arrived
+        self._knows_descriptor = False
         self._check_at = self._lookup_at = self._worked_at = 0.0
         self.socket: zmq.Socket[bytes] = context.socket(zmq.DEALER)
         try:
@@ -78,6 +85,31 @@ class Dealer:
             return False
         return True
 
+    def receive(self) -> bytes:
+        """Return the next frame, which must have arrived."""
+        if self._knows_descriptor:
+            return self.socket.recv(_NOBLOCK)
+        frame = self.socket.recv(_NOBLOCK, copy=False)  # slower, but only this form tells the descriptor
+        self._knows_descriptor = True
+        with suppress(zmq.ZMQError):  # a library without this property
+            self._descriptor = int(frame.get(zmq.SRCFD))
+        return frame.bytes
+
+    def is_receiving(self) -> bool:
+        """Return whether bytes have arrived recently, as ZeroMQ shows only whole frames. False except on Linux."""
+        if sys.platform != "linux" or self._descriptor < 0:
+            return False
+        host, port = split_endpoint(self._address)
+        with suppress(OSError, struct.error):  # the descriptor may have been closed, or reused for anything else
+            connection = _socket.socket(type=_socket.SOCK_STREAM | _socket.SOCK_NONBLOCK, fileno=self._descriptor)
+            try:
+                info = connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _IDLE_MS.size)
+                is_ours = connection.getpeername()[:2] == (host, int(port))
+                return bool(is_ours and _IDLE_MS.unpack(info)[0] < RECEIVING_MS)
+            finally:
+                connection.detach()
+        return False
+
     def maintain(self) -> bool:
         """Reconnect if the address has changed or the connection is stuck. Cheap enough to call often.
 
@@ -92,6 +124,7 @@ class Dealer:
         if now < self._check_at:
             return is_new
         self._check_at = now + CHECK_SECONDS
+        self._knows_descriptor = False  # libzmq reconnects without telling
         events = int(self.socket.getsockopt(zmq.EVENTS))
         was_connected, is_connected = self._is_connected, bool(events & zmq.POLLOUT)
         self._is_connected = is_connected
@@ -160,7 +193,7 @@ class Dealer:
         if self._address:
             with suppress(zmq.ZMQError):  # libzmq may have given up the connection
                 self.socket.disconnect(self._address)
-            self._address = ""
+            self._address, self._descriptor = "", -1
 
     def _connect(self, address: str, last_error: str = "") -> None:
         """Connect or reconnect. `last_error` is the reason for the previous failure, if known."""

@@ -62,7 +62,10 @@ class Handshakes:
             if event == _ABORTED:
                 self._aborted += 1
                 if self._aborted == REPEATED and not self.last_error:
-                    self.last_error = "uses another cluster's credentials, or cannot authenticate clients right now"
+                    self.last_error = (
+                        "uses another cluster's credentials, or cannot authenticate clients right now, "
+                        "or is a proxy without a working node behind it"
+                    )
                 continue
             self.is_done = True
             if event == _REJECTED:

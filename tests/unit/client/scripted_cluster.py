@@ -73,7 +73,7 @@ class Script:
         asked: The endpoints that received discovery requests.
         cluster_at: The cluster id that each endpoint reports. 0 means unknown, and None means no response.
         spare: The endpoints closed right after a cluster check. They are not listed in `dropped`.
-        lookouts: The requests to report leadership, which are not counted as frames or pings.
+        leader_probes: The requests to report leadership, which are not counted as frames or pings.
         causes: Why each endpoint has no leader, unknown by default.
         asked_why: The endpoints that were asked for that.
     """
@@ -93,7 +93,7 @@ class Script:
         self.sessions = iter(range(1000, 9000))
         self.cluster_at = {}
         self.spare = []
-        self.lookouts = []
+        self.leader_probes = []
         self.causes = {}
         self.asked_why = []
 
@@ -146,7 +146,7 @@ class Script:
             is_forwarded = items[0][1] == RequestKind.FORWARD
             items = items[is_forwarded:]
             if outgoing.is_leader_probe:
-                self.lookouts.append(SentAttempt(outgoing.endpoint, *items[0], cluster))
+                self.leader_probes.append(SentAttempt(outgoing.endpoint, *items[0], cluster))
                 continue
             if [kind for _, kind, _ in items] == [RequestKind.ENDPOINTS]:
                 self._answer_endpoints(outgoing.endpoint, items[0][0])

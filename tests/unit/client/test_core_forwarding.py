@@ -81,7 +81,7 @@ def test_the_client_returns_to_the_leader_with_its_pending_writes_in_order(scrip
     script.now += 1
     script.set()
     first = script.next_attempt()
-    script.response(next(each for each in script.lookouts if each.endpoint == A), body=LEADER_ONLY)
+    script.response(next(each for each in script.leader_probes if each.endpoint == A), body=LEADER_ONLY)
     script.set()
     sent = [(attempt.endpoint, attempt.number, attempt.is_forwarded) for attempt in script.sent()]
     assert sent == [(A, first.number, False), (A, first.number + 1, False)]
@@ -91,12 +91,12 @@ def test_a_frozen_leader_is_left_as_soon_as_another_node_leads():
     script = Script().with_session()
     script.down = {C}
     script.set()
-    assert len(script.sent(after=0.14)) == 1 and not script.lookouts
+    assert len(script.sent(after=0.14)) == 1 and not script.leader_probes
     script.sent(after=0.02)
     script.down = set()
     script.core.on_writable(C, script.now)
     script.sent()
-    older, elected = script.lookouts
+    older, elected = script.leader_probes
     script.response(older)  # a released node responds at once, without a body
     assert script.sent() == []
     script.response(elected, body=LEADER_ONLY)
@@ -104,17 +104,10 @@ def test_a_frozen_leader_is_left_as_soon_as_another_node_leads():
 
 
 def test_a_silent_leader_gets_time_for_a_large_message_before_its_calls_are_forwarded():
-    script = Script(A, B).with_session()
+    script = Script(A, B)
+    script.members = {A: [A, B]}
+    script.with_session()
     script.held = []  # a silent node does not respond to discovery either
     script.set(bytes(100_000), timeout=60)
     assert redirected_until_forwarded(script, within=TRANSFER_SECONDS + 2) is None
     assert redirected_until_forwarded(script, within=3) is not None
-
-
-def test_a_client_with_one_address_reconnects_if_that_node_has_no_leader():
-    script = Script(B)
-    script.get()
-    began = script.now
-    while not script.dropped:
-        script.response(script.next_attempt(), NOT_LEADER)
-    assert script.dropped == [B] and 1 <= script.now - began < 1.2

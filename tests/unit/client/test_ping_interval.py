@@ -10,7 +10,7 @@ def test_only_a_backlog_slows_pings_and_only_for_a_while(calls, interval):
     link = Link("tcp://127.0.0.1:1")
     link.pending.update(dict.fromkeys(range(calls)))
     assert not link.ignores_ping(0.1) and link.ping_due
-    link.heard(0.2)
+    link.on_frame(0.2)
     assert link.silence_ends_at() == pytest.approx(0.2 + interval)
-    link.heard(6.0)
+    link.on_frame(6.0)
     assert link.silence_ends_at() == pytest.approx(6.1)

@@ -120,6 +120,6 @@ async def test_no_revocation_reaches_the_cluster_that_has_replaced_its_own(node)
         await node.client.set("a", "", ttl=86_400)
     core = node.client._runner._core
     (revocation,) = [call for call in core._calls.live if call.request.op == Op.REVOKE]
-    revocation.attempts_in_doubt = 0  # as if no node could be reached, which allows a retry in another cluster
+    revocation.on_all_rejected()  # as if no node could be reached, which allows a retry in another cluster
     core._switch_cluster(1, node.now)
     assert revocation.done

@@ -14,6 +14,11 @@ from zraft.net.dealer import Dealer
 from zraft.ports import peers
 from zraft.ports.zap import ZapPort
 
+ABORTED = (
+    "uses another cluster's credentials, or cannot authenticate clients right now, "
+    "or is a proxy without a working node behind it"
+)
+
 pytestmark = pytest.mark.slow
 
 NODES, CLIENT = new_pair(), new_pair()
@@ -181,7 +186,7 @@ def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):
     port = int(first.endpoint.rsplit(":", 1)[1])
     first.close()
     second = make(Server, ServerSecurity(new_pair(), "clients"), port)
-    assert exchange(second, dealer) == "uses another cluster's credentials, or cannot authenticate clients right now"
+    assert exchange(second, dealer) == ABORTED
     time.sleep(0.2)
     assert not dealer._handshakes.counts
-    assert dealer.last_error() == "uses another cluster's credentials, or cannot authenticate clients right now"
+    assert dealer.last_error() == ABORTED

@@ -67,8 +67,7 @@ class Calls:
                 error, text = Unsupported, NEEDS_LEVEL_4
             call.on_done(None, with_reason(error(f"{call.request.name}: {text}"), reason))
             return
-        call.attempts_in_doubt -= 1
-        if call.attempts_in_doubt and call.request.kind == RequestKind.COMMAND:
+        if call.may_be_applied and call.request.kind == RequestKind.COMMAND:
             self.give_up(call, text)  # an earlier attempt may still take effect under another leader
             return
         self.end(call)
@@ -76,9 +75,8 @@ class Calls:
 
     def _forbid(self, call: Call, text: str, reason: Reason) -> None:
         """Fail a call that the credentials do not allow. This attempt had no effect, but an earlier one may have."""
-        call.attempts_in_doubt -= 1
         if call.session is not None and reason is Reason.DENIED:
-            call.attempts_in_doubt = 0  # the session has cached this denial as the result of every attempt
+            call.on_all_rejected()  # the session has cached this denial as the result of every attempt
         error = self.failure(call, text)
         if type(error) is not OutcomeUnknown:
             error = with_reason(PermissionDenied(f"{call.request.name}: {text}"), reason)
@@ -90,7 +88,7 @@ class Calls:
         call.on_done(None, with_reason(self.failure(call, text), reason))
 
     def failure(self, call: Call, text: str) -> ZraftError:
-        return failure(call.request, text, call.attempts_in_doubt > 0, self.closed == CLOSED)
+        return failure(call.request, text, call.may_be_applied, self.closed == CLOSED)
 
     def note_shortage(self, link: Link, last_error: str, now: float) -> None:
         """Blame the timeouts that follow on a lack of descriptors for `link`, rather than on its effects."""

@@ -47,21 +47,15 @@ class CarryOver:
                 continue
             if call.request is CLOSE_SESSION:
                 self._calls.give_up(call, self._reason)
-            elif not call.attempts_in_doubt or (call.session is None and call.request.repeatable):
-                call.withdraw()
-                call.session, call.attempts_in_doubt = None, 0
+            elif not call.may_be_applied or (call.session is None and call.request.repeatable):
+                call.start_over()
                 self._outbox.add(call)
-            elif now < self.due_at and _in_flight(call) >= call.attempts_in_doubt:
+            elif now < self.due_at and call.awaits_rejections():
                 self.waiting.append(call)
             else:
                 self._calls.give_up(call, self._reason)
         if not self.waiting:
             self.due_at = inf
-
-
-def _in_flight(call: Call) -> int:
-    """Count the attempts that may still be rejected. A node sends rejections immediately, and thus in order."""
-    return sum(request_id in link.lost and request_id > link.reached_id for link, request_id in call.earlier)
 
 
 def with_void_fences(request: Request, only_lost: bool = False) -> Request:

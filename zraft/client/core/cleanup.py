@@ -31,7 +31,7 @@ class Cleanup:
     def adopt(self, call: Call) -> bool:
         """Continue a call in the background, without its callback. Return False if it needs no cleanup."""
         request = call.request
-        is_needed = request.op == Op.REVOKE or (request.op == Op.GRANT and call.attempts_in_doubt > 0)
+        is_needed = request.op == Op.REVOKE or (request.op == Op.GRANT and call.may_be_applied)
         if not (request.cleans_up and is_needed) or call in self._adopted:
             return False
 

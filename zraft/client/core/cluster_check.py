@@ -193,6 +193,7 @@ class ClusterCheck:
             self.ask_at = now + ASK_AGAIN_SECONDS
             for endpoint in ended.without_id:
                 self._leaderless.ask(endpoint, now)
+                self._route.on_leaderless(self._route.link(endpoint), now)
         self._is_doubted = not self.is_agreed
 
     def dispute_timed_out(self, now: float) -> bool:

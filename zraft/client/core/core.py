@@ -36,10 +36,10 @@ from zraft.client.core.denials import Denials
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery, Leaderless
 from zraft.client.core.leader_probe import LeaderProbe
 from zraft.client.core.leases import KeptLeases
-from zraft.client.core.link import PING_AFTER_SECONDS, SEND_RETRY_SECONDS, Call, Link, OnDone
+from zraft.client.core.link import PING_AFTER_SECONDS, Call, Link, LinkState, OnDone
 from zraft.client.core.outbox import HEADING_ID, Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.core.requests import CLOSE_SESSION, OPEN_SESSION, READ_ANYTHING, Request, rejection
-from zraft.client.core.route import Random, Route, describe_timeout, last_error
+from zraft.client.core.route import RECONNECT_SECONDS, Random, Route, describe_timeout, last_error
 from zraft.client.core.session import ClientSession
 from zraft.client.core.streams import Streams
 from zraft.client.core.term_check import TermChecks
@@ -53,6 +53,10 @@ from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
 CLOSE_SECONDS = 0.2  # the timeout for closing it, which is short because an unclosed session expires anyway
+
+# These statuses prove that an attempt had no effect.
+_PERMANENT_REJECTIONS = frozenset((ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN))
+_REJECTIONS = _PERMANENT_REJECTIONS | {ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER}
 
 _MALFORMED = (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError)
 
@@ -77,7 +81,7 @@ class ClientCore:
         self._carry_over = CarryOver(self._calls, self._outbox)
         self._cleanup = Cleanup(self._calls, self.submit)
         self._log = ConnectionLog()
-        self.denials = Denials(self._route, self._calls, self._outbox, self._retry)
+        self.denials = Denials(self._route, self._calls, self._outbox, self._reconnect)
         self.leases = KeptLeases(self.submit)
         self.streams = Streams(self.submit, self.cancel, self._cluster)
         self._opening = False
@@ -165,7 +169,7 @@ class ClientCore:
             self._cluster.ask(outbox.is_waiting(), now)
         for link in list(route.links.values()):
             if link.ping_due:
-                link.ping_due = False
+                link.on_ping_sent()
                 yield outbox.ping(link.endpoint)
             while link.pinned and now >= link.may_send_pinned_at():
                 outgoing = outbox.pack_pinned(link, route.room(link), now)
@@ -185,7 +189,7 @@ class ClientCore:
         route, outbox = self._route, self._outbox
         if (outbox.writes or outbox.renewals) and outbox.session is None and not self._opening:
             self._open_session(now)
-        if route.is_searching and (outbox.watches or any(link.is_silent for link in route.links.values())):
+        if route.is_searching and (outbox.watches or any(link.holds_calls for link in route.links.values())):
             self._look_for_leader(now)
         # A leader that is too busy for other requests still admits renewals.
         while outbox.renewals and (now >= route.hold_until or not route.is_searching) and route.target.may_send(now):
@@ -214,12 +218,11 @@ class ClientCore:
         """
         link = self._route.links[outgoing.endpoint]
         self._outbox.unsend(link, outgoing.calls)
-        link.send_failed_at, link.last_error = now, last_error
+        link.on_send_failed(last_error, any(call.pinned for call in outgoing.calls), now)
+        self._route.on_send_failed(link, now)
         self._checks.on_send_failed(link)
         if outgoing.is_leader_probe and not is_cut:
             return self._leader_probe.on_send_failed(link)  # no call depends on it, so it explains no error
-        if any(call.pinned for call in outgoing.calls):
-            link.pinned_hold_until = now + SEND_RETRY_SECONDS
         if is_cut or not outgoing.calls or (link.connected and not link.pending):
             # A failed ping, or a failed send on an idle link, means that the link is down and not merely congested.
             self._fail_over(link, now)
@@ -242,6 +245,10 @@ class ClientCore:
         dropped, self._route.dropped = self._route.dropped, set()
         return dropped
 
+    def on_opened(self, endpoint: str, is_receiving: Callable[[], bool]) -> None:
+        """Supply the test of whether a part of a frame has arrived recently on the new socket for `endpoint`."""
+        self._route.links[endpoint].is_receiving = is_receiving
+
     def on_writable(self, endpoint: str, now: float) -> None:
         link = self._route.links.get(endpoint)
         if link is not None:
@@ -261,10 +268,10 @@ class ClientCore:
             self._last_error = f"{endpoint} sent a malformed frame: {error}"
             self._route.hang_up(link)
             return
-        if link.is_silent:
+        if link.holds_calls:
             self._route.on_silence_ended(link)
         previous_frame_at = link.heard_at
-        link.heard(now)
+        link.on_frame(now)
         if self._discovery.due_at == inf and self._cluster.is_agreed:
             self._discovery.due_at = now
         oldest_id = next(iter(link.pending), 0)
@@ -297,10 +304,12 @@ class ClientCore:
             return self._on_response_without_call(link, request_id, status, body, now)
         if current is not None:
             call.link = None
+        if status in _REJECTIONS:
+            call.on_rejected(request_id)
         if request_id == call.in_term_id:
             self._on_response_in_term(call, link, status, body, current is not None, now)
         elif status == ResponseStatus.OK:
-            self._on_ok(call, link, body, current is not None, now)
+            self._on_ok(call, link, request_id, body, current is not None, now)
         else:
             self._on_rejection(call, link, status, body, current is not None, now)
 
@@ -335,10 +344,9 @@ class ClientCore:
             self._reroute(link)
             self._route.on_busy(link, now)  # backs off, because the retries may get the same response
         elif status == ResponseStatus.REFUSED:
-            link.forwarding_error = body.decode(errors="replace")
+            link.on_forwarding_rejected(body.decode(errors="replace"), True)
         elif status in (ResponseStatus.INVALID, ResponseStatus.FORBIDDEN):  # for older nodes, an unknown kind
-            link.can_forward = False
-            link.forwarding_error = f"{link.endpoint} runs an older version that cannot forward requests"
+            link.on_forwarding_rejected(f"{link.endpoint} runs an older version that cannot forward requests", False)
 
     def _reroute(self, link: Link) -> None:
         """Retry the calls for the leader on `link`. Those that cannot be repeated may still get their response."""
@@ -351,7 +359,7 @@ class ClientCore:
                 self._outbox.put_back(call)
         elif status == ResponseStatus.OK:
             self._checks.pause(now)  # the leader prefers to confirm its leadership itself
-            self._on_ok(call, link, body, current, now)
+            self._on_ok(call, link, call.in_term_id, body, current, now)
         elif status == ResponseStatus.INVALID:  # probably an older node; a truly invalid query fails as a READ too
             self._checks.pause(now)
             if current:
@@ -363,11 +371,11 @@ class ClientCore:
         """Deliver the conditional responses that were confirmed, and retry the other reads."""
         valid, refuted = self._checks.take_settled(now)
         for held in valid:
-            self._on_ok(held.call, held.link, held.result, True, now)
+            self._on_ok(held.call, held.link, held.call.in_term_id, held.result, True, now)
         for call in reversed(refuted):
             self._outbox.put_back(call)
 
-    def _on_ok(self, call: Call, link: Link, body: bytes, current: bool, now: float) -> None:
+    def _on_ok(self, call: Call, link: Link, request_id: int, body: bytes, current: bool, now: float) -> None:
         kind = call.request.kind
         try:
             if kind.uses_keys:
@@ -375,7 +383,7 @@ class ClientCore:
                 if kind != RequestKind.READ_HERE and self._route.settled(link):
                     self._on_leader_found(link, now)
                 if result[0] not in (ResultCode.OK, call.request.accepted_code):
-                    self._on_result(call, link.endpoint, result, current, now)
+                    self._on_result(call, link, request_id, result, current, now)
                     return
                 value = call.request.convert(result)
             else:
@@ -388,18 +396,20 @@ class ClientCore:
         self._calls.end(call)
         call.on_done(value, None)
 
-    def _on_result(self, call: Call, endpoint: str, result: tuple[Any, ...], current: bool, now: float) -> None:
+    def _on_result(
+        self, call: Call, link: Link, request_id: int, result: tuple[Any, ...], current: bool, now: float
+    ) -> None:
         """Handle a state machine result other than OK."""
         code = result[0]
         if code == ResultCode.BAD_COMMAND:
             text = str(result[1]) if len(result) > 1 else "unknown command"
-            self._calls.reject(call, text, endpoint)
+            self._calls.reject(call, text, link.endpoint)
         elif code == ResultCode.SESSION_UNKNOWN:
-            call.attempts_in_doubt -= 1
+            call.on_rejected(request_id)
             if current:
                 self._on_session_unknown(call)
         elif code == ResultCode.TOO_MANY_UNANSWERED:
-            call.attempts_in_doubt -= 1
+            call.on_rejected(request_id)
             if current:
                 self._outbox.add(call)
                 self._route.hold(now)
@@ -414,7 +424,7 @@ class ClientCore:
         # The command may move to a new session only if there was no such attempt.
         if call.session is self._outbox.session:
             self._outbox.session = None
-        if call.attempts_in_doubt or call.request is CLOSE_SESSION:
+        if call.may_be_applied or call.request is CLOSE_SESSION:
             self._calls.give_up(call, "the session expired")
             return
         call.session = None
@@ -423,15 +433,13 @@ class ClientCore:
     def _on_rejection(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
         """Handle a response status other than OK. `current` is false if the call has already been retried."""
         text = body.decode(errors="replace")
-        if status in (ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER):
-            call.attempts_in_doubt -= 1
-        elif status in (ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN):
+        if status in _PERMANENT_REJECTIONS:
             if classify(text) is Reason.CREDENTIALS_UNKNOWN and self.denials.due_at != inf:
                 return self.denials.hold(call, link, text, current, now)
             if status == ResponseStatus.FORBIDDEN and not classify(text).is_denial:
                 self._route.hang_up_idle()  # to pick up rotated credentials
             return self._calls.reject(call, text or "rejected by the node", link.endpoint, status)
-        elif status != ResponseStatus.UNKNOWN or not call.request.repeatable:
+        if status not in _REJECTIONS and (status != ResponseStatus.UNKNOWN or not call.request.repeatable):
             return self._calls.give_up(
                 call, f"{link.endpoint} does not know the outcome of the request (status {status})"
             )
@@ -467,9 +475,7 @@ class ClientCore:
         The restart may be older than a call that was sent on an idle link. If that call cannot be retried, it waits
         for its response instead of failing.
         """
-        if link.frontend_id is not None:
-            link.can_forward, link.forwarding_error = True, ""  # it may have been upgraded
-        link.frontend_id = frontend_id
+        link.on_frontend_restart(frontend_id)
         for call in link.calls():
             if not call.request.repeatable and call.sent_at > last_seen_at + PING_AFTER_SECONDS:
                 call.sent_frontend_id = frontend_id
@@ -495,6 +501,8 @@ class ClientCore:
         if self._carry_over.waiting:
             self._carry_over.settle(now)
         for link in list(self._route.links.values()):
+            if now >= link.reconnect_at or (now >= link.leaderless_until and not link.pending):
+                self._give_up_connection(link, now)
             if link.pending or link.watches:
                 self._check_link(link, now)
 
@@ -514,7 +522,7 @@ class ClientCore:
 
     def _check_link(self, link: Link, now: float) -> None:
         is_silent = link.ignores_ping(now)
-        if is_silent or (link.is_silent and not self._route.is_searching):
+        if is_silent or (link.holds_calls and not self._route.is_searching):
             self._fail_over(link, now, is_silent)
         elif overdue := link.overdue(now):
             self._retry(link, overdue, "does not respond")
@@ -527,14 +535,35 @@ class ClientCore:
         be the leader. Calls that need no leader move immediately.
         """
         why = link.last_error or ("does not respond" if link.connected else "cannot be reached")
-        self._last_error = f"{link.endpoint} {why}"
+        # Behind a load balancer, the addresses that the members advertise never work, and explain nothing.
+        if link.connected or link.endpoint in self._route.given or not self._last_error:
+            self._last_error = f"{link.endpoint} {why}"
+        if is_silent:
+            self._route.on_silent(link, now)
         link.begin_waiting(now)
         calls = [call for call in link.calls() if not call.pinned and call.request.repeatable]
         may_wait = is_silent and (self._route.is_searching or link is self._route.target)
         movable = [call for call in calls if not may_wait or self._moves_without_leader(call)]
-        link.is_silent = len(movable) < len(calls)
         self._retry(link, movable, why)
-        self._route.on_lost(link, now)
+        self._route.on_lost(link, now, len(movable) < len(calls))
+
+    def _give_up_connection(self, link: Link, now: float) -> None:
+        """Reconnect a link that stays silent or leaderless, so that a load balancer can choose another node."""
+        is_transferring = link.state is LinkState.SILENT and link.is_receiving()
+        if is_transferring or not self._reconnect(link):
+            link.reconnect_later(now + RECONNECT_SECONDS)
+
+    def _reconnect(self, link: Link) -> bool:
+        """Close the connection and retry its calls. Return False instead if one of them could not be retried."""
+        calls = link.calls()
+        if not all(call.request.repeatable for call in calls):
+            return False
+        for call in calls if link.state is LinkState.SILENT else ():
+            call.reconnects += 1
+        self._retry(link, calls, "")
+        link.on_reconnect()
+        self._route.hang_up(link)
+        return True
 
     def _moves_without_leader(self, call: Call) -> bool:
         # A stale read tries each node only once, because repeating a large response would congest a slow link.

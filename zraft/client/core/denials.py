@@ -6,7 +6,7 @@ retried on a new connection, and a write is still applied once. `zraft.client.io
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from math import inf
 
 from zraft.client.core.calls import Calls
@@ -27,18 +27,15 @@ class Denials:
             cannot change, and then no call is held.
     """
 
-    def __init__(
-        self, route: Route, calls: Calls, outbox: RequestOutbox, retry: Callable[[Link, Sequence[Call], str], None]
-    ) -> None:
+    def __init__(self, route: Route, calls: Calls, outbox: RequestOutbox, reconnect: Callable[[Link], bool]) -> None:
         self.due_at = inf
         self._route = route
         self._calls = calls
         self._outbox = outbox
-        self._retry = retry
+        self._reconnect = reconnect
 
     def hold(self, call: Call, link: Link, text: str, current: bool, now: float) -> None:
         """Take over a denied call. `current` is false if it has already been retried."""
-        call.attempts_in_doubt -= 1
         if current:
             link.denied.append(DeniedCall(call, text, now))
             self.due_at = now
@@ -50,13 +47,10 @@ class Denials:
     def reconnect(self, endpoint: str) -> bool:
         """Close the connection and retry its calls. Return False instead if one of them could not be retried."""
         link = self._route.links.get(endpoint)
-        if link is None or not all(call.request.repeatable for call in link.calls()):
+        if link is None or not self._reconnect(link):
             return False
-        self._retry(link, link.calls(), "was reconnected")
         self._release(link)
-        link.last_error = ""
-        self._route.on_writable(link)
-        self._route.hang_up(link)
+        self._route.on_writable(link)  # the trial connection takes over
         return True
 
     def retry_forwarded(self, patience_seconds: float, now: float) -> None:
@@ -81,7 +75,6 @@ class Denials:
             if each.call.done:
                 continue
             if is_over or each.call.deadline <= now + LAST_MOMENT_SECONDS:
-                each.call.attempts_in_doubt += 1  # `reject` discounts the denied attempt
                 self._calls.reject(each.call, each.text, endpoint, ResponseStatus.FORBIDDEN)
             else:
                 link.denied.append(each)

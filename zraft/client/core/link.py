@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from enum import Enum, auto
 from math import inf
 from typing import Any, NamedTuple
 
@@ -22,7 +23,10 @@ SEND_RETRY_SECONDS = 0.03
 # be down, or a large message may be in transit.
 PING_AFTER_SECONDS = 0.1
 SILENT_AFTER_PING_SECONDS = 0.3
-TRANSFER_SECONDS = 3.0  # allowed for a response of unknown size, before the calls are forwarded by another node
+TRANSFER_SECONDS = 3.0  # allowed for a response of unknown size, before the calls take another connection
+
+# How long a failed link is skipped, unless a frame arrives on it first.
+DEAD_SECONDS = 1.0
 
 # A node that responds to a ping while many calls wait is congested. Frequent pings from all clients would add to its
 # load, so they slow down for a while. Clients with few calls, such as lock holders, keep failing over quickly.
@@ -46,17 +50,17 @@ PING_WATCHED_AFTER_SECONDS = 1.0
 class Call:
     """A request from submission to completion.
 
-    Each *attempt* to send it has its own request id, so that every response identifies its attempt.
+    Each *attempt* to send it has its own request id, so that every response identifies its attempt. An attempt is
+    *unresolved* from the moment it is sent until it is known to have had no effect.
 
     Attributes:
-        attempts_in_doubt: How many attempts may take or have taken effect: ZeroMQ accepted them, and no node has
-            rejected them.
+        reconnects: How often a silent connection was closed under the call.
         number: The sequence number in `session`. It is the same for every attempt, so that nodes can deduplicate.
         size_bytes: The approximate size in a frame.
     """
 
     __slots__ = (
-        "attempts_in_doubt",
+        "_unresolved",
         "backoff_factor",
         "deadline",
         "done",
@@ -66,6 +70,7 @@ class Call:
         "number",
         "on_done",
         "pinned",
+        "reconnects",
         "request",
         "request_id",
         "sent_at",
@@ -85,7 +90,8 @@ class Call:
         self.session: ClientSession | None = None
         self.number = 0
         self.done = False
-        self.attempts_in_doubt = 0
+        self._unresolved: tuple[int, ...] = ()
+        self.reconnects = 0
         self.backoff_factor = 1
         """The multiplier of the retry delay, for exponential backoff."""
         self.shortage = ""
@@ -99,6 +105,35 @@ class Call:
         """The id of the attempt that was sent as READ_IN_TERM, or 0. A call has at most one."""
         # Attempts that are presumed lost. Late responses to them are still accepted.
         self.earlier: tuple[tuple[Link, int], ...] = ()
+
+    @property
+    def may_be_applied(self) -> bool:
+        """Whether any attempt may take or have taken effect."""
+        return bool(self._unresolved)
+
+    def on_sent(self, link: Link, request_id: int, now: float) -> None:
+        self.link = link
+        self.request_id = request_id
+        self.sent_frontend_id = link.frontend_id
+        self.sent_at = now
+        self._unresolved += (request_id,)
+
+    def on_rejected(self, request_id: int) -> None:
+        """Record that an attempt had no effect, because ZeroMQ or a node rejected it. A repetition is harmless."""
+        self._unresolved = tuple(each for each in self._unresolved if each != request_id)
+
+    def on_all_rejected(self) -> None:
+        self._unresolved = ()
+
+    def awaits_rejections(self) -> bool:
+        """Return whether each unresolved attempt may still be rejected. Nodes send rejections at once, and in order."""
+        in_flight = {each for link, each in self.earlier if each in link.lost and each > link.reached_id}
+        return in_flight.issuperset(self._unresolved)
+
+    def start_over(self) -> None:
+        """Make this a call that was never sent. Only valid if it was not applied, or is harmless to repeat."""
+        self.withdraw()
+        self.session, self._unresolved = None, ()
 
     def is_overdue(self, now: float) -> bool:
         """Return whether the latest attempt is old enough to be retried."""
@@ -124,8 +159,24 @@ class DeniedCall(NamedTuple):
     at: float
 
 
+class LinkState(Enum):
+    """What a client knows about a connection. A frame makes it CONNECTED from any state."""
+
+    NEW = auto()
+    """It has never been established."""
+    CONNECTED = auto()
+    """It has been established. A failed send suggests that it has been lost."""
+    SILENT = auto()
+    """A ping has timed out since the last frame. The node may be frozen, or a large message may be in transit."""
+    RECONNECTING = auto()
+    """The client has closed it, and the next one has yet to complete its handshake."""
+
+
+_CONNECTED = LinkState.CONNECTED  # looking up a member for each frame would be slow
+
+
 class Link:
-    """The state of the connection to one endpoint. Times are in monotonic seconds."""
+    """The connection to one endpoint. Only its own methods change its health. Times are in monotonic seconds."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -142,29 +193,8 @@ class Link:
         """The calls that wait for other credentials, see `denials`."""
         self.pinned: deque[Call] = deque()
         """The unsent calls for this specific endpoint."""
-        self.pinned_hold_until = 0.0
-        """When pinned calls may be retried after a failed send. A leader search resets only `send_failed_at`."""
         self.frontend_id: int | None = None
         """The random id of the incarnation of the node's frontend, according to its last response."""
-        self.heard_at = -inf
-        self.connected = False
-        """Whether a connection was ever established. If so, a failed send suggests that it has been lost."""
-        self.send_failed_at: float | None = None
-        """The time of the last failed send, or None once the socket is writable again."""
-        self.last_error = ""
-        """The reason why connecting to the node fails, or "" if no failure is known."""
-        self.dead_until = 0.0
-        self.quiet_since = 0.0
-        self.congested_until = -inf
-        self.ping_sent_at: float | None = None
-        self.ping_due = False
-        self.scan_at = 0.0
-        self.is_silent = False
-        """Whether the link was skipped after a missed ping, but still holds calls."""
-        self.silent_since = inf
-        """When the link was first skipped for silence since its last frame."""
-        self.leaderless_since = inf
-        """When the node began to respond that it has no leader for this client."""
         self.leader_probe_id = 0
         """The id of the latest request that the node responds to once it leads."""
         self.can_forward = True
@@ -173,31 +203,111 @@ class Link:
         """Why the node cannot forward requests, if it has said so."""
         self.reached_id = 0
         """The highest request id with a response. Every earlier request has either arrived or been lost."""
+        self.is_receiving: Callable[[], bool] = lambda: False
+        """Returns whether a part of a frame has arrived recently, if the runner can tell."""
 
-    def heard(self, now: float) -> None:
+        self.state = LinkState.NEW
+        self.holds_calls = False
+        """Whether the link is skipped for its silence, but its calls stay in case a large message is in transit."""
+        self.heard_at = -inf
+        self.send_failed_at: float | None = None
+        """The time of the last failed send, or None once the socket is writable again."""
+        self.last_error = ""
+        """The reason why connecting to the node fails, or "" if no failure is known."""
+        self.dead_until = 0.0
+        self.ping_sent_at: float | None = None
+        self.reconnect_at = inf
+        """When to give up a connection that is still SILENT or RECONNECTING."""
+        self.leaderless_until = inf
+        """When to give up a connection whose node keeps responding that it has no leader for this client."""
+        self.reconnects = 0
+        """How often a connection was given up since a search last found the leader."""
+        self.ping_due = False
+        self._quiet_since = 0.0
+        self._silent_since = inf
+        self._congested_until = -inf
+        self._pinned_hold_until = 0.0  # unlike `send_failed_at`, a leader search does not reset it
+        self._scan_at = 0.0
+
+    # ---- transitions ---------------------------------------------------------------------------------------------
+
+    def on_frame(self, now: float) -> None:
         """Record that a frame has arrived, which proves that the link works."""
         if self.ping_sent_at is not None and len(self.pending) >= CONGESTED_CALLS:
-            self.congested_until = now + CONGESTED_SECONDS
+            self._congested_until = now + CONGESTED_SECONDS
         self.begin_waiting(now)
+        self.state, self.holds_calls, self.reconnect_at = _CONNECTED, False, inf
         self.heard_at = now
-        self.dead_until = 0.0
-        self.send_failed_at = None
-        self.pinned_hold_until = 0.0
-        self.connected = True
-        self.last_error = ""
-        self.is_silent = False
-        self.silent_since = inf
+        self.dead_until = self._pinned_hold_until = 0.0
+        self.send_failed_at, self.last_error = None, ""
 
-    def may_be_transferring(self, now: float) -> bool:
-        """Return whether a large message on a slow link could still explain the silence."""
-        if not self.is_silent:
-            return False
-        size_bytes = sum(call.size_bytes for call in self.pending.values())
-        return now - self.silent_since < TRANSFER_SECONDS + size_bytes / REPEATED_BYTES_A_SECOND
+    def on_writable(self) -> None:
+        """Record that the socket accepts frames. That does not end a silence, because a proxy accepts them too."""
+        if self.state is not LinkState.SILENT:
+            self.state, self.reconnect_at = LinkState.CONNECTED, inf
+        self.dead_until = self._pinned_hold_until = 0.0
+        self.send_failed_at = None
+
+    def on_send_failed(self, last_error: str, had_pinned_calls: bool, now: float) -> None:
+        self.send_failed_at, self.last_error = now, last_error
+        if had_pinned_calls:
+            self._pinned_hold_until = now + SEND_RETRY_SECONDS
+
+    def on_silent(self, extra_seconds: float, now: float) -> None:
+        """Enter SILENT. Later requests queue behind the ping, so only the pending ones can explain the silence.
+
+        The allowance doubles for a call that has been interrupted before, so that any transfer finishes in the end.
+        """
+        factor = 2 ** max((call.reconnects for call in self.calls()), default=0)
+        self.state, self._silent_since = LinkState.SILENT, now
+        self.reconnect_at = now + factor * self._transfer_seconds() + extra_seconds
+
+    def on_lost(self, holds_calls: bool, now: float) -> None:
+        """Skip the link for a while, because it is down or silent."""
+        self.dead_until, self.holds_calls = now + DEAD_SECONDS, holds_calls
+
+    def on_leaderless(self, until: float) -> None:
+        self.leaderless_until = until
+
+    def on_leader_found(self) -> None:
+        """Record that a search has succeeded, through any link."""
+        self.leaderless_until, self.reconnects = inf, 0
+
+    def on_reconnect(self) -> None:
+        """Enter RECONNECTING, and forget what concerns the previous connection."""
+        self.state, self.holds_calls, self.last_error = LinkState.RECONNECTING, False, ""
+        self.reconnect_at = self.leaderless_until = inf
+        self.reconnects += 1
+
+    def reconnect_later(self, at: float) -> None:
+        self.reconnect_at = at
+
+    def on_chosen(self) -> None:
+        """Allow a send at once, because a new target is tried even if its last send failed."""
+        self.send_failed_at = None
+
+    def on_cluster_replaced(self) -> None:
+        self.dead_until = 0.0
+
+    def on_frontend_restart(self, frontend_id: int) -> None:
+        if self.frontend_id is not None:
+            self.can_forward, self.forwarding_error = True, ""  # it may have been upgraded
+        self.frontend_id = frontend_id
+
+    def on_forwarding_rejected(self, error: str, is_supported: bool) -> None:
+        self.can_forward, self.forwarding_error = self.can_forward and is_supported, error
+
+    # ---- pings ---------------------------------------------------------------------------------------------------
+
+    def request_ping(self) -> None:
+        self.ping_due = True
+
+    def on_ping_sent(self) -> None:
+        self.ping_due = False
 
     def begin_waiting(self, now: float) -> None:
         """Restart the silence timer, so that time without pending requests does not count."""
-        self.quiet_since = now
+        self._quiet_since = now
         self.ping_sent_at = None
         self.ping_due = False
 
@@ -205,10 +315,10 @@ class Link:
         """Return when continued silence triggers a ping or, after a ping, a failover."""
         if self.ping_sent_at is not None:
             return self.ping_sent_at + SILENT_AFTER_PING_SECONDS
-        if not self.pending or self.is_silent:
-            return self.quiet_since + PING_WATCHED_AFTER_SECONDS
-        is_congested = self.quiet_since < self.congested_until
-        return self.quiet_since + (PING_CONGESTED_AFTER_SECONDS if is_congested else PING_AFTER_SECONDS)
+        if not self.pending or self.holds_calls:
+            return self._quiet_since + PING_WATCHED_AFTER_SECONDS
+        is_congested = self._quiet_since < self._congested_until
+        return self._quiet_since + (PING_CONGESTED_AFTER_SECONDS if is_congested else PING_AFTER_SECONDS)
 
     def ignores_ping(self, now: float) -> bool:
         """Return whether a ping has timed out. Schedule a ping if one is due."""
@@ -219,6 +329,20 @@ class Link:
         self.ping_sent_at = now
         self.ping_due = True
         return False
+
+    # ---- health --------------------------------------------------------------------------------------------------
+
+    @property
+    def connected(self) -> bool:
+        """Whether a connection was ever established."""
+        return self.state is not LinkState.NEW
+
+    def may_be_transferring(self, now: float) -> bool:
+        """Return whether a large message on a slow link could still explain the silence."""
+        return self.holds_calls and now - self._silent_since < self._transfer_seconds()
+
+    def _transfer_seconds(self) -> float:
+        return TRANSFER_SECONDS + sum(call.size_bytes for call in self.pending.values()) / REPEATED_BYTES_A_SECOND
 
     def is_dead(self, now: float) -> bool:
         """Return whether the link failed recently and should be skipped."""
@@ -232,7 +356,9 @@ class Link:
         return 0.0 if self.send_failed_at is None else self.send_failed_at + SEND_RETRY_SECONDS
 
     def may_send_pinned_at(self) -> float:
-        return max(self.may_send_at(), self.pinned_hold_until)
+        return max(self.may_send_at(), self._pinned_hold_until)
+
+    # ---- calls ---------------------------------------------------------------------------------------------------
 
     def has_calls(self) -> bool:
         """Return whether any call is queued for this link or could still get a response from it."""
@@ -244,13 +370,13 @@ class Link:
 
     def overdue(self, now: float) -> list[Call]:
         """Return the calls that are due for a retry. Scans are rate-limited."""
-        if now < self.scan_at:
+        if now < self._scan_at:
             return []
         oldest = min(next(iter(calls.values())).sent_at for calls in (self.pending, self.watches) if calls)
         if now - oldest < REPEAT_AFTER_SECONDS:
-            self.scan_at = oldest + REPEAT_AFTER_SECONDS - SCAN_EVERY_SECONDS  # no call can be due before that
+            self._scan_at = oldest + REPEAT_AFTER_SECONDS - SCAN_EVERY_SECONDS  # no call can be due before that
             return []
-        self.scan_at = now + SCAN_EVERY_SECONDS
+        self._scan_at = now + SCAN_EVERY_SECONDS
         arrived = [call for call in self.pending.values() if call.request_id < self.reached_id]
         is_advancing = now - self.advanced_at < REPEAT_AFTER_SECONDS
         overdue = [] if is_advancing else [call for call in arrived if call.is_overdue(now)]

@@ -211,7 +211,7 @@ class RequestOutbox:
         """Requeue the calls of a frame that ZeroMQ did not accept."""
         for call in reversed(calls):
             link.forget(call)
-            call.attempts_in_doubt -= 1
+            call.on_rejected(call.request_id)
             self.put_back(call)
 
     def _send(self, link: Link, queue: Iterator[Call], room: int, waiting: dict[int, Call], now: float) -> list[Call]:
@@ -227,11 +227,7 @@ class RequestOutbox:
                 self.put_back(call)
                 break
             request_id += 1
-            call.link = link
-            call.request_id = request_id
-            call.sent_frontend_id = link.frontend_id
-            call.sent_at = now
-            call.attempts_in_doubt += 1
+            call.on_sent(link, request_id, now)
             waiting[request_id] = call
             calls.append(call)
             if call.size_bytes > SMALL_BYTES and call.session is not None:

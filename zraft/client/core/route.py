@@ -7,7 +7,7 @@ from math import inf
 from typing import Protocol
 
 from zraft.client.core.endpoints import DEFAULT_ENDPOINTS, is_endpoint
-from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link
+from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link, LinkState
 from zraft.flow.limits import MAX_IN_FLIGHT
 from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.wire.clients import ResponseStatus
@@ -19,14 +19,14 @@ MAX_HOLD_SECONDS = 0.050
 # The client fails over from a node that has responded with only BUSY or UNKNOWN for this long.
 BUSY_SECONDS = 1.0
 
-# How long a failed link is skipped, unless a frame arrives on it first.
-DEAD_SECONDS = 1.0
-
 # A leader search that takes this long also tries the configured endpoints that are no longer members.
 LAST_RESORT_SECONDS = 1.0
 
-# A client with a single address reconnects after this long without a leader, so that a load balancer picks again.
+# A configured endpoint may be a load balancer, so it is reconnected after this long without a leader or a handshake.
+# Each repetition doubles the range of a random extra delay, so that an outage causes no storm of connections.
 RECONNECT_SECONDS = 1.0
+MAX_RECONNECT_DOUBLINGS = 4
+MEMBER_RECONNECT_SECONDS = 30.0  # the extra delay for a member's own address, which hardly leads to another node
 
 MAX_PROBES = 32  # requests in flight during a search, because each follower would reject a full window in turn
 
@@ -75,6 +75,7 @@ class Route:
         self.dropped: set[str] = set()
         """The endpoints whose sockets the runner should close."""
         self._known = dict.fromkeys(endpoints)
+        self._advertised: set[str] = set()  # the configured endpoints that a node has named as a member's
         self._rng = rng
         self._tried: set[str] = set()
         self._tried_again: set[str] = set()  # tried a second time because of a redirect
@@ -104,7 +105,9 @@ class Route:
         if not self.is_searching:
             return False
         self.is_searching = False
-        link.leaderless_since, link.forwarding_error = inf, ""
+        link.forwarding_error = ""
+        for each in self.links.values():
+            each.on_leader_found()
         self._tried.clear()
         self._tried_again.clear()
         return True
@@ -120,7 +123,7 @@ class Route:
             self.late_hint(hint)  # a response to an earlier attempt must not override the target
             return
         self._fail(link, now)
-        self._reconnect_if_stuck(link, now)
+        self.on_leaderless(link, now)
         hinted = self._find(hint)
         if hinted is None or hinted is link or hinted.is_dead(now) or hinted.endpoint in self._tried_again:
             # Sending a large message again through another node would only congest the link that is carrying it.
@@ -132,12 +135,6 @@ class Route:
             self._tried_again.add(hinted.endpoint)
             self._pause(now)
         self._set_target(hinted)
-
-    def _reconnect_if_stuck(self, link: Link, now: float) -> None:
-        link.leaderless_since = min(link.leaderless_since, now)
-        if self.given == [link.endpoint] and now - link.leaderless_since >= RECONNECT_SECONDS and not link.pending:
-            link.leaderless_since = inf
-            self.hang_up(link)
 
     def leads(self, link: Link) -> None:
         """Send directly to `link` from now on, because its node has reported that it leads."""
@@ -167,11 +164,9 @@ class Route:
         """Return whether `endpoint` has a link that is down or silent."""
         return endpoint in self.links and self.links[endpoint].is_dead(now)
 
-    def on_lost(self, link: Link, now: float) -> None:
+    def on_lost(self, link: Link, now: float, holds_calls: bool = False) -> None:
         """Skip `link` for a while, because it is down or silent."""
-        link.dead_until = now + DEAD_SECONDS
-        if link.is_silent:
-            link.silent_since = min(link.silent_since, now)
+        link.on_lost(holds_calls, now)
         if link is self.target:
             self.is_forwarding = self.is_forwarding and not link.may_be_transferring(now)
             self._fail(link, now)
@@ -179,10 +174,7 @@ class Route:
 
     def on_writable(self, link: Link) -> None:
         """Record that `link` is connected, and make it the target if the current target has never connected."""
-        link.send_failed_at = None
-        link.pinned_hold_until = 0.0
-        link.dead_until = 0.0
-        link.connected = True
+        link.on_writable()
         known = link.endpoint in self._known or link.endpoint in self.given
         if known and self.target.send_failed_at is not None and not self.target.connected:
             self.target = link
@@ -204,7 +196,7 @@ class Route:
             wakeup = _sooner(wakeup, self.target.may_send_at(), now)
         for link in self.links.values():
             if link.pending or link.watches:
-                wakeup = min(wakeup, link.silence_ends_at())
+                wakeup = min(wakeup, link.silence_ends_at(), link.reconnect_at)
             if link.pinned:
                 wakeup = _sooner(wakeup, link.may_send_pinned_at(), now)
         return wakeup
@@ -220,8 +212,7 @@ class Route:
         self._tried.add(link.endpoint)
 
     def _find(self, hint: str) -> Link | None:
-        if hint not in self._known:
-            self.add_known([hint])
+        self.add_known([hint])
         return self.links[hint] if hint in self._known else None
 
     def _try_next(self, now: float) -> None:
@@ -240,7 +231,7 @@ class Route:
 
     def _set_target(self, link: Link) -> None:
         self.target = link
-        link.send_failed_at = None  # always try a new target, even if its last send failed
+        link.on_chosen()
 
     def known_links(self) -> list[Link]:
         """Return the links to the known members in round-robin order, starting after the target."""
@@ -250,13 +241,36 @@ class Route:
         """Restart the search from the configured endpoints, because another cluster has replaced the previous one."""
         self._known = dict.fromkeys(self.given)
         for link in self.links.values():
-            link.dead_until = 0.0
+            link.on_cluster_replaced()
         self.is_searching, self.is_forwarding, self._proof = True, False, False
         self._busy_since = inf
         self._tried.clear()
         self._tried_again.clear()
         self.hold_until = 0.0
         self._set_target(next((link for link in self.known_links() if link.connected), self.links[self.given[0]]))
+
+    # ---- reconnections -------------------------------------------------------------------------------------------
+
+    def on_leaderless(self, link: Link, now: float) -> None:
+        if link.leaderless_until == inf:
+            link.on_leaderless(now + RECONNECT_SECONDS + self._extra_seconds(link))
+
+    def on_silent(self, link: Link, now: float) -> None:
+        if link.state is not LinkState.SILENT:
+            link.on_silent(self._extra_seconds(link), now)
+
+    def on_send_failed(self, link: Link, now: float) -> None:
+        """Limit the handshake of a reconnection, because a load balancer may have chosen the frozen node again."""
+        if link.state is LinkState.RECONNECTING and link.reconnect_at == inf:
+            link.reconnect_later(now + RECONNECT_SECONDS + self._extra_seconds(link))
+
+    def _extra_seconds(self, link: Link) -> float:
+        """Return how much longer than the minimum to wait before reconnecting `link`."""
+        if link.endpoint not in self.given:
+            return inf
+        doublings = min(link.reconnects, MAX_RECONNECT_DOUBLINGS)
+        backoff = RECONNECT_SECONDS * self._rng.uniform(0, 2**doublings - 1) if doublings else 0.0
+        return backoff + (MEMBER_RECONNECT_SECONDS if link.endpoint in self._advertised else 0.0)
 
     # ---- the members ---------------------------------------------------------------------------------------------
 
@@ -267,6 +281,7 @@ class Route:
 
     def add_known(self, endpoints: Sequence[str]) -> None:
         """Add member endpoints, ignoring malformed ones."""
+        self._advertised.update(endpoint for endpoint in endpoints if endpoint in self.given)
         for endpoint in endpoints:
             if endpoint in self._known or not self.discovers or not is_endpoint(endpoint):
                 continue

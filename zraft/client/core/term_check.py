@@ -164,6 +164,6 @@ class TermChecks:
         usable = next((link for link in others if self._is_usable(link, now)), None)
         unconnected = [link for link in others if not link.connected]
         if usable is None and unconnected and now >= self._next_ping_at:
-            min(unconnected, key=lambda link: link.dead_until).ping_due = True
+            min(unconnected, key=lambda link: link.dead_until).request_ping()
             self._next_ping_at = now + SKIP_SECONDS
         return usable

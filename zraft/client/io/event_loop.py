@@ -241,7 +241,7 @@ class EventLoopRunner:
                 core.on_writable(endpoint, self.loop.time())
             while events & POLLIN:
                 has_events = True
-                core.on_frame(endpoint, socket.recv(zmq.NOBLOCK), self.loop.time())
+                core.on_frame(endpoint, self._sockets.dealers[endpoint].receive(), self.loop.time())
                 events = int(socket.getsockopt(zmq.EVENTS))
         return has_events
 

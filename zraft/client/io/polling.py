@@ -67,7 +67,7 @@ class Polling:
                 self._poller.register(handle, POLLIN)
                 core.on_writable(endpoint, now)
             if events & POLLIN:
-                core.on_frame(endpoint, handle.recv(), now)
+                core.on_frame(endpoint, sockets.dealers[endpoint].receive(), now)
 
     def _poll(self, seconds: float) -> list[tuple[Any, int]]:
         """Wait up to `seconds`, and return the ready sockets with their events."""

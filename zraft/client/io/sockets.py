@@ -25,19 +25,19 @@ class Sockets:
     def __init__(self, security: Security | None = None) -> None:
         self._security = security
         self._shared: shared_context.SharedContext | None = None
-        self._dealers: dict[str, Dealer] = {}
+        self.dealers: dict[str, Dealer] = {}
         self.by_endpoint: dict[str, zmq.Socket[bytes]] = {}
         self.endpoint_of: dict[zmq.Socket[bytes], str] = {}
         self._rotation: Rotation | None = None
         if isinstance(security, CredentialsFile):
-            self._rotation = Rotation(security, self._dealers, self._connect)
+            self._rotation = Rotation(security, self.dealers, self._connect)
 
     def send(self, core: ClientCore, outgoing: Outgoing, now: float) -> bool:
         """Send one frame without blocking. If ZeroMQ rejects it, notify the core and return False."""
         endpoint = outgoing.endpoint
         last_error, is_cut = "", False
         try:
-            dealer = self._dealers.get(endpoint) or self._open(core, endpoint, now)
+            dealer = self.dealers.get(endpoint) or self._open(core, endpoint, now)
             if dealer.send(outgoing.frame):
                 return True
             last_error, is_cut = dealer.last_error(), dealer.take_cut()
@@ -67,7 +67,8 @@ class Sockets:
             dealer = self._connect(endpoint, self._security)
         else:
             dealer = self._rotation.open(endpoint, core.denials, now)
-        self._dealers[endpoint] = dealer
+        core.on_opened(endpoint, dealer.is_receiving)
+        self.dealers[endpoint] = dealer
         self.by_endpoint[endpoint] = dealer.socket
         self.endpoint_of[dealer.socket] = endpoint
         return dealer
@@ -75,16 +76,16 @@ class Sockets:
     def drop(self, endpoint: str) -> None:
         """Close the socket for `endpoint`. It must be open, and no longer registered with a poller."""
         del self.endpoint_of[self.by_endpoint.pop(endpoint)]
-        self._dealers.pop(endpoint).close()
+        self.dealers.pop(endpoint).close()
         if self._rotation is not None:
             self._rotation.on_closed(endpoint)
 
     def close(self) -> None:
         if self._rotation is not None:
             self._rotation.close()
-        for dealer in self._dealers.values():
+        for dealer in self.dealers.values():
             dealer.close()
-        self._dealers.clear()
+        self.dealers.clear()
         self.by_endpoint.clear()
         self.endpoint_of.clear()
         shared, self._shared = self._shared, None

@@ -1,0 +1,143 @@
+"""A configured endpoint may be a load balancer, so it is reconnected if it stays silent or leaderless."""
+
+from math import inf
+
+import pytest
+
+from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
+from zraft.client import requests
+from zraft.client.core.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS
+from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
+from zraft.errors import OutcomeUnknown
+
+DETECTION_SECONDS = 0.4  # until a ping has timed out
+
+
+def frozen(*endpoints, members=()):
+    """Return a client with a session, whose nodes have just stopped responding."""
+    script = Script(*endpoints)
+    script.members = dict.fromkeys(endpoints, list(members))
+    script.with_session()
+    script.held, script.cluster_at = [], dict.fromkeys(endpoints)
+    return script
+
+
+def seconds_until_reconnected(script, endpoint=A, within=100):
+    script.dropped.clear()
+    script.retries, began = [], script.now
+    while endpoint not in script.dropped and script.now - began < within:
+        script.retries = script.sent(after=0.05)
+    return script.now - began if endpoint in script.dropped else inf
+
+
+def reject_for(script, seconds):
+    end = script.now + seconds
+    while script.now < end:
+        for attempt in script.sent(after=0.01):
+            script.response(attempt, NOT_LEADER)
+
+
+@pytest.mark.parametrize("endpoints", [(A,), (A, B)])
+def test_a_write_on_a_silent_connection_is_repeated_on_a_new_one(endpoints):
+    script = frozen(*endpoints)
+    outcome = script.set(timeout=10)
+    first = script.next_attempt()
+    assert seconds_until_reconnected(script) == pytest.approx(DETECTION_SECONDS + TRANSFER_SECONDS, abs=0.1)
+    (again,) = [each for each in script.retries + script.sent(after=0.1) if each.kind == first.kind]
+    script.response(again, body=ok(2))
+    assert (again.number, outcome.value) == (first.number, 2)
+
+
+def test_a_write_stays_in_doubt_after_a_reconnection():
+    script = frozen(A)
+    outcome = script.set()
+    seconds_until_reconnected(script)
+    for attempt in script.retries:
+        script.response(attempt, NOT_LEADER)
+    reject_for(script, 2)
+    assert type(outcome.error) is OutcomeUnknown
+
+
+def test_a_watch_alone_leaves_a_silent_connection():
+    script = frozen(A)
+    script.submit(requests.watch(0, b"k", None), inf)
+    assert seconds_until_reconnected(script) < 5
+
+
+def test_a_large_write_gets_the_time_to_arrive():
+    script = frozen(A)
+    script.set(bytes(10 * REPEATED_BYTES_A_SECOND), timeout=60)
+    assert seconds_until_reconnected(script) == pytest.approx(DETECTION_SECONDS + TRANSFER_SECONDS + 10, abs=0.1)
+
+
+def test_a_response_that_is_arriving_is_not_interrupted():
+    script = frozen(A)
+    script.core.on_opened(A, lambda: script.now < 130)
+    script.get(timeout=60)
+    assert 30 <= seconds_until_reconnected(script) < 31.1
+
+
+def test_a_call_gets_twice_the_time_after_each_interruption():
+    script = frozen(A)
+    script.get(timeout=100)
+    for factor in (1, 2, 4, 8):
+        assert seconds_until_reconnected(script) > factor * TRANSFER_SECONDS
+        script.sign_of_life(A)  # a small response overtakes the large one
+
+
+def test_a_call_that_cannot_be_repeated_keeps_its_connection():
+    script = frozen(A)
+    outcome = script.submit(requests.transfer_leadership(None), timeout=10)
+    assert seconds_until_reconnected(script, within=9.9) == inf and not outcome.times
+
+
+def test_a_reconnection_does_not_wait_long_for_its_handshake():
+    script = frozen(A)
+    script.set(timeout=10)
+    script.sent(after=3)
+    script.down = {A}
+    seconds_until_reconnected(script)
+    assert 1 <= seconds_until_reconnected(script) < 2.2
+
+
+@pytest.mark.parametrize("endpoints", [(A,), (A, B), (A, B, C)])
+def test_every_leaderless_endpoint_is_reconnected(endpoints):
+    script = Script(*endpoints)
+    script.get()
+    reject_for(script, 0.95)
+    assert script.dropped == []
+    reject_for(script, 0.2)
+    assert sorted(script.dropped) == sorted(endpoints)
+
+
+def test_a_node_that_does_not_know_its_cluster_is_left():
+    script = Script(A)
+    script.cluster_at = {A: 0}
+    script.get()
+    assert seconds_until_reconnected(script) < 1.2
+
+
+def test_reconnections_back_off_during_an_outage_and_start_over_after_it():
+    script = Script(A)
+    script.get(timeout=100)
+    reject_for(script, 60)
+    assert 4 <= len(script.dropped) <= 15
+    script.response(script.next_attempt(), body=ok(None, 1))
+    script.dropped.clear()
+    script.get()
+    reject_for(script, 1.1)
+    assert script.dropped == [A]
+
+
+def test_the_address_of_a_member_is_reconnected_much_later():
+    script = frozen(A, members=[A])
+    script.set(timeout=100)
+    assert MEMBER_RECONNECT_SECONDS < seconds_until_reconnected(script) < MEMBER_RECONNECT_SECONDS + 4
+
+
+def test_a_timeout_blames_the_configured_endpoint_and_not_a_member_that_was_never_reachable():
+    script = frozen(A, members=[B, C])
+    script.down = {A, B, C}
+    outcomes = [script.get(timeout=tenths / 10) for tenths in range(5, 30)]
+    script.sent(after=3)
+    assert {str(outcome.error) for outcome in outcomes} == {f"get: timed out; last error: {A} does not respond"}
