@@ -2,7 +2,7 @@
 
 import urllib.request
 
-from zraft.diagnosis import diagnose
+from zraft.diagnosis import ClusterView, diagnose
 from zraft.local.cluster import eventually
 
 FAULTY_APPLY = """
@@ -28,7 +28,7 @@ def test_health_and_metrics_report_a_diverged_node(make_cluster, tmp_path, monke
     assert len({hash_metric(node) for node in cluster.running}) == 1
 
     with cluster.client(timeout=20) as client:
-        assert diagnose(client.status()) == []
+        assert diagnose(ClusterView(client.status())) == []
         client.set("key", "right")
 
         def divergence_while_writing():
@@ -37,7 +37,11 @@ def test_health_and_metrics_report_a_diverged_node(make_cluster, tmp_path, monke
                 client.set("other", "value")
                 # Without the current hash, which busy nodes rarely report for the same index.
                 statuses.append({**client.status()[position], "state_hash": None})
-            return [line for line in map(str, diagnose(statuses)) if " on n1, n2; " in line and " on n3)" in line]
+            return [
+                line
+                for line in map(str, diagnose(ClusterView(statuses)))
+                if " on n1, n2; " in line and " on n3)" in line
+            ]
 
         [line] = eventually("health reports the divergence", divergence_while_writing, 30)
     assert line.startswith("the nodes have diverged at index ")

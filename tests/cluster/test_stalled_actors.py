@@ -6,13 +6,13 @@ import pytest
 
 from tests.cluster.cluster import eventually
 from tests.cluster.recorded_load import RecordedLoad
-from zraft.diagnosis import diagnose
+from zraft.diagnosis import ClusterView, diagnose
 from zraft.testing import Cluster
 
 
 def troubles(cluster):
     with cluster.client() as client:
-        return "\n".join(map(str, diagnose(client.status())))
+        return "\n".join(map(str, diagnose(ClusterView(client.status()))))
 
 
 @pytest.mark.parametrize("actor", ["applier", "frontend", "transport", "log_writer", "election_timer", "consensus"])

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 
 from tests.web.cluster_page import ClusterPage
 from tests.web.console import Console
-from zraft.diagnosis import diagnose
+from zraft.diagnosis import ClusterView, diagnose
 
 
 def test_shows_the_leader_links_and_logs(cluster, console, page):
@@ -126,7 +126,7 @@ def test_a_full_store_shows_its_usage_and_what_health_reports(make_cluster, make
     with cluster.client(15) as client:
         client.set("a", bytes(900_000))
         client.set("b", bytes(900_000))
-        (problem,) = diagnose(client.status())
+        (problem,) = diagnose(ClusterView(client.status()))
     expect(view.health).to_have_text("Degraded")
     expect(page.get_by_label("Summary")).to_contain_text("Usage1.7 MiB of 2.0 MiB")
     page.get_by_role("button", name="1 problem").click()

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from zraft.cli.chaos_commands.processes import is_this_machine
-from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared.files import check_writable
 from zraft.cli.shared.output import echo, print_json
 from zraft.cli.shared.program import (
@@ -31,10 +30,11 @@ from zraft.cli.shared.session import (
     SESSION_SETTINGS,
     CliSession,
     ClusterCommand,
+    require_response,
     session_options,
     use_credentials,
 )
-from zraft.diagnosis import Report
+from zraft.diagnosis import ClusterView, Report
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.system.platforms import require_unix
 
@@ -188,7 +188,8 @@ def _cluster(session: CliSession, profile: int) -> Iterator[Client]:
 
 
 def _reports(client: Client) -> dict[str, Report]:
-    return {report["node"]: report for report in current_members(client.status(all_members=True))}
+    cluster = require_response(ClusterView(client.status(all_members=True)))
+    return {report["node"]: report for report in cluster.responding_members}
 
 
 def _local_pids(reports: Mapping[str, Report]) -> dict[str, int]:

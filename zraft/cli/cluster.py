@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from zraft.cli.shared.output import align, echo, escape_lines, shown
-from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, leader_in, version_option
+from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, version_option
 from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
+from zraft.diagnosis import ClusterView
 from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import ConsoleProcess, GatewayProcess, NodeProcess, Signals, stop_all
@@ -209,17 +210,17 @@ class ClusterRunner:
     def _watch(self, client: Client) -> ExitStatus:
         """Poll and display the nodes. Return DONE when stopped, or FAILED if all exit before a leader is elected."""
         while self._signals.stops == 0 and not self._screen.is_lost:
-            self._status = {node["node"]: node for node in client.status() if not node.get("error")}
+            self._status = {node["node"]: node for node in ClusterView(client.status()).responding}
             self._report_exits()
-            leader = leader_in([status for status in self._status.values() if self._is_own(status)])
-            if leader is not None and not leader.get("change"):
+            leader = ClusterView([status for status in self._status.values() if self._is_own(status)]).leader
+            if leader and not leader.get("change"):
                 self._reconcile_members(leader["members"])
             self._screen.show([self._row(node) for node in self._nodes] + self._rows_of_others())
             if not self._had_leader and not any(node.is_running for node in self._nodes):
                 self._report_exits()  # the last nodes may have exited since the check above
                 self._screen.say(f"{PROGRAM}: no node could start{self._port_conflict()}", err=True)
                 return ExitStatus.FAILED
-            if leader is not None and not self._had_leader:
+            if leader and not self._had_leader:
                 self._had_leader = True
                 self._screen.say(self._next_steps(leader))
             self._signals.wait(_POLL_SECONDS if self._had_leader else _POLL_SECONDS / 5)

@@ -24,7 +24,7 @@ COMMANDS = {
     "delete": "key_values:delete_command",
     "elect": "locks:elect_command",
     "export": "bulk:export_command",
-    "finalize-upgrade": "status:finalize_upgrade_command",
+    "finalize-upgrade": "upgrade:finalize_upgrade_command",
     "get": "key_values:get_command",
     "health": "health:health_command",
     "import": "bulk:import_command",

@@ -6,15 +6,15 @@ status for `/readyz` and for the metric `zraft_problem`, on which the alerts res
 
 from zraft.diagnosis.checks import CHECKS
 from zraft.diagnosis.problems import Problem, assess, diagnose, diagnose_self, why_not_stop
-from zraft.diagnosis.view import ClusterView, Report, describe_error, most_authoritative
+from zraft.diagnosis.view import ClusterView, FailedReport, Report, most_authoritative
 
 __all__ = [
     "CHECKS",
     "ClusterView",
+    "FailedReport",
     "Problem",
     "Report",
     "assess",
-    "describe_error",
     "diagnose",
     "diagnose_self",
     "most_authoritative",

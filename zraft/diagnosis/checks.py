@@ -8,11 +8,17 @@ it its own. A check must cope with missing fields: an actor may be stalled, and 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
-from zraft.diagnosis.survivors import NO_CLUSTER_ID, describe_choice, survivors_of_lost_quorum
+from zraft.diagnosis.survivors import (
+    NO_CLUSTER_ID,
+    damaged_members,
+    describe_choice,
+    is_without_data,
+    survivors_of_lost_quorum,
+)
 from zraft.diagnosis.usage import describe_cause, describe_prefix, first_few
-from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_divergence, describe_error
+from zraft.diagnosis.view import NO_RESPONSE, ClusterView, FailedReport, Report, describe_divergence
 from zraft.protocol.levels import LEVEL_4
 
 CAUGHT_UP_MS = 2_000
@@ -25,11 +31,10 @@ MIB = 1024 * 1024
 QUOTA_WARNING_PERCENT = 80
 SLOW_DISK_MS = 100
 SLOW_CPU_MS = 50
-_UNKNOWN_STORE_ID = "0" * 16
 
 Finding = tuple[str, str] | None
 """A message and a remedy, which may be "". The message of a node check is a phrase that follows the node's name."""
-Finder = Callable[[Report, ClusterView], Finding]
+Finder = TypeVar("Finder", Callable[[Report, ClusterView], Finding], Callable[[FailedReport, ClusterView], Finding])
 
 
 class Check(NamedTuple):
@@ -37,7 +42,7 @@ class Check(NamedTuple):
 
     Attributes:
         name: Appears in JSON and in metrics, so a released name must not change.
-        find: Receives a node's status and the cluster. For a cluster check, the status is `ClusterView.best`.
+        find: Receives a node's report and the cluster. For a cluster check, the report is `ClusterView.best`.
         subject: "cluster", "node" for each node that responded, or "endpoint" for each node that did not.
         unready: A node with this problem fails `/readyz`, and the quorum cannot rely on it.
         symptom: The problem is omitted if an earlier one already makes the node unready.
@@ -45,7 +50,7 @@ class Check(NamedTuple):
     """
 
     name: str
-    find: Finder
+    find: Callable[[Any, ClusterView], Finding]
     subject: str
     unready: bool
     symptom: bool
@@ -69,7 +74,7 @@ def check(
 
 @check("cluster", exported=False)
 def diverged(_: Report, cluster: ClusterView) -> Finding:
-    divergence = describe_divergence(cluster.reports)
+    divergence = describe_divergence(cluster.responding)
     return (divergence, "see docs/guides/troubleshooting.md") if divergence else None
 
 
@@ -95,9 +100,9 @@ def access_lists_differ(_: Report, cluster: ClusterView) -> Finding:
 @check("cluster", unready=True)
 def no_leader(_: Report, cluster: ClusterView) -> Finding:
     started = [report for report in cluster.responding if report.get("role") not in ("joining", "removed")]
-    if not started or cluster.has_leader():
+    if not started or cluster.leader_id:
         return None
-    is_new = not any(report.get("last_index") for report in started)
+    is_new = all(report.get("last_index") == 0 for report in started)  # a damaged or loading node reports none
     needed = "all members are up, which the first election requires" if is_new else "a quorum is available"
     return f"no leader: reads and writes fail until {needed}", ""
 
@@ -106,9 +111,13 @@ def no_leader(_: Report, cluster: ClusterView) -> Finding:
 def quorum_lost(_: Report, cluster: ClusterView) -> Finding:
     if not (survivors := survivors_of_lost_quorum(cluster)):
         return None
+    if damaged_members(cluster):  # `recover` cannot use a damaged log, which may be the newest
+        action = "run `zraft-cli salvage` on each remaining data directory and restore the newest result"
+    else:
+        action = "run `zraft-cli recover` on that survivor"
     return (
         f"no quorum is running; {describe_choice(cluster, survivors)}",
-        "start the missing members or, only if they are permanently lost, run `zraft-cli recover` on that survivor",
+        f"start the missing members or, only if they are permanently lost, {action}",
     )
 
 
@@ -117,6 +126,7 @@ def read_only(_: Report, cluster: ClusterView) -> Finding:
     if not cluster.leader or not cluster.covers(cluster.voters):
         return None
     storing = {report["node"] for report in cluster.responding if not report.get("disk_full")}
+    storing.update(filter(cluster.leader_hears, cluster.missing))  # behind a load balancer, most members are missing
     if 2 * len(storing.intersection(cluster.voters)) > len(cluster.voters):
         return None
     return "writes fail: no quorum of reachable members with free disk space", ""
@@ -163,21 +173,25 @@ def too_many_leases(best: Report, _: ClusterView) -> Finding:
 
 
 @check("endpoint", unready=True, exported=False)
-def unreachable(report: Report, cluster: ClusterView) -> Finding:
+def unreachable(report: FailedReport, cluster: ClusterView) -> Finding:
     if cluster.is_former(report):
         return "is not the address of a member", "remove it from the endpoints"
-    if actors := cluster.best.get("stalled_peers", {}).get(cluster.name_of(report)):
+    name, why = cluster.name_of(report), report.description
+    if actors := cluster.best.get("stalled_peers", {}).get(name):
         return _stall(actors)
-    why = describe_error(report)
-    if why == NO_RESPONSE and cluster.members.get(cluster.name_of(report), {}).get("admitted") is False:
+    if why != NO_RESPONSE:
+        return why, ""
+    if _is_vacant(name, cluster):
         return f"is not admitted yet, and {why}", "restore the same backup there, and start it"
-    if (
-        why == NO_RESPONSE
-        and cluster.best.get("role") == "follower"
-        and cluster.best.get("leader") == cluster.name_of(report)
-    ):
+    if cluster.best.get("role") == "follower" and cluster.best.get("leader") == name:
         return why, "check its log and the network; while it leads, the other nodes forward requests to it"
-    return why, "start it, or check its log and the network" if why == NO_RESPONSE else ""
+    if cluster.leader_hears(name):
+        return why, f"the leader has just heard from it, so check its log and the route to {report.endpoint}"
+    return why, "start it, or check its log and the network"
+
+
+def _is_vacant(name: str, cluster: ClusterView) -> bool:
+    return name in cluster.members and cluster.members[name].get("admitted") is False
 
 
 @check("node", unready=True)
@@ -194,14 +208,13 @@ def _stall(actors: list[str]) -> Finding:
 def damaged(node: Report, _: ClusterView) -> Finding:
     if node.get("role") != "damaged":
         return None
-    repair = node.get("repair", {})
-    return f"has damaged data ({repair.get('reason')}) and is waiting for repair", repair.get("waiting", "")
+    repair = node.get("repair", {"reason": "unknown", "waiting": ""})
+    return f"has damaged data ({repair['reason']}) and is waiting for repair", repair["waiting"]
 
 
 @check("node", unready=True, exported=False)
 def data_missing(node: Report, cluster: ClusterView) -> Finding:
-    expected = cluster.members.get(node["node"], {}).get("store_id")
-    if node.get("role") != "joining" or expected in (None, _UNKNOWN_STORE_ID, node.get("store_id")):
+    if not is_without_data(node, cluster):
         return None
     remedy = f"mount its volume, or if the data is lost run `zraft-cli members replace {node['node']}`"
     return "is running without its data", remedy
@@ -230,7 +243,7 @@ def joining(node: Report, cluster: ClusterView) -> Finding:
 @check("node", unready=True)
 def not_admitted(node: Report, cluster: ClusterView) -> Finding:
     see = "see 'A restored node waits' in docs/guides/backups.md"
-    is_vacant = cluster.members.get(node["node"], {}).get("admitted") is False
+    is_vacant = _is_vacant(node["node"], cluster)
     if blockers := node.get("restore_blocked_by"):
         return (
             f"was restored, but is not admitted to the cluster of {', '.join(blockers)}",
@@ -252,7 +265,7 @@ def not_a_member(node: Report, cluster: ClusterView) -> Finding:
 
 @check("node", unready=True, symptom=True, exported=False)
 def cut_off(node: Report, cluster: ClusterView) -> Finding:
-    is_unheard = cluster.members.get(node["node"], {}).get("active") is False
+    is_unheard = node["node"] in cluster.members and cluster.members[node["node"]].get("active") is False
     if not cluster.leader or (node.get("leader") and not is_unheard):
         return None
     if node["node"] not in cluster.members:
@@ -285,7 +298,7 @@ def _is_behind(node: Report, cluster: ClusterView) -> bool:
         return True
     if "caught_up" in node:
         return not node["caught_up"]
-    return bool(cluster.best.get("commit_index", 0) - applied > MAX_LAG_ENTRIES)
+    return cluster.best.get("commit_index", 0) - applied > MAX_LAG_ENTRIES
 
 
 @check("node")
@@ -351,7 +364,7 @@ def open_files(node: Report, _: ClusterView) -> Finding:
 
 @check("node")
 def access_list_invalid(node: Report, _: ClusterView) -> Finding:
-    return ("cannot load its access list", "see its log") if (node.get("access") or {}).get("trouble") else None
+    return ("cannot load its access list", "see its log") if "access" in node and node["access"]["trouble"] else None
 
 
 @check("node", exported=False)  # an experiment should raise only the alerts that a real fault would

@@ -6,7 +6,8 @@ from collections.abc import Collection, Sequence
 from typing import Literal, NamedTuple
 
 from zraft.diagnosis.checks import CHECKS, Check
-from zraft.diagnosis.view import ClusterView, Report
+from zraft.diagnosis.view import ClusterView, FailedReport, Report
+from zraft.protocol.status import NodeStatus
 
 
 class Problem(NamedTuple):
@@ -36,30 +37,30 @@ class Health(NamedTuple):
         return "degraded" if self.problems else "healthy"
 
 
-def assess(reports: Sequence[Report], read_error: str, required_index: int = 0) -> Health:
+def assess(cluster: ClusterView, read_error: str) -> Health:
     """Return the cluster's health. `read_error` says why it serves no linearizable reads, or is "" if it does."""
-    problems = diagnose(reports, required_index)
+    problems = diagnose(cluster)
     write_error = next((str(problem) for problem in problems if problem.name == "read_only"), "")
-    return Health(read_error or write_error, problems, _notices(reports))
+    return Health(read_error or write_error, problems, _notices(cluster.responding))
 
 
-def diagnose(reports: Sequence[Report], required_index: int = 0) -> list[Problem]:
-    """Return the problems of the whole cluster, and then those of each node. See `ClusterView` for the index."""
-    cluster = ClusterView(reports, required_index)
+def diagnose(cluster: ClusterView) -> list[Problem]:
+    """Return the problems of the whole cluster, and then those of each node."""
     problems = _run(CHECKS, "cluster", cluster.best, cluster)
-    for report in reports:
-        problems += _run(CHECKS, "endpoint" if report.get("error") else "node", report, cluster)
+    for report in cluster.reports:
+        problems += _run(CHECKS, "endpoint" if isinstance(report, FailedReport) else "node", report, cluster)
     return problems
 
 
-def diagnose_self(status: Report) -> list[Problem]:
+def diagnose_self(status: NodeStatus) -> list[Problem]:
     """Return the problems that a node can see in its own status. Its own come first, because they explain the rest."""
     cluster = ClusterView([status])
     checks = [check for check in CHECKS if check.exported]
-    return _run(checks, "node", status, cluster) + _run(checks, "cluster", status, cluster)
+    (report,) = cluster.responding
+    return _run(checks, "node", report, cluster) + _run(checks, "cluster", report, cluster)
 
 
-def _run(checks: Sequence[Check], subject: str, report: Report, cluster: ClusterView) -> list[Problem]:
+def _run(checks: Sequence[Check], subject: str, report: Report | FailedReport, cluster: ClusterView) -> list[Problem]:
     node = None if subject == "cluster" else cluster.name_of(report)
     problems: list[Problem] = []
     for check in checks:
@@ -95,8 +96,8 @@ def why_not_stop(node: str, cluster: ClusterView, problems: Sequence[Problem]) -
     cluster_id = cluster.best.get("cluster_id")
     ours = {report["node"] for report in cluster.responding if report.get("cluster_id") == cluster_id}
     ready = ours - {node} - {problem.node for problem in unready}
-    change = cluster.best.get("change") or {}
-    if not change.get("joint"):
+    change = cluster.best.get("change")
+    if not change or not change["joint"]:
         electorates = [cluster.voters]
     elif "outgoing_voters" in cluster.best:
         electorates = [change["target"], cluster.best["outgoing_voters"]]

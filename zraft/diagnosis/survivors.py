@@ -2,23 +2,25 @@
 
 Logs are compared as in an election: by the term of the last entry, and then by its index. The newest log contains every
 committed entry that any of the others does. A node's current term says nothing, because survivors exchange it.
+
+A log that a member cannot report is unknown, not empty: that member could hold more than any survivor.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from zraft.diagnosis.view import ClusterView, Report, holds_only_a_backup
-from zraft.protocol.rejections import Reason, classify
+from zraft.diagnosis.view import ClusterView, FailedReport, Report, holds_only_a_backup
 
 NO_CLUSTER_ID = "0" * 16
+_UNKNOWN_STORE_ID = "0" * 16
 
 
 def last_term(report: Report) -> int | None:
     """Return the term of a node's last entry, or None if an older version does not report it."""
     if "last_term" in report:
-        return int(report["last_term"])
-    return next((int(term) for _first, _last, term in reversed(report.get("log_terms") or ())), None)
+        return report["last_term"]
+    return next((term for _first, _last, term in reversed(report.get("log_terms") or ())), None)
 
 
 def describe_log(report: Report) -> str:
@@ -30,7 +32,7 @@ def survivors_in(reports: Sequence[Report], cluster_id: str | None) -> list[Repo
     """Return the nodes that report a log of this cluster, whether they vote or not."""
     ids = (cluster_id, NO_CLUSTER_ID)  # a node learns the id only after the first entry has committed
     reports = [report for report in reports if not holds_only_a_backup(report)]
-    return [r for r in reports if r.get("last_index") and r.get("cluster_id") in ids and r.get("role") != "damaged"]
+    return [r for r in reports if r.get("last_index") and r.get("cluster_id") in ids]
 
 
 def best_survivor(survivors: Sequence[Report]) -> Report:
@@ -51,22 +53,20 @@ def may_hold_more(other: Report, chosen: Report) -> bool:
         return False
     if is_comparable(other, chosen):
         return _log_end(other) > _log_end(chosen)
-    return bool(other["last_index"] > chosen.get("commit_index", 0))
+    return other["last_index"] > chosen.get("commit_index", 0)
 
 
 def _log_end(report: Report) -> tuple[int, int]:
     return last_term(report) or 0, report["last_index"]
 
 
-def is_running(report: Report, cluster_id: str | None) -> bool:
+def is_running(report: Report | FailedReport, cluster_id: str | None) -> bool:
     """Return whether a node could be part of this cluster's quorum, now or once it has loaded its data."""
-    if report.get("error"):
-        # Only these two errors mean that nothing is listening. A node that rejects the credentials is running.
-        _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-        return bool(why) and classify(why) not in (Reason.UNREACHABLE, Reason.UNRESOLVED)
+    if isinstance(report, FailedReport):
+        return report.is_listening
     if report.get("role") in ("damaged", "removed"):
         return False
-    return bool(report.get("cluster_id", cluster_id) == cluster_id)
+    return report.get("cluster_id", cluster_id) == cluster_id
 
 
 def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
@@ -81,23 +81,30 @@ def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
 def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
     """Return the survivors if there is no leader, all members were queried, and no quorum is running. Otherwise []."""
     cluster_id = cluster.best.get("cluster_id")
-    if cluster.has_leader() or not cluster.covers(cluster.members):
+    if cluster.leader_id or not cluster.covers(cluster.members):
         return []
     running = {cluster.name_of(report) for report in cluster.reports if is_running(report, cluster_id)}
     return [] if is_quorum(cluster, running) else survivors_in(cluster.responding, cluster_id)
 
 
-def without_log(cluster: ClusterView, members: Collection[str]) -> list[str]:
-    """Return the members whose log is unknown, because they did not respond or are still loading it."""
-    reported = [r["node"] for r in cluster.responding if "last_index" in r or r.get("role") == "damaged"]
-    return [name for name in members if name not in reported]
+def damaged_members(cluster: ClusterView) -> list[str]:
+    return [report["node"] for report in cluster.responding_members if report.get("role") == "damaged"]
+
+
+def is_without_data(node: Report, cluster: ClusterView) -> bool:
+    """Return whether a member runs on another data directory than its own, whose volume may only be unmounted."""
+    expected = cluster.members[node["node"]].get("store_id") if node["node"] in cluster.members else None
+    return node.get("role") == "joining" and expected not in (None, _UNKNOWN_STORE_ID, node.get("store_id"))
 
 
 def describe_choice(cluster: ClusterView, survivors: Sequence[Report]) -> str:
     """Name the best survivor, and the members that could hold more."""
     best = best_survivor(survivors)
     parts = [f"the best survivor is {best['node']} ({describe_log(best)})"]
-    if silent := without_log(cluster, cluster.members):
+    if damaged := damaged_members(cluster):
+        parts.append(f"{', '.join(damaged)} {'has' if len(damaged) == 1 else 'have'} damaged data and could hold more")
+    known = [each["node"] for each in cluster.responding if "last_index" in each and not is_without_data(each, cluster)]
+    if silent := [name for name in cluster.members if name not in (*known, *damaged)]:
         parts.append(f"{', '.join(silent)} did not report a log and could hold more")
     if older := [other["node"] for other in survivors if other is not best and may_hold_more(other, best)]:
         parts.append(f"{', '.join(older)} could hold more (older versions do not report `last_term`)")

@@ -1,73 +1,145 @@
-"""What the statuses of some nodes say about their cluster."""
+"""A typed survey of the cluster: which nodes responded, who the members are, and who leads."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple, TypeVar, cast
 
 from zraft.protocol.rejections import Reason, classify
-
-Report = Mapping[str, Any]
-"""A node's status or, if the node did not respond, its `endpoint` and an `error`. Any field may be missing."""
+from zraft.protocol.status import MemberStatus, NodeStatus
 
 NO_RESPONSE = "is not responding"
 NON_VOTING_ROLES = ("learner", "removed")
 
+AnyReport = TypeVar("AnyReport", bound=Mapping[str, Any])
+
+
+class Report(NodeStatus, total=False):
+    """The status of a node that responded. An actor may be stalled or the node old, so most fields can be missing."""
+
+    endpoint: str  # behind a load balancer, the next response from here may be another node's
+    forwarded: bool  # a follower obtained it, because the client cannot reach `endpoint`
+
+
+class FailedReport(NamedTuple):
+    """An endpoint that returned no status."""
+
+    endpoint: str
+    error: str
+
+    @property
+    def description(self) -> str:
+        """The error, as a phrase that follows the node's name."""
+        why = self._cause
+        return NO_RESPONSE if not why or classify(why) in (Reason.UNREACHABLE, Reason.NO_RESPONSE) else why
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether a process accepts connections there. It may be frozen, or reject the credentials."""
+        return bool(self._cause) and classify(self._cause) not in (Reason.UNREACHABLE, Reason.UNRESOLVED)
+
+    @property
+    def _cause(self) -> str:
+        return self.error.partition(f"{self.endpoint} ")[2]
+
 
 class ClusterView:
-    """The statuses of some or all nodes.
+    """The result of `Client.status()` for some or all nodes.
 
     Attributes:
-        reports: All statuses.
-        responding: The statuses of the nodes that responded.
-        best: The status that the membership comes from. Empty if no node knows the membership.
-        leader: The leader's status. Empty if the leader did not respond.
+        statuses: The plain dicts, for JSON output.
+        reports: The same in typed form.
+        responding: The reports of the nodes that responded.
+        failed: The other reports.
+        best: The report that the membership comes from. Empty if no node knows the membership.
+        leader: The leader's report. Empty if the leader did not respond. Of two leaders, the higher term wins.
         members: The members, by id.
         voters: The ids of the members that vote.
         required_index: A committed entry that every node has had enough time to apply, or 0.
     """
 
-    def __init__(self, reports: Sequence[Report], required_index: int = 0) -> None:
+    def __init__(self, statuses: Sequence[Mapping[str, Any]], required_index: int = 0) -> None:
         self.required_index = required_index
-        self.reports = reports
-        self.responding = [report for report in reports if not report.get("error")]
-        self.best: Report = most_authoritative(reports) or {}
+        self.statuses = statuses
+        self.reports = [_typed(status) for status in statuses]
+        self.responding = [report for report in self.reports if not isinstance(report, FailedReport)]
+        self.failed = [report for report in self.reports if isinstance(report, FailedReport)]
+        self.best: Report = most_authoritative(self.responding) or {}
         self.leader: Report = self.best if self.best.get("role") == "leader" else {}
-        self.members: dict[str, Report] = {member["id"]: member for member in self.best.get("members", ())}
+        self.members: dict[str, MemberStatus] = {member["id"]: member for member in self.best.get("members", ())}
         self.voters = [name for name, member in self.members.items() if member["role"] == "voter"]
+
+    @property
+    def leader_id(self) -> str | None:
+        """The leader that the nodes follow, even if this client cannot reach it.
+
+        A node that cannot campaign keeps reporting a dead leader, so it counts only if that one was not queried.
+        """
+        deposed = {report.get("node") for report in self.responding if report.get("role", "leader") != "leader"}
+        claims = [
+            (report.get("term", 0), leader)
+            for report in self.responding
+            if (leader := report.get("leader")) and leader not in deposed
+            if report.get("role") not in NON_VOTING_ROLES or not self.covers([leader])
+        ]
+        return max(claims)[1] if claims else None
+
+    @property
+    def term(self) -> int | None:
+        """The term of `leader_id` or, without a leader, the highest one."""
+        leader = self.leader_id
+        terms = [each["term"] for each in self.responding if "term" in each and leader in (None, each.get("leader"))]
+        return max(terms, default=None)
+
+    @property
+    def missing(self) -> list[str]:
+        """The members that did not respond or were not queried. A verdict on the cluster must account for them."""
+        responded = {report["node"] for report in self.responding}
+        return [name for name in self.members if name not in responded]
+
+    @property
+    def responding_members(self) -> list[Report]:
+        """The responses without those of removed nodes, which a configuration file may still list."""
+        return [report for report in self.responding if report["node"] in self.members] or self.responding
 
     def name_at(self, endpoint: str) -> str:
         """Return the id of the member with this client address, or ""."""
         return next((name for name, member in self.members.items() if member["client"] == endpoint), "")
 
-    def name_of(self, report: Report) -> str:
+    def name_of(self, report: Report | FailedReport) -> str:
         """Return the id of a report's node or, if that is unknown, its endpoint."""
-        return str(report.get("node") or self.name_at(report["endpoint"]) or report["endpoint"])
+        if isinstance(report, FailedReport):
+            return self.name_at(report.endpoint) or report.endpoint
+        return report.get("node", "")
 
     def covers(self, names: Iterable[str]) -> bool:
         """Return whether all these nodes were queried."""
         return set(names) <= {self.name_of(report) for report in self.reports}
 
-    def has_leader(self) -> bool:
-        """Return whether any node knows a leader.
+    def leader_hears(self, name: str) -> bool:
+        """Return whether a member responds to the leader, although this client may be unable to reach it."""
+        return name in self.members and bool(self.members[name].get("active"))
 
-        A node that cannot campaign keeps reporting a dead leader, so it counts only if that one was not queried.
-        """
-        claims = [report for report in self.responding if report.get("leader")]
-        return any(each.get("role") not in NON_VOTING_ROLES or not self.covers([each["leader"]]) for each in claims)
-
-    def is_former(self, report: Report) -> bool:
+    def is_former(self, report: Report | FailedReport) -> bool:
         """Return whether an unresponsive endpoint belongs to no current member, as after a node was removed."""
-        return bool(report.get("error") and self.members and not self.name_at(report["endpoint"]))
+        return isinstance(report, FailedReport) and bool(self.members) and not self.name_at(report.endpoint)
+
+    def without_former(self) -> ClusterView:
+        pairs = zip(self.statuses, self.reports, strict=True)
+        return ClusterView([status for status, report in pairs if not self.is_former(report)], self.required_index)
 
 
-def holds_only_a_backup(report: Report) -> bool:
+def _typed(status: Mapping[str, Any]) -> Report | FailedReport:
+    return FailedReport(status["endpoint"], status["error"]) if status.get("error") else cast(Report, status)
+
+
+def holds_only_a_backup(report: Mapping[str, Any]) -> bool:
     """Return whether a node was restored and is not admitted yet. Its log index says nothing about the others'."""
     return report.get("restore_blocked_by") is not None
 
 
-def most_authoritative(reports: Sequence[Report]) -> Report | None:
+def most_authoritative(reports: Sequence[AnyReport]) -> AnyReport | None:
     """Return the most authoritative report of the membership, or None if no report has one.
 
     Leaders come first, then the highest term, then the highest commit index. Restored nodes that are not admitted yet
@@ -77,12 +149,6 @@ def most_authoritative(reports: Sequence[Report]) -> Report | None:
     candidates = [report for report in candidates if not holds_only_a_backup(report)] or candidates
     leaders = [report for report in candidates if report["role"] == "leader"]
     return max(leaders or candidates, key=lambda report: (report["term"], report["commit_index"]), default=None)
-
-
-def describe_error(report: Report) -> str:
-    """Describe the `error` in a node's status, as a phrase that follows the node's name."""
-    _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-    return NO_RESPONSE if not why or classify(why) in (Reason.UNREACHABLE, Reason.NO_RESPONSE) else why
 
 
 def describe_divergence(statuses: Iterable[Report]) -> str:
@@ -102,6 +168,6 @@ def describe_divergence(statuses: Iterable[Report]) -> str:
 def _samples(status: Report) -> Iterator[tuple[int, str]]:
     if status.get("state_hash"):
         yield status["last_applied"], status["state_hash"]
-    if status.get("minute_hash"):
-        yield status["minute_hash"]
+    if minute_hash := status.get("minute_hash"):
+        yield minute_hash
     yield from status.get("recent_hashes") or ()

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from zraft.actors.consensus.restore_guard import MIN_PATIENCE_MS
 from zraft.client import leases, requests, txn
+from zraft.diagnosis import ClusterView
 from zraft.diagnosis.survivors import best_survivor
 from zraft.errors import Compacted
 from zraft.messages import VACANT, EntryKind
@@ -88,7 +89,7 @@ class Histories:
             self._let_logs_diverge()
         statuses = [{"node": name, **self.site.actor(name, "consensus").status()} for name in self._members]
         self._rng.shuffle(statuses)
-        name = best_survivor(statuses)["node"]
+        name = best_survivor(ClusterView(statuses).responding)["node"]
         self.site.force_new_cluster(name, self._is_small)
         self.site.network.heal()
         self._start_history([name])

@@ -16,6 +16,7 @@ from zraft.client import requests
 from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import At, Step
+from zraft.diagnosis import Report
 from zraft.errors import OutcomeUnknown, PermissionDenied, RevisionCompacted, Unavailable, ZraftError
 from zraft.protocol.kinds import Effect
 
@@ -48,8 +49,8 @@ class ConsoleClient(AsyncClient):
             claimed += self._read_times.popleft() > oldest
         return claimed
 
-    async def node_status(self, endpoint: str) -> dict[str, Any]:
-        status = await AsyncAdapter(self).send(At(endpoint, requests.status()), STATUS_SECONDS)
+    async def node_status(self, endpoint: str) -> Report:
+        status: Report = await AsyncAdapter(self).send(At(endpoint, requests.status()), STATUS_SECONDS)
         return {**status, "endpoint": endpoint}
 
     def _execute(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:

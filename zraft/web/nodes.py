@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any
@@ -36,7 +36,7 @@ class SampledNode:
     endpoint: str
     id: str
     voter: bool | None = None
-    status: Report = field(default_factory=dict)
+    status: Report = field(default_factory=Report)
     sampled_at: float = -inf
     error: str | None = None
     missed_round: bool = False
@@ -47,7 +47,9 @@ class SampledNode:
         """Store a status, and return the interval that it completes, if any."""
         self.id, self.status, self.sampled_at, self.error = status["node"], status, at, None
         before, began = self._baseline
-        is_continuous = before.get("pid") == status.get("pid") and at - began < STALE_SECONDS
+        # A load balancer may have chosen another node, and in containers all nodes have the same pid.
+        is_same_process = before.get("node") == status["node"] and before.get("pid") == status.get("pid")
+        is_continuous = is_same_process and at - began < STALE_SECONDS
         if is_continuous and at - began < MIN_INTERVAL_SECONDS:
             return None
         self._baseline = status, at
@@ -60,7 +62,7 @@ class SampledNode:
     def is_current(self, now: float) -> bool:
         return not self.missed_round and not self.is_stale(now)
 
-    def report(self, now: float) -> Report:
+    def report(self, now: float) -> Mapping[str, Any]:
         """Return the status for the diagnosis, in which a stale node has only an error."""
         return {"endpoint": self.endpoint, "error": self.error or "no response"} if self.is_stale(now) else self.status
 

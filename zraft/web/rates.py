@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from zraft.bus.latencies import BOUNDS_MS
 from zraft.diagnosis import Report
 from zraft.protocol.kinds import Effect, RequestKind
+from zraft.protocol.status import LatencyHistogram
 
 WRITES = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.WRITE]
 READS = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.READ]
@@ -23,7 +25,7 @@ class LatencyCounts:
     sum_ms: int = 0
 
     @classmethod
-    def of(cls, report: Report | None) -> LatencyCounts:
+    def of(cls, report: LatencyHistogram | None) -> LatencyCounts:
         return cls(Counter(dict(enumerate(report["counts"]))), report["sum_ms"]) if report else cls()
 
     def __add__(self, other: LatencyCounts) -> LatencyCounts:
@@ -93,7 +95,7 @@ class Interval:
         return {} if before and after and before != after else self._before
 
 
-def actor_of(status: Report, name: str) -> Report:
+def actor_of(status: Report, name: str) -> Mapping[str, Any]:
     return status.get("actors", {}).get(name) or {}
 
 

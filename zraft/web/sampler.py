@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import permutations
 from math import inf
 from typing import Any
@@ -17,8 +17,9 @@ from typing import Any
 from aiohttp import web
 
 from zraft.client.endpoints import is_endpoint
-from zraft.diagnosis import Report, assess, most_authoritative
+from zraft.diagnosis import ClusterView, Report, assess, most_authoritative
 from zraft.errors import ZraftError
+from zraft.protocol.status import MemberStatus
 from zraft.web.api import ConsoleClient
 from zraft.web.nodes import SampledNode, link_view, node_view, throughput_view
 from zraft.web.rates import Interval
@@ -65,12 +66,12 @@ class Sampler:
             "events": list(self._timeline.events),
         }
 
-    async def statuses(self) -> dict[str, dict[str, Any]]:
+    async def statuses(self) -> dict[str, Report]:
         """Poll now, and return the statuses by node. Waits for slow nodes, but not for those known to be down."""
         await self._start()
         began = time.monotonic()
         await self.refresh(wait_for_slow=True)
-        return {node.id: dict(node.status) for node in self.nodes if node.sampled_at >= began}
+        return {node.id: node.status for node in self.nodes if node.sampled_at >= began}
 
     async def most_current_endpoint(self) -> str | None:
         """Poll now, and return the endpoint of the responding node with the highest revision, if there is one."""
@@ -81,18 +82,17 @@ class Sampler:
         """Poll all nodes once, and update the membership, the timeline and the view."""
         began = time.monotonic()
         nodes = {node.endpoint: node for node in (*self._seeds, *self._members)}
-        polls = {asyncio.create_task(self._poll(node, began)): node for node in nodes.values()}
-        self._polls = {poll for poll in (*self._polls, *polls) if not poll.done()}
-        _, pending = await asyncio.wait(polls, timeout=ROUND_SECONDS)
-        if wait_for_slow and (slow := [poll for poll in pending if polls[poll].error is None]):
-            await asyncio.wait(slow)
+        await self._poll_all(list(nodes.values()), began, wait_for_slow)
+        self._update_members([node.status for node in nodes.values() if not node.is_stale(time.monotonic())])
+        # These were just discovered, or a load balancer no longer leads to them. They must not appear to be down.
+        if unpolled := [node for node in self._members if node.endpoint not in nodes]:
+            await self._poll_all(unpolled, began, wait_for_slow)
         now = time.monotonic()
-        self._update_members([node.status for node in nodes.values() if not node.is_stale(now)])
         self._mark_delayed(began)
         for node in self._members:
             self._timeline.observe_node(node.id, node.status, node.error is not None)
-        if current := self._current(now):
-            self._timeline.observe_leader(*_leadership(current))
+        if (current := self._current(now)).responding:
+            self._timeline.observe_leader(current.leader_id, current.term)
         self._view = self._build_view(now)
 
     async def aclose(self) -> None:
@@ -108,8 +108,6 @@ class Sampler:
                 return
             self._timeline.after_pause = self._task is not None
             await self.refresh()
-            if any(not node.status for node in self._members):  # just discovered
-                await self.refresh()
             self._timeline.after_pause = False
             self._task = asyncio.create_task(self._run())
 
@@ -126,6 +124,13 @@ class Sampler:
             if intervals and not any(each in previous for each in intervals):
                 self._history.append({"time": time.time(), **throughput_view(intervals)})
             previous = intervals
+
+    async def _poll_all(self, nodes: Sequence[SampledNode], began: float, wait_for_slow: bool) -> None:
+        polls = {asyncio.create_task(self._poll(node, began)): node for node in nodes}
+        self._polls = {poll for poll in (*self._polls, *polls) if not poll.done()}
+        _, pending = await asyncio.wait(polls, timeout=ROUND_SECONDS)
+        if wait_for_slow and (slow := [poll for poll in pending if polls[poll].error is None]):
+            await asyncio.wait(slow)
 
     async def _poll(self, node: SampledNode, began: float) -> None:
         try:
@@ -144,10 +149,10 @@ class Sampler:
         for node in self.nodes:
             node.missed_round = node.sampled_at < self._round_at
 
-    def _current(self, now: float) -> list[Report]:
-        return [node.status for node in self.nodes if node.is_current(now)]
+    def _current(self, now: float) -> ClusterView:
+        return ClusterView([node.status for node in self.nodes if node.is_current(now)])
 
-    def _reports(self, now: float) -> list[Report]:
+    def _reports(self, now: float) -> list[Mapping[str, Any]]:
         """Return the members' statuses, and those of configured endpoints that belong to no member."""
         reports = [node.report(now) for node in self.nodes]
         known = {_identity(report) for report in reports}
@@ -155,14 +160,16 @@ class Sampler:
         return reports + [status for identity, status in others.items() if identity not in known]
 
     def _build_view(self, now: float) -> dict[str, Any]:
-        current = self._current(now)
-        leader, term = _leadership(current)
-        store = max(current, key=lambda status: (status.get("revision", -1), status["node"] == leader), default={})
-        health = assess(self._reports(now), "" if leader else "there is no leader")
+        cluster = self._current(now)
+        current, leader = cluster.responding, cluster.leader_id
+        store = max(
+            current, key=lambda status: (status.get("revision", -1), status["node"] == leader), default=Report()
+        )
+        health = assess(ClusterView(self._reports(now)), "" if leader else "there is no leader")
         return {
             "cluster_id": self._membership.get("cluster_id"),
             "leader": leader,
-            "term": term,
+            "term": cluster.term,
             "quorum": leader is not None if current else None,  # a leader without a quorum steps down
             "chaos": any(node.status.get("chaos") for node in self.nodes),
             "role": next((status["client_role"] for status in current if "client_role" in status), None),
@@ -189,7 +196,7 @@ class Sampler:
         self._members = [self._node_for(member) for member in members]
         self._timeline.observe_members({member["id"]: member["role"] for member in members})
 
-    def _node_for(self, member: Report) -> SampledNode:
+    def _node_for(self, member: MemberStatus) -> SampledNode:
         # A configured endpoint that works comes first: behind NAT, the advertised one is unreachable.
         candidates = [node for node in self._seeds if node.id == member["id"] and node.error is None]
         candidates += [node for node in (*self._seeds, *self._members) if node.endpoint == member["client"]]
@@ -198,19 +205,9 @@ class Sampler:
         return node
 
 
-def _identity(status: Report) -> tuple[str | None, str | None]:
+def _identity(status: Mapping[str, Any]) -> tuple[str | None, str | None]:
     """Identify a node. Another cluster may use the same names, and one node may have several endpoints."""
     return status.get("node"), status.get("cluster_id")
-
-
-def _leadership(statuses: Sequence[Report]) -> tuple[str | None, int | None]:
-    """Return the leader and the term. Followers count too, because only the console may have lost the leader."""
-    others = {status["node"] for status in statuses if status.get("role", "leader") != "leader"}
-    claims = [(status["term"], status["leader"]) for status in statuses if status.get("leader") not in (None, *others)]
-    if claims:
-        term, leader = max(claims)
-        return leader, term
-    return None, max((status["term"] for status in statuses if "term" in status), default=None)
 
 
 SAMPLER = web.AppKey("sampler", Sampler)

@@ -14,6 +14,7 @@ from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import OPEN_SESSION, Request, SavedSnapshot
+from zraft.diagnosis import ClusterView
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.node.faults import inject
 from zraft.protocol.codec import encode_command
@@ -40,13 +41,12 @@ class StepFailed(ZraftError):
 
 
 def leader_of(nodes: Nodes) -> str:
-    """Return the name of the leader with the highest term, or "" if there is none."""
-    leaders = [name for name, status in nodes.items() if status.get("role") == "leader"]
-    return max(leaders, key=lambda name: nodes[name]["term"], default="")
+    """Return the name of the leader, or "" if there is none."""
+    return ClusterView(list(nodes.values())).leader.get("node", "")
 
 
 def voters_of(nodes: Nodes) -> list[str]:
-    return [member["id"] for member in nodes[leader_of(nodes)]["members"] if member["role"] == "voter"]
+    return ClusterView(list(nodes.values())).voters
 
 
 def is_settled(nodes: Nodes) -> bool:

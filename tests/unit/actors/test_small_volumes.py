@@ -7,7 +7,7 @@ from tests.unit.fake_bus import deliver
 from zraft.actors.applier import snapshot_taker
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.client import requests
-from zraft.diagnosis import diagnose
+from zraft.diagnosis import ClusterView, diagnose
 from zraft.errors import QuotaExceeded
 from zraft.messages import Quota, Reconfigure
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
@@ -60,7 +60,10 @@ class Volumes(Scene):
         return status
 
     def problems(self):
-        return {(each.name, each.node): str(each) for each in diagnose([*map(self.status, self.machines.values())])}
+        return {
+            (each.name, each.node): str(each)
+            for each in diagnose(ClusterView([*map(self.status, self.machines.values())]))
+        }
 
     @property
     def quota_bytes(self):

@@ -29,6 +29,11 @@ def survivor(name, last_index, last_term, voters=("n1", "n2", "n3", "n4", "n5"),
     }
 
 
+def damaged(name):
+    repair = {"reason": "bad checksum", "waiting": "no leader has contacted it"}
+    return {"node": name, "endpoint": address(name).client, "role": "damaged", "repair": repair}
+
+
 def down(name, why="cannot be reached"):
     endpoint = address(name).client
     return {"node": None, "role": None, "last_index": None, "endpoint": endpoint, "error": f"status: {endpoint} {why}"}

@@ -2,16 +2,16 @@
 
 import pytest
 
-from tests.unit.diagnosis.survivor_reports import address, down, member, survivor
+from tests.unit.diagnosis.survivor_reports import damaged, down, member, survivor
 from tests.wording import mentions
-from zraft.diagnosis import diagnose
+from zraft.diagnosis import ClusterView, diagnose
 from zraft.diagnosis.survivors import may_hold_more
 
 LOST = [down("n3"), down("n4"), down("n5")]
 
 
 def advice(*reports):
-    return next((str(problem) for problem in diagnose(reports) if problem.name == "quorum_lost"), "")
+    return next((str(problem) for problem in diagnose(ClusterView(reports)) if problem.name == "quorum_lost"), "")
 
 
 def older_version(report, **fields):
@@ -46,7 +46,6 @@ def test_a_log_of_unknown_term_could_hold_more_unless_the_best_has_committed_as_
 @pytest.mark.parametrize(
     "useless",
     [
-        {"node": "n3", "endpoint": address("n3").client, "role": "damaged"},
         survivor("n3", 0, 0, role="joining", cluster_id="0" * 16, members=[]),
         survivor("n3", 999, 9, cluster_id="f" * 16, term=1),
     ],
@@ -77,7 +76,26 @@ def test_a_learner_that_still_reports_the_dead_leader_does_not_hide_the_loss_of_
     members = [member("n1"), member("n2", "learner"), member("n3"), member("n4")]
     learner = survivor("n2", 5, 2, members=members, role="learner", leader="n3")
     assert "survivor is n1" in advice(survivor("n1", 6, 2, members=members), learner, down("n3"), down("n4"))
-    assert "no_leader" not in [problem.name for problem in diagnose([learner])], "the leader was not queried"
+    assert "no_leader" not in [problem.name for problem in diagnose(ClusterView([learner]))], (
+        "the leader was not queried"
+    )
+
+
+def test_a_damaged_member_could_hold_more_and_calls_for_salvage():
+    text = advice(survivor("n1", 5, 2), survivor("n2", 4, 2), damaged("n3"), down("n4"), down("n5"))
+    assert mentions(text, "survivor is n1 ... n3 has damaged data and could hold more; n4, n5 did not ... salvage")
+    assert "recover" not in text
+
+
+def test_a_member_whose_volume_may_be_unmounted_could_hold_more():
+    members = [member("n1"), {**member("n2"), "store_id": "a" * 16}, member("n3")]
+    empty = survivor("n2", 0, 0, role="joining", cluster_id="0" * 16, members=[], store_id="b" * 16)
+    assert "n2, n3 did not report a log" in advice(survivor("n1", 5, 2, members=members), empty, down("n3"))
+
+
+def test_damaged_nodes_are_not_taken_for_a_new_cluster():
+    no_leader, *_ = diagnose(ClusterView([damaged("n1"), damaged("n2"), down("n3")]))
+    assert mentions(no_leader.message, "no leader ... quorum")
 
 
 def test_recovery_is_not_suggested_before_the_first_election():

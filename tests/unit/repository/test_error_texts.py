@@ -18,8 +18,7 @@ PATTERN_TESTS = {"match", "fullmatch", "search", "findall"}
 
 EXCEPTIONS = {
     ("client/sync.py", "coroutine raised StopIteration"): "Python wraps it in a plain RuntimeError",
-    ("diagnosis/survivors.py", "report['endpoint']"): "it only removes the endpoint, and classifies the rest",
-    ("diagnosis/view.py", "report['endpoint']"): "likewise",
+    ("diagnosis/view.py", "self.endpoint"): "it only removes the endpoint, and classifies the rest",
     ("etcd/tls.py", "PEM lib"): "OpenSSL gives this error no reason",
     ("etcd/tls.py", "WRONG_VERSION_NUMBER"): "OpenSSL's reason codes are strings",
     ("sim/faults.py", "needs three voters"): "a process that has ended leaves only its status and its message",

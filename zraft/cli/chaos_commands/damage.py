@@ -116,7 +116,8 @@ def _stopped_problem(config: Config, cluster: ClusterView) -> str:
     if problem := _damage_in(config.data_dir, 0):
         return problem
     meta = intact_meta(ReadOnlyDisk(), str(config.data_dir))
-    if meta is None or f"{meta.store_id:016x}" != cluster.members.get(config.node, {}).get("store_id"):
+    member = cluster.members.get(config.node)
+    if meta is None or member is None or f"{meta.store_id:016x}" != member.get("store_id"):
         return f"{config.data_dir} is not the data directory of this cluster's {config.node}"
     return ""
 

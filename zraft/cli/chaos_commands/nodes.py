@@ -13,13 +13,19 @@ from zraft.cli.shared.program import (
     ExitStatus,
     Failure,
     Group,
-    leader_in,
-    require_response,
     status_for,
     version_option,
 )
-from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, ClusterCommand, session_options
+from zraft.cli.shared.session import (
+    CLUSTER,
+    SESSION_SETTINGS,
+    CliSession,
+    ClusterCommand,
+    require_response,
+    session_options,
+)
 from zraft.cli.shared.suggestions import cluster_options
+from zraft.diagnosis import ClusterView
 from zraft.errors import ZraftError
 from zraft.node.faults import inject
 from zraft.system.commands import how_to_run
@@ -52,7 +58,7 @@ def survey(session: CliSession) -> Nodes:
     """Return the statuses of all members. Raises Failure if none responds."""
     with session.connect() as client:
         reports = client.status(all_members=True)
-    require_response(reports)
+    require_response(ClusterView(reports))
     return inject.by_name(reports)
 
 
@@ -60,8 +66,8 @@ def resolve(nodes: Nodes, name: str) -> str:
     """Return `name`, or the leader's name if it is `leader` and no node is called that."""
     if name != LEADER or name in nodes:
         return name
-    leader = leader_in(list(nodes.values()))
-    if leader is None:
+    leader = ClusterView(list(nodes.values())).leader
+    if not leader:
         raise Failure(f"no leader responded; name one of the nodes: {', '.join(nodes)}", ExitStatus.UNAVAILABLE)
     return str(leader["node"])
 

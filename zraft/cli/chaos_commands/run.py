@@ -23,12 +23,11 @@ from zraft.chaos.schedule import KINDS
 from zraft.chaos.verdict import Holds
 from zraft.cli.chaos_commands.nodes import cli
 from zraft.cli.chaos_commands.processes import process_of
-from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, echo, print_json
 from zraft.cli.shared.program import FILE, SECONDS, Duration, ExitStatus, Failure, WholeNumber, terminable
-from zraft.cli.shared.session import JSON, CliSession, session_options, use_credentials
-from zraft.diagnosis import ClusterView
+from zraft.cli.shared.session import JSON, CliSession, require_response, session_options, use_credentials
+from zraft.diagnosis import ClusterView, Report
 from zraft.node.config import ACTORS
 
 if TYPE_CHECKING:
@@ -177,7 +176,7 @@ def _run_on(session: CliSession, plan: ChaosPlan, history: Path) -> ChaosResult:
     from zraft.chaos.target import RunningNodes
 
     with session.connect() as client:
-        reports = _members(client.status(all_members=True))
+        reports = _members(session.survey(client, all_members=True))
     if {"nodes", "disk", "damage"} & set(plan.kinds):
         text = "`nodes`, `disk` and `damage` faults kill processes, so they require a temporary cluster"
         raise Failure(f"{text}: leave them out, or omit -e and -c", ExitStatus.USAGE)
@@ -189,14 +188,12 @@ def _run_on(session: CliSession, plan: ChaosPlan, history: Path) -> ChaosResult:
     return _judge(plan, actors, _drive(plan, RunningNodes(reports, pids), actors, history), [])
 
 
-def _members(reports: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+def _members(cluster: ClusterView) -> list[Report]:
     """Return the statuses of the current members. Raises Failure if any did not respond."""
-    responses = current_members(reports)
-    silent = set(ClusterView(reports).members) - {report["node"] for report in responses}
-    if silent:
+    if silent := require_response(cluster).missing:
         message = f"{', '.join(sorted(silent))} is not responding: all members must be up before a run"
         raise Failure(message, ExitStatus.USAGE)
-    return responses
+    return cluster.responding_members
 
 
 def _drive(plan: ChaosPlan, target: Target, actors: Sequence[str], history: Path) -> Observations:

@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
 from zraft.cli.shared.files import buffered_stdout, new_file
 from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, cleanup_on_signals, hidden_alias, status_for
-from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.diagnosis import ClusterView, Report
+from zraft.cli.shared.session import CliSession, SessionCommand, require_response
+from zraft.diagnosis import ClusterView
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable, ZraftError
 
 if TYPE_CHECKING:
@@ -36,15 +35,18 @@ RECORD_SECONDS = 1.0
 def snapshot_command(session: CliSession, nodes: tuple[str, ...]) -> None:
     """Make each NODE take a snapshot and compact its log. The default is all members that respond.
 
+    With -e, the default is the nodes at those addresses.
+
     Nodes also do this automatically, according to `snapshot` in their configuration. The log is kept back to the
     previous snapshot, in case the latest one turns out to be corrupt.
     """
     saved: dict[str, SavedSnapshot] = {}
     failures: list[Failure] = []
     with session.connect() as client:
-        reports = session.status_of(client)
-        _require_known(nodes, reports)
-        endpoints = {report["node"]: report["endpoint"] for report in current_members(reports)}
+        cluster = session.survey(client, all_members=bool(nodes))
+        _require_known(nodes, cluster)
+        reports = require_response(cluster).responding_members
+        endpoints = {report["node"]: report["endpoint"] for report in reports if not report.get("forwarded")}
         for name in nodes:
             if name not in endpoints:
                 names = ", ".join(sorted(endpoints))
@@ -64,11 +66,10 @@ def snapshot_command(session: CliSession, nodes: tuple[str, ...]) -> None:
         raise failures[-1]
 
 
-def _require_known(nodes: Sequence[str], reports: Sequence[Report]) -> None:
+def _require_known(nodes: Sequence[str], cluster: ClusterView) -> None:
     """Raise Failure for a name that is not a member's. In etcdctl and consul, `snapshot` takes a subcommand instead."""
     from zraft.cli.habits import advice_for
 
-    cluster = ClusterView(reports)
     known = sorted({*cluster.members, *(report["node"] for report in cluster.responding)})
     unknown = next((name for name in nodes if name not in known), None)
     if unknown is None:

@@ -8,19 +8,17 @@ from collections import Counter
 from concurrent.futures import Future, wait
 from typing import IO, TYPE_CHECKING
 
-from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
 from zraft.cli.shared.files import progress_bar
 from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.cli.shared.session import CliSession, require_response
 from zraft.diagnosis import Report
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
 from zraft.node.offline.backup_stamp import Stamp, stamped
-from zraft.protocol.rejections import Reason, classify
 from zraft.storage.errors import CorruptSnapshot
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotParser
 
 if TYPE_CHECKING:
-    from zraft.cli.shared.session import CliSession
     from zraft.client.requests import SavedSnapshot
     from zraft.client.sync import Client
 
@@ -92,11 +90,12 @@ class Download:
     def _remaining_sources(self) -> list[Report]:
         """Return the nodes that may still deliver, least tried first. Nodes may have failed or returned meanwhile."""
         try:
-            self.responding = sorted(current_members(self._session.status_of(self._client)), key=_rank)
+            cluster = require_response(self._session.survey(self._client))
         except Failure:
             if not self.failures:
                 raise
             return []
+        self.responding = sorted((each for each in cluster.responding_members if not each.get("forwarded")), key=_rank)
         given_up = {
             node
             for node, failure in self.failures.items()
@@ -136,13 +135,14 @@ class Download:
         progress, progress_at = self._progress_in(source), time.monotonic()
         with progress_bar(f"{source['node']}: snapshot") as show:
             while not wait([response], POLL_SECONDS).done:
-                reports = self._session.status_of(self._client)
-                report = next((each for each in reports if each["endpoint"] == source["endpoint"]), {})
-                if report.get("node") and (latest := self._progress_in(report)) != progress:
+                cluster = self._session.survey(self._client)
+                report = next((each for each in cluster.responding if each["node"] == source["node"]), None)
+                if report and (latest := self._progress_in(report)) != progress:
                     progress, progress_at = latest, time.monotonic()
                     if written := _written_bytes(report):  # the size is known only at the end
                         show(written, max(written, report.get("store_bytes", 0), report.get("snapshot_bytes", 0)))
-                is_gone = not report or classify(report.get("error", "")) is Reason.UNREACHABLE
+                is_slow = any(each.endpoint == source["endpoint"] and each.is_listening for each in cluster.failed)
+                is_gone = not report and not is_slow
                 limit_seconds = max(2 * self._session.timeout, LAST_SOURCE_SECONDS if is_last and not is_gone else 0)
                 if time.monotonic() - progress_at > limit_seconds and not response.done():
                     reason = (

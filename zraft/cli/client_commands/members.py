@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.client_commands.status import find_leader
+from zraft.cli.client_commands.status import route_to_leader
 from zraft.cli.shared import output
-from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
-from zraft.cli.shared.session import CliSession, SessionGroup
-from zraft.diagnosis import Report, most_authoritative
+from zraft.cli.shared.program import ExitStatus, Failure, Parsed
+from zraft.cli.shared.session import CliSession, SessionGroup, require_response
+from zraft.diagnosis import ClusterView, Report
 from zraft.node.config import parse_address, parse_node_id
+from zraft.protocol.status import MembershipChangeStatus, MemberStatus
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -60,9 +61,8 @@ def list_command(session: CliSession) -> None:
     MATCH is the highest log index replicated to a member. A change in progress is reported on stderr.
     """
     with session.connect() as client:
-        reports = client.status(all_members=True)
-    if (best := most_authoritative(reports)) is None:
-        require_response(reports)
+        best = require_response(session.survey(client, all_members=True)).best
+    if not best:
         raise Failure("no reachable node knows the membership yet", ExitStatus.UNAVAILABLE)
     members = _with_leader(best)
     rows = [
@@ -70,10 +70,8 @@ def list_command(session: CliSession) -> None:
         for member in members
     ]
     session.print_table(members, ("ID", "ROLE", "PEER", "CLIENT", "MATCH"), rows)
-    if best.get("change"):
-        click.echo(
-            f"a membership change is in progress; target voters: {', '.join(best['change']['target'])}", err=True
-        )
+    if change := best.get("change"):
+        click.echo(f"a membership change is in progress; target voters: {', '.join(change['target'])}", err=True)
 
 
 @members_group.command("add")
@@ -113,16 +111,15 @@ def move_command(session: CliSession, node: str, peer: str, client: str) -> None
         index = cluster.move_member(node, peer, client)
         deadline = time.monotonic() + session.timeout
         while True:
-            best = most_authoritative(cluster.status(all_members=True, timeout=STATUS_SECONDS)) or {}
-            member: Report = next((each for each in best.get("members", ()) if each["id"] == node), {})
-            if member.get("active"):
+            view = _survey(cluster)
+            if view.leader_hears(node):
                 break
             if time.monotonic() >= deadline:
-                is_overridden = member.get("peer", peer) != peer
-                why = _overridden(best, member) if is_overridden else "see `zraft-cli health`"
+                member = view.members.get(node)
+                why = _overridden(view.best, member) if member and member["peer"] != peer else "see `zraft-cli health`"
                 raise Failure(f"{node} was moved, but the leader cannot reach it: {why}", ExitStatus.UNAVAILABLE)
             time.sleep(POLL_SECONDS)
-    session.print({"index": index, "members": _with_leader(best)}, f"{node} has moved")
+    session.print({"index": index, "members": _with_leader(view.best)}, f"{node} has moved")
 
 
 @members_group.command("remove")
@@ -216,6 +213,10 @@ def set_command(
 # --- watching a change
 
 
+def _survey(client: Client) -> ClusterView:
+    return ClusterView(client.status(all_members=True, timeout=STATUS_SECONDS))
+
+
 def _change(
     session: CliSession,
     begin: Callable[[Client], int],
@@ -249,36 +250,35 @@ def _watch(
     live, line = sys.stderr.isatty(), ""
     try:
         while True:
-            reports = client.status(all_members=True, timeout=STATUS_SECONDS)
-            best = most_authoritative(reports)
-            if best is not None and best["role"] == "leader" and best["commit_index"] >= index:
-                if not best.get("change"):
-                    if is_reached({member["id"]: member["role"] for member in best["members"]}):
-                        return best
-                    members = ", ".join(f"{member['id']} ({member['role']})" for member in best["members"])
+            cluster = _survey(client)
+            if (leader := cluster.leader) and leader["commit_index"] >= index:
+                if not (change := leader.get("change")):
+                    if is_reached({name: member["role"] for name, member in cluster.members.items()}):
+                        return leader
+                    members = ", ".join(f"{name} ({member['role']})" for name, member in cluster.members.items())
                     raise Failure(f"the change was canceled or overridden; members: {members}", ExitStatus.FAILED)
-                before, line = line, _step(best, live)
+                before, line = line, _step(leader, change, live)
                 if line != before:
                     click.echo(f"\r{line}\x1b[K" if live else line, err=True, nl=not live)
             now = time.monotonic()
-            moved = _progress_marker(best, reports)
+            moved = _progress_marker(cluster)
             if moved != seen or not deadline:
                 seen, deadline = moved, now + timeout
             elif now >= deadline:
-                raise Failure(_why_stuck(best, timeout, peers), ExitStatus.UNAVAILABLE)
-            if best is not None and best["role"] != "leader":
-                find_leader(client)
+                raise Failure(_why_stuck(leader, timeout, peers), ExitStatus.UNAVAILABLE)
+            if cluster.best and not leader:
+                route_to_leader(client)
             time.sleep(POLL_SECONDS)
     finally:
         if live and line:
             click.echo("\r\x1b[K", err=True, nl=False)
 
 
-def _step(best: Report, live: bool) -> str:
+def _step(best: Report, change: MembershipChangeStatus, live: bool) -> str:
     """Describe the current phase of the change, from the leader's status. `live` adds replication progress."""
-    target = best["change"]["target"]
+    target = change["target"]
     late = [member for member in best["members"] if member["role"] == "learner" and member["id"] in target]
-    if best["change"]["joint"] or not late:
+    if change["joint"] or not late:
         return f"switching to voters {', '.join(target)}"
     if not live:
         return f"{', '.join(member['id'] for member in late)}: catching up"
@@ -287,23 +287,24 @@ def _step(best: Report, live: bool) -> str:
     )
 
 
-def _progress_marker(best: Report | None, reports: Sequence[Report]) -> object:
+def _progress_marker(cluster: ClusterView) -> object:
     """Return a value that changes whenever the membership change advances or a learner receives data."""
-    if best is None or not best.get("change"):
+    best = cluster.best
+    if not best.get("change"):
         return None
     joining = {member["id"] for member in best["members"] if member["role"] == "learner"}
     matches = [member.get("match_index") for member in best["members"] if member["id"] in joining]
     received = [
         tuple(report.get(name) for name in ("role", "last_index", "snapshots_unfinished", "loading"))
-        for report in reports
+        for report in cluster.responding
         if report.get("node") in joining
     ]
     return best["change"], best.get("members_index"), matches, received
 
 
-def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) -> str:
+def _why_stuck(best: Report, timeout: float, peers: Mapping[str, str]) -> str:
     what = f"no progress for {timeout:g} s"
-    if best is None or best["role"] != "leader":
+    if not best:
         return f"{what}: no leader responded; the change may still complete: see `zraft-cli members list`"
     late = [member["id"] for member in best["members"] if member["role"] == "learner" and not member.get("active")]
     for member in best["members"]:
@@ -322,7 +323,7 @@ def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) ->
     return f"{what}; the change is still in progress: see `zraft-cli members list`"
 
 
-def _overridden(leader: Report, member: Report) -> str:
+def _overridden(leader: Report, member: MemberStatus) -> str:
     return (
         f"{leader['node']} is configured to reach {member['id']} at {member['peer']}. Point that proxy at the node, or "
         "correct `cluster` in the configurations and restart each node that `zraft-cli health --can-stop NODE` allows"

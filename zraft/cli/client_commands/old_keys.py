@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import click
 
-from zraft.cli.shared.program import ExitStatus, Failure, require_response
-from zraft.cli.shared.session import CliSession, SessionCommand
+from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.cli.shared.session import CliSession, SessionCommand, require_response
+from zraft.diagnosis import Report
 from zraft.system.commands import shell_path
 
 IDLE_SECONDS = 20  # even an idle client sends a request every 10 s
@@ -26,7 +26,7 @@ def old_keys_command(session: CliSession, directory: Path, name: str | None) -> 
     loaded the key.
 
     Exits with status 0 if the keys can be retired: every node has the access list in DIR, and none has seen them for
-    20 s. Otherwise the status is 1, or 3 if a node does not respond.
+    20 s. Otherwise the status is 1, or 3 if a member does not respond. All members are queried, also with -e.
     """
     from zraft.auth.directory import current_key, read_clients
 
@@ -34,17 +34,19 @@ def old_keys_command(session: CliSession, directory: Path, name: str | None) -> 
     if name is not None:
         current_key(directory, clients, name)  # a mistyped name must not look like an unused key
     with session.connect() as client:
-        reports = session.status_of(client)
-    require_response(reports)
-    uses = [
+        cluster = require_response(session.survey(client, all_members=True))
+    uses: list[dict[str, Any]] = [
         {"node": report["node"], **use}
-        for report in reports
+        for report in cluster.responding
         for use in report.get("old_keys") or ()
         if name in (None, use["name"])
     ]
     rows = [(use["node"], use["name"], use["key"], f"{use['idle_seconds']} s", use["address"] or "-") for use in uses]
     session.print_table(uses, ["NODE", "NAME", "OLD KEY", "IDLE", "ADDRESS"], rows)
-    for report in reports:
+    if cluster.missing or not cluster.members:
+        silent = ", ".join(cluster.missing) or "the members"
+        raise Failure(f"{silent} did not respond, and may have seen an old key", ExitStatus.UNAVAILABLE)
+    for report in cluster.responding:
         _require_complete(report, directory, clients.fingerprint())
     recent = [use for use in uses if use["idle_seconds"] < IDLE_SECONDS]
     if names := sorted({use["name"] for use in recent if use["address"]}):
@@ -53,15 +55,13 @@ def old_keys_command(session: CliSession, directory: Path, name: str | None) -> 
         raise Failure(f"it is too early to tell: try again in {IDLE_SECONDS} s", ExitStatus.FAILED)
 
 
-def _require_complete(report: Mapping[str, Any], directory: Path, fingerprint: str) -> None:
+def _require_complete(report: Report, directory: Path, fingerprint: str) -> None:
     """Raise Failure unless this status shows every use of an old key on its node."""
-    node = report.get("node") or report["endpoint"]
-    if report.get("error"):
-        raise Failure(f"{node} did not respond, and may have seen an old key", ExitStatus.UNAVAILABLE)
+    node = report["node"]
     if report.get("client_role", "admin") != "admin":
         raise Failure("old keys are shown only to credentials with the admin role", ExitStatus.FAILED)
-    access = report.get("access") or {}
-    if access.get("fingerprint") == fingerprint:
+    access = report.get("access")
+    if access and access["fingerprint"] == fingerprint:
         return
     if access and "old_keys" not in report:  # the usual advice would lock out the clients that have an old key
         retire = f"`zraft-cli auth retire {shell_path(directory)} NAME`"

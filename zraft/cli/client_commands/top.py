@@ -12,10 +12,10 @@ from contextlib import suppress
 import click
 
 from zraft.bus.latencies import BOUNDS_MS
-from zraft.cli.shared.output import align, escape_lines
+from zraft.cli.shared.output import align, escape_lines, shown
 from zraft.cli.shared.program import SECONDS, WholeNumber, cleanup_on_signals, runnable
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.diagnosis import Report, diagnose
+from zraft.diagnosis import ClusterView, Report, diagnose
 from zraft.system.platforms import IS_UNIX, require_unix
 from zraft.web.rates import READS, WRITES, LatencyCounts
 
@@ -40,19 +40,19 @@ def top_command(session: CliSession, every: float, times: int | None) -> None:
     require_unix("top")
     if session.as_json:
         raise click.UsageError("top has no JSON output; use `zraft-cli status -o json`")
-    before: dict[str, Report] = {}
+    before: dict[str, Report] | None = None
     began = time.monotonic()
     with session.connect() as client:
-        shown = 0
-        while times is None or shown < times:
-            nodes = session.status_of(client)
+        refreshes = 0
+        while times is None or refreshes < times:
+            cluster = session.survey(client)
             now = time.monotonic()
-            if before:
-                lines = render(nodes, before, now - began)
+            if before is not None:
+                lines = render(cluster, before, now - began)
                 click.echo((CLEAR if sys.stdout.isatty() else "") + escape_lines("\n".join(lines)))
-                shown += 1
-            before, began = {node["endpoint"]: node for node in nodes}, now
-            if shown != times and _wait_for_quit(every):
+                refreshes += 1
+            before, began = {node["node"]: node for node in cluster.responding}, now
+            if refreshes != times and _wait_for_quit(every):
                 return
 
 
@@ -83,19 +83,17 @@ def _owns_terminal() -> bool:
         return False
 
 
-def render(nodes: Sequence[Report], before: Mapping[str, Report], seconds: float) -> list[str]:
-    """Return the lines of one screen. `before` maps each endpoint to its status `seconds` ago."""
-    alive = [node for node in nodes if not node.get("error")]
-    newest = max(alive, key=lambda node: (node.get("term") or 0, node.get("commit_index") or 0), default={})
-    commit_index = newest.get("commit_index") or 0
-    leader = newest.get("leader")
-    title = f"zraft: {f'leader {leader}' if leader else 'no leader'}, term {newest.get('term', '-')}"
+def render(cluster: ClusterView, before: Mapping[str, Report], seconds: float) -> list[str]:
+    """Return the lines of one screen. `before` maps each node to its status `seconds` ago."""
+    alive, leader = cluster.responding, cluster.leader_id
+    commit_index = max((node.get("commit_index", 0) for node in alive), default=0)
+    title = f"zraft: {f'leader {leader}' if leader else 'no leader'}, term {shown(cluster.term)}"
     if stores := [node for node in alive if "revision" in node]:  # a stalled applier reports nothing
         store = max(stores, key=lambda node: node["revision"])
         title += f", {store['keys']:,} key{'s' * (store['keys'] != 1)}, revision {store['revision']:,}"
     rows = [COLUMNS]
     for node in alive:
-        last = before.get(node["endpoint"], {})
+        last = before.get(node["node"], node)  # without an earlier status, its totals are not rates
         writes = latencies(node, last, WRITES)
         syncs = LatencyCounts.of(node.get("log_write_times")).since(LatencyCounts.of(last.get("log_write_times")))
         rows.append(
@@ -111,7 +109,7 @@ def render(nodes: Sequence[Report], before: Mapping[str, Report], seconds: float
                 str(sum(max(0, actor["incarnation"] - 1) for actor in node.get("actors", {}).values())),
             )
         )
-    return [title, "", *align(rows), "", *(runnable(f"! {problem}") for problem in diagnose(nodes))]
+    return [title, "", *align(rows), "", *(runnable(f"! {problem}") for problem in diagnose(cluster))]
 
 
 def latencies(node: Report, before: Report, kinds: Sequence[str]) -> LatencyCounts:

@@ -10,7 +10,7 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from itertools import takewhile
@@ -370,23 +370,6 @@ class Parsed(click.ParamType):  # type: ignore[type-arg,unused-ignore]  # generi
 def version_option(program: str) -> Callable[[Function], Function]:
     """Add `--version`, which prints the program's name and the version of zraft."""
     return click.version_option(__version__, prog_name=program, message="%(prog)s %(version)s")
-
-
-def leader_in(status: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Return the leader's entry in a `Client.status()` result. If two nodes claim to lead, the higher term wins."""
-    leaders = [node for node in status if node.get("role") == "leader"]
-    return max(leaders, key=lambda node: int(node["term"]), default=None)
-
-
-def require_response(status: Sequence[Mapping[str, Any]]) -> None:
-    """Raise Failure if no node responded."""
-    from zraft.diagnosis.view import NO_RESPONSE, describe_error  # --help and usage errors need no protocol modules
-
-    if not all(node.get("error") for node in status):
-        return
-    reasons = [f"{node['endpoint']} {why}" for node in status if (why := describe_error(node)) != NO_RESPONSE]
-    why = reasons[0] if reasons else "check that the nodes are running and the endpoints are correct"
-    raise Failure(f"no node responded; {why}", ExitStatus.UNAVAILABLE)
 
 
 @contextmanager

@@ -90,7 +90,7 @@ def _check(config: Config, findings: Findings, accepted: Sequence[str]) -> None:
         )
     if warnings := [warning for warning in findings.warnings if warning not in accepted]:
         raise RecoveryRejected(
-            f"{'; '.join(warnings)}: recover the best survivor that `zraft-cli status` names, or accept the risk with "
+            f"{'; '.join(warnings)}: start {node} and follow the advice of `zraft-cli status`, or accept the risk with "
             f"`zraft-cli -c {shell_path(config.source)} recover --ignore-warnings`"
         )
 

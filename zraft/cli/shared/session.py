@@ -13,12 +13,13 @@ import click
 from click.core import ParameterSource
 
 from zraft.cli.shared import output
-from zraft.cli.shared.program import SECONDS, SETTINGS, Command, Group, runnable
+from zraft.cli.shared.program import SECONDS, SETTINGS, Command, ExitStatus, Failure, Group, runnable
 from zraft.client.endpoints import DEFAULT_ENDPOINTS, resolve_endpoints
 from zraft.errors import ZraftError
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
+    from zraft.diagnosis import ClusterView
 
 
 class CliSession(NamedTuple):
@@ -51,16 +52,15 @@ class CliSession(NamedTuple):
 
         return Client(self.endpoints(), timeout=self.timeout)
 
-    def status_of(self, client: Client) -> list[dict[str, Any]]:
-        """Return the statuses of the nodes at the `-e` endpoints or, without -e, of all members."""
+    def survey(self, client: Client, *, all_members: bool = False) -> ClusterView:
+        """Query the nodes at the `-e` endpoints or, without -e, all members. A verdict needs `all_members`."""
         from zraft.diagnosis import ClusterView  # --help and usage errors need no protocol modules
 
-        reports = client.status(all_members=not self.endpoint)
-        cluster = ClusterView(reports)
+        cluster = ClusterView(client.status(all_members=all_members or not self.endpoint))
         # The default endpoints are only a guess, and a single node at the first one is complete without the others.
         if len(cluster.members) == 1 and not self.names_a_cluster and self.endpoints() == DEFAULT_ENDPOINTS:
-            return [report for report in reports if not cluster.is_former(report)]
-        return reports
+            return cluster.without_former()
+        return cluster
 
     def print(self, data: object, text: object) -> None:
         """Print a result: `data` with `-o json`, otherwise `text` unless it is None."""
@@ -75,6 +75,17 @@ class CliSession(NamedTuple):
             output.print_json(data)
         else:
             output.print_table(columns, rows)
+
+
+def require_response(cluster: ClusterView) -> ClusterView:
+    """Return `cluster`. Raises Failure if no node responded."""
+    from zraft.diagnosis.view import NO_RESPONSE
+
+    if cluster.responding:
+        return cluster
+    reasons = [f"{each.endpoint} {each.description}" for each in cluster.failed if each.description != NO_RESPONSE]
+    why = reasons[0] if reasons else "check that the nodes are running and the endpoints are correct"
+    raise Failure(f"no node responded; {why}", ExitStatus.UNAVAILABLE)
 
 
 def check_reload(session: CliSession, endpoints: Sequence[str]) -> tuple[int, str]:

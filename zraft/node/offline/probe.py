@@ -6,11 +6,11 @@ import socket
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from zraft.auth.node import NodeAuth
 from zraft.client.io.thread import ClientThread
-from zraft.diagnosis import ClusterView, Report, describe_error, survivors
+from zraft.diagnosis import ClusterView, FailedReport, Report, survivors
 from zraft.net.addresses import split_endpoint
 from zraft.node.config import Config
 from zraft.node.offline.new_cluster import Survivor
@@ -53,12 +53,12 @@ def probe(config: Config, survivor: Survivor, endpoints: Sequence[str], seconds:
     names = {at.client: name for at, name in others.items()}
     # A node that has just been recovered closes its port for a moment before it starts, so look twice.
     listening = _listening(others)
-    reports = _statuses(config, [*names, *endpoints], seconds)
+    statuses = _statuses(config, [*names, *endpoints], seconds)
     listening |= _listening(others)
-    return evaluate(survivor, names, reports, listening)
+    return evaluate(survivor, names, ClusterView(statuses), listening)
 
 
-def _statuses(config: Config, endpoints: Sequence[str], seconds: float) -> Sequence[Report]:
+def _statuses(config: Config, endpoints: Sequence[str], seconds: float) -> Sequence[Mapping[str, Any]]:
     # Nodes accept each other's key on the client port. It is the only one that a node's machine always has.
     security = None if config.auth_dir is None else NodeAuth(config.auth_dir).for_sockets().connecting
     if not endpoints:
@@ -82,14 +82,16 @@ def _listening(members: Mapping[Address, str]) -> set[str]:
     return found
 
 
-def evaluate(survivor: Survivor, names: Mapping[str, str], reports: Sequence[Report], listening: set[str]) -> Findings:
+def evaluate(survivor: Survivor, names: Mapping[str, str], found: ClusterView, listening: set[str]) -> Findings:
     """Draw the conclusions. `names` maps client addresses to members, and `listening` have an open peer port."""
     machine, term, members = survivor.state
     cluster_id = survivors.NO_CLUSTER_ID if members.is_provisional else f"{members.cluster_id:016x}"
-    own = {"node": survivor.node, "last_index": machine.last_applied, "last_term": term}
-    cluster = ClusterView([report for report in reports if report.get("cluster_id") in (None, cluster_id)])
+    own: Report = {"node": survivor.node, "last_index": machine.last_applied, "last_term": term}
+    cluster = ClusterView([status for status in found.statuses if status.get("cluster_id") in (None, cluster_id)])
     # Of several reports for one member, the last and most informative one counts.
-    ranked = sorted(reports, key=lambda report: (not report.get("error"), survivors.is_running(report, cluster_id)))
+    ranked = sorted(
+        found.reports, key=lambda report: (report in found.responding, survivors.is_running(report, cluster_id))
+    )
     by_name = {names.get(name := cluster.name_of(report), name): report for report in ranked}
     running = {survivor.node, *(name for name, report in by_name.items() if survivors.is_running(report, cluster_id))}
     # The others may have changed the membership since this node last heard from them.
@@ -98,21 +100,21 @@ def evaluate(survivor: Survivor, names: Mapping[str, str], reports: Sequence[Rep
     for name, report in by_name.items():
         if warning := _warning(report, own, cluster_id, name in listening):
             warnings.append(f"{name} {warning}")
-        elif report.get("error") and (name in members.members or name in cluster.members) and name != survivor.node:
+        elif report in found.failed and (name in members.members or name in cluster.members) and name != survivor.node:
             silent.append(name)
     return Findings(sorted(running) if has_quorum else [], warnings, silent)
 
 
-def _warning(report: Report, own: Report, cluster_id: str, is_listening: bool) -> str:
+def _warning(report: Report | FailedReport, own: Report, cluster_id: str, is_listening: bool) -> str:
     """Return why this node speaks against recovering from `own`, as a phrase that follows its name, or ""."""
-    if report.get("error"):
-        if survivors.is_running(report, cluster_id):
-            return f"is running and may have a newer log, but it {describe_error(report)}"
+    if isinstance(report, FailedReport):
+        if report.is_listening:
+            return f"is running and may have a newer log, but it {report.description}"
         if is_listening:
             return "does not respond, but its peer port is open: it may be running, or being recovered"
         return ""
     if report.get("role") == "damaged":
-        return ""
+        return "has damaged data and may have a newer log, which `zraft-cli salvage` can read"
     if "last_index" not in report:
         return f"is {report.get('role', 'starting')} and may have a newer log"
     if report.get("cluster_id") not in (cluster_id, survivors.NO_CLUSTER_ID):

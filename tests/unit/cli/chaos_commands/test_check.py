@@ -9,6 +9,7 @@ from tests.unit.cli.programs import run_chaos as run
 from tests.wording import facts
 from zraft.cli.chaos_commands import run as chaos_run
 from zraft.cli.shared.program import Failure
+from zraft.diagnosis import ClusterView
 
 
 def line(client, op, args, result, call, ret, outcome):
@@ -108,7 +109,7 @@ def test_run_uses_the_current_members():
     """n3, which the configuration names, was removed and stopped; n4 was added."""
     members = [member(1), member(2), member(4)]
     reports = [report(f"n{number}", number, members=members) for number in (1, 2, 4)]
-    found = chaos_run._members([*reports, silent(3)])
+    found = chaos_run._members(ClusterView([*reports, silent(3)]))
     assert [node["node"] for node in found] == ["n1", "n2", "n4"]
     with pytest.raises(Failure, match=facts("n4 ... not responding ... all members")):
-        chaos_run._members([*reports[:2], silent(3)])
+        chaos_run._members(ClusterView([*reports[:2], silent(3)]))

@@ -199,7 +199,7 @@ def test_a_missing_process_is_reported(client, sleepers):
 def test_a_remote_node_is_not_signaled(client, sleepers):
     """Its process id belongs to another process here, even if that is a node of the same name."""
     process = sleepers.start("zraft.cli.node", "n2.yaml")
-    there = {"client": "tcp://192.0.2.7:7102", "peer": "tcp://192.0.2.7:7202", "id": "n2"}
+    there = {"client": "tcp://192.0.2.7:7102", "peer": "tcp://192.0.2.7:7202", "id": "n2", "role": "voter"}
     client.reports[1] |= {"endpoint": there["client"], "pid": process.pid}
     for one in client.reports:
         one["members"] = [client.reports[0]["members"][0], there]

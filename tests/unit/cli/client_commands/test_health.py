@@ -96,7 +96,23 @@ def test_too_few_members_can_store_writes(three):
     assert mentions(full, "n2 ... full disk") and mentions(unresponsive, "n3 ... not responding")
     assert mentions(result.stderr, "unavailable ... writes ... no quorum")
     assert "writes fail: " in run("status").stderr
-    assert run("-e", "tcp://127.0.0.1:7101", "health").exit_code == 0, "the other nodes were not queried"
+    assert run("-e", "tcp://127.0.0.1:7101", "health").exit_code == 3
+
+
+def test_with_one_address_the_problems_of_other_members_are_notes(three):
+    three.reports[2] = silent(3)
+    result = run("-e", "tcp://127.0.0.1:7101", "health")
+    assert result.exit_code == 0
+    assert mentions(result.stdout, "no problems on n1, n2\nnote: n3 is not responding")
+
+
+def test_members_that_only_this_client_cannot_reach_do_not_mean_that_writes_fail(three):
+    for each in three.reports[0]["members"]:
+        each["active"] = True
+    three.reports[1:] = silent(2), silent(3)
+    result = run("health")
+    assert result.exit_code == 1
+    assert mentions(result.stdout, "n2 is not responding ... leader ... heard ... tcp://127.0.0.1:7102")
 
 
 def test_an_address_of_a_node_that_was_removed(three):

@@ -12,7 +12,7 @@ import click
 import pytest
 
 from tests.unit.cli.programs import assert_error, run_cli, run_node
-from tests.unit.diagnosis.survivor_reports import CLUSTER, address, down, survivor
+from tests.unit.diagnosis.survivor_reports import CLUSTER, address, damaged, down, survivor
 from tests.unit.node.offline.old_cluster import encoded, state_at
 from tests.wording import mentions
 from zraft.cli.shared import recovery
@@ -158,7 +158,6 @@ def test_no_option_overrides_a_quorum(n1, case):
 @pytest.mark.parametrize(
     "useless",
     [
-        {"node": "n3", "endpoint": address("n3").client, "role": "damaged"},
         survivor("n3", 0, 0, role="joining", cluster_id="0" * 16, members=[]),
         down("n3", "cannot be resolved: no such host"),
     ],
@@ -233,6 +232,14 @@ def test_a_member_is_found_at_its_logged_address_if_the_configured_one_is_outdat
     n1.others = [survivor("n2", 5, 2, endpoint=moved.client)]
     assert "n2 has a newer log" in last_line(n1.recover("--yes"))
     assert {moved.client, FIVE["n2"].client} <= set(n1.asked)
+
+
+def test_a_damaged_member_is_a_warning_but_not_part_of_a_quorum(n1):
+    n1.others = [survivor("n2", 1, 2), damaged("n3")]
+    result = n1.recover("--yes")
+    assert (result.exit_code, n1.recoveries) == (1, 0)
+    assert mentions(last_line(result), "nothing was changed ... n3 has damaged data ... newer log ... salvage")
+    assert (n1.recover("--yes", "--ignore-warnings").exit_code, n1.recoveries) == (0, 1)
 
 
 def test_damaged_snapshots_are_named(n1):

@@ -12,6 +12,7 @@ import pytest
 from tests.wording import mentions
 from zraft.bus.latencies import Latencies
 from zraft.cli.client_commands.top import quantile, render
+from zraft.diagnosis import ClusterView
 from zraft.web.rates import LatencyCounts
 
 HERE, THERE = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
@@ -41,7 +42,7 @@ def node(name, endpoint, writes, took_ms, **fields):
 
 def test_rates_cover_the_time_since_the_last_refresh():
     before, now = node("n1", HERE, 100, 4), node("n1", HERE, 300, 4)
-    title, _, columns, row, *_ = render([now], {HERE: before}, 2.0)
+    title, _, columns, row, *_ = render(ClusterView([now]), {"n1": before}, 2.0)
     assert title == "zraft: leader n1, term 3, 1,234 keys, revision 40"
     assert columns.split()[:3] == ["NODE", "ROLE", "WRITES/s"]
     assert row.split() == ["n1", "leader", "100", "0", "5", "5", "2", "0", "2"]
@@ -49,21 +50,21 @@ def test_rates_cover_the_time_since_the_last_refresh():
 
 
 def test_a_restarted_node_counts_from_zero():
-    *_, row, _ = render([node("n1", HERE, 10, 4)], {HERE: node("n1", HERE, 300, 4)}, 1.0)
+    *_, row, _ = render(ClusterView([node("n1", HERE, 10, 4)]), {"n1": node("n1", HERE, 300, 4)}, 1.0)
     assert row.split()[2] == "10"
 
 
 def test_a_restart_is_detected_although_the_new_total_is_higher():
-    *_, row, _ = render([node("n1", HERE, 400, 4)], {HERE: node("n1", HERE, 300, 40)}, 1.0)
+    *_, row, _ = render(ClusterView([node("n1", HERE, 400, 4)]), {"n1": node("n1", HERE, 300, 40)}, 1.0)
     assert row.split()[2] == "400"
 
 
 def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
-    lines = render([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
+    lines = render(ClusterView([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent]), {}, 1.0)
     assert mentions(lines[-3], "! n1 ... full disk") and mentions(lines[-2], "! n1 ... loading")
     assert mentions(lines[-1], "! n2 ... not responding")
-    assert render([silent], {}, 1.0)[-1].startswith(f"! {THERE} is not responding: ")
+    assert render(ClusterView([silent]), {}, 1.0)[-1].startswith(f"! {THERE} is not responding: ")
 
 
 def test_quantiles_are_bounds():
@@ -83,14 +84,17 @@ def test_a_stalled_applier_is_not_shown_as_an_empty_store():
     stalled = node("n2", THERE, 0, 0, role="follower")
     for field in ("last_applied", "keys", "revision"):
         del stalled[field]
-    title, _, _, row, *_ = render([stalled, node("n1", HERE, 0, 0)], {}, 1.0)
+    title, _, _, row, *_ = render(ClusterView([stalled, node("n1", HERE, 0, 0)]), {}, 1.0)
     assert title.endswith("1,234 keys, revision 40")
     assert row.split()[-2] == "-"
-    assert render([stalled], {}, 1.0)[0] == "zraft: leader n1, term 3"
+    assert render(ClusterView([stalled]), {}, 1.0)[0] == "zraft: leader n1, term 3"
 
 
 def test_an_unreachable_cluster_is_not_shown_as_an_empty_store():
-    assert render([{"endpoint": HERE, "error": "timeout", "revision": None}], {}, 1.0)[0] == "zraft: no leader, term -"
+    assert (
+        render(ClusterView([{"endpoint": HERE, "error": "timeout", "revision": None}]), {}, 1.0)[0]
+        == "zraft: no leader, term -"
+    )
 
 
 @pytest.mark.slow

@@ -1,0 +1,47 @@
+"""zraft-cli finalize-upgrade."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import click
+
+from zraft.cli.shared.program import ExitStatus, Failure, note
+from zraft.cli.shared.session import CliSession, SessionCommand
+from zraft.diagnosis import ClusterView, diagnose
+from zraft.errors import OutcomeUnknown, Unavailable
+
+
+@click.command("finalize-upgrade", cls=SessionCommand, short_help="Enable new features after an upgrade.")
+@click.pass_obj
+def finalize_upgrade_command(session: CliSession) -> None:
+    """Raise the cluster's feature level after a rolling upgrade. This cannot be undone.
+
+    Every member must be running the new version. Afterwards older versions can neither join the cluster nor open its
+    data, so make a backup first. Running it again changes nothing.
+    """
+    with session.connect() as client:
+        level = client.finalize_upgrade()
+        with suppress(Unavailable, OutcomeUnknown):  # the level is raised regardless
+            client.revision()  # waits until the leader has applied the quota
+        cluster = session.survey(client, all_members=True)
+    _require_finalized(cluster, level)
+    for problem in diagnose(cluster):
+        if problem.name in ("quota_nearly_full", "too_many_leases", "volume_too_small"):
+            note(f"warning: {problem}")
+    if cluster.missing or not cluster.members:
+        note(f"warning: could not check the version and the volume of {', '.join(cluster.missing) or 'any member'}")
+    session.print({"feature_level": level}, f"the cluster is at feature level {level}")
+
+
+def _require_finalized(cluster: ClusterView, level: int) -> None:
+    """Raise Failure if a member supports a higher level. A leader that was not upgraded reports success at its own."""
+    supported = {
+        member["id"]: member.get("feature_level", level)
+        for report in cluster.responding
+        for member in report.get("members", ())
+        if member["id"] == report["node"]
+    }
+    if max(supported.values(), default=level) > level:
+        older = ", ".join(node for node, highest in supported.items() if highest <= level) or "the leader"
+        raise Failure(f"the cluster stays at feature level {level}: upgrade {older}, and try again", ExitStatus.FAILED)
