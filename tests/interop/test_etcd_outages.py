@@ -8,6 +8,7 @@ import pytest
 
 pytest.importorskip("google.protobuf")
 
+from tests.cluster.haproxy import balanced_cluster
 from tests.unit.etcd.memory_client import api_of, call
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft import AsyncClient
@@ -60,6 +61,26 @@ def test_a_watch_survives_compactions_that_its_leader_never_reported():
         assert [event.kv.mod_revision for event in (await stream.next()).events] == [revision]
 
     run(scenario)
+
+
+@pytest.mark.exclusive
+def test_a_frozen_node_behind_a_load_balancer_is_not_an_outage(tmp_path):
+    async def scenario(balancer):
+        async with AsyncClient(balancer.endpoint, 30, balancer.cluster.credentials) as client:
+            api = api_of(client)
+            stream = await watching(api, needs_leader=True)
+            event = asyncio.create_task(stream.next())
+            [report] = await client.status()
+            balancer.cluster.pause(report["node"])
+            await asyncio.sleep(1.5)  # the last successful check for a leader expires
+            revision = (await call(api, "kv/put", needs_leader=True, key=b"a")).header.revision
+            assert [each.kv.mod_revision for each in (await event).events] == [revision]
+            assert (await call(api, "maintenance/status")).leader not in (0, member_id_of(report["node"]))
+            assert len((await call(api, "cluster/member/list")).members) == 3
+            assert await api.health_error(serializable=True) == ""
+
+    with balanced_cluster(tmp_path, closes_sessions=False) as balancer:
+        asyncio.run(asyncio.wait_for(scenario(balancer), 50))
 
 
 def test_what_works_without_a_quorum():

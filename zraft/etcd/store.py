@@ -72,6 +72,9 @@ _BY_REASON: dict[Reason, Callable[[], EtcdError]] = {
 CHECK_LEADER_SECONDS = 1.0
 """The timeout of a leader check, and how long its success is cached. A normal election is shorter, so nothing fails."""
 
+RECONNECT_SECONDS = 8.0
+"""How much longer a leader check waits behind a load balancer, while the client reconnects to another node."""
+
 RETRY_SECONDS = 0.05
 
 
@@ -100,9 +103,14 @@ def cluster_id_in(report: Mapping[str, Any]) -> int:
 
 
 class LeaderCheck:
-    """Implements etcd's require-leader flag for all requests. It runs on demand, and continuously without a leader."""
+    """Implements etcd's require-leader flag for all requests. It runs on demand, and continuously without a leader.
+
+    `is_indirect` is set if no configured endpoint is a member's own address. Each may then be a load balancer, and the
+    failure of the one node behind it says nothing about the cluster.
+    """
 
     def __init__(self, client: AsyncClient) -> None:
+        self.is_indirect = False
         self._client = client
         self._valid_until = -inf
         self._is_lost = False
@@ -128,11 +136,10 @@ class LeaderCheck:
 
     async def _check(self) -> None:
         try:
-            # A read also times out if the leader is merely overloaded.
-            if not await self._can_read() and not await self._is_leader_reported():
+            if not await self._has_leader():
                 self._is_lost = True
                 self._decided.set()
-                while not await self._can_read():
+                while not await self._can_read(CHECK_LEADER_SECONDS):
                     await asyncio.sleep(RETRY_SECONDS)
         except ZraftError:
             pass  # the request itself reports rejected credentials or a closed client
@@ -140,9 +147,15 @@ class LeaderCheck:
             self._is_lost, self._valid_until = False, monotonic() + CHECK_LEADER_SECONDS
             self._decided.set()
 
-    async def _can_read(self) -> bool:
+    async def _has_leader(self) -> bool:
+        # A read also times out if the leader is merely overloaded.
+        if await self._can_read(CHECK_LEADER_SECONDS) or await self._is_leader_reported():
+            return True
+        return self.is_indirect and await self._can_read(RECONNECT_SECONDS)
+
+    async def _can_read(self, timeout_seconds: float) -> bool:
         try:
-            await self._client.revision(timeout=CHECK_LEADER_SECONDS)
+            await self._client.revision(timeout=timeout_seconds)
         except Closed:
             raise
         except Unavailable:
@@ -228,6 +241,8 @@ class GatewayStore:
             if known := next(filter(cluster_id_in, reports), None):
                 self._cluster_id = self._cluster_id or cluster_id_in(known)
                 self._member_id = self._member_id or member_id_of(known["node"])
+                if advertised := {member["client"] for member in known.get("members") or ()}:
+                    self.leader.is_indirect = advertised.isdisjoint(report["endpoint"] for report in reports)
             elif not self._is_identified:  # otherwise a concurrent request has succeeded
                 reasons = (str(each["error"]) for each in reports if each.get("error"))
                 error = Unavailable(next(reasons, "the cluster has not elected its first leader"))

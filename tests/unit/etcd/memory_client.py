@@ -50,6 +50,7 @@ class MemoryClient(AsyncClient):
             return [
                 {
                     "node": "n1",
+                    "endpoint": MEMBERS[0]["client"],
                     "role": "leader",
                     "leader": "n1",
                     "term": 3,
