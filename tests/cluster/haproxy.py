@@ -31,11 +31,13 @@ class HAProxy:
         assert CLOSE_SESSIONS in text and "*:" not in text and "10.0.0." not in text
         self.cluster, self.port, self.endpoint = cluster, port, f"tcp://{HOST}:{port}"
         self.path = cluster.folder / f"haproxy-{port}.cfg"
+        self.log_path = self.path.with_suffix(".log")
         self.path.write_text(text if closes_sessions else text.replace(CLOSE_SESSIONS, ""))
 
     def start(self):
         # Without a limit, HAProxy allocates memory for as many connections as it may open files.
-        self.process = subprocess.Popen(["haproxy", "-db", "-n", "2000", "-f", self.path])
+        with self.log_path.open("w") as log:
+            self.process = subprocess.Popen(["haproxy", "-db", "-n", "2000", "-f", self.path], stderr=log)
         eventually("HAProxy listens", self._is_listening)
 
     def _is_listening(self):
@@ -67,3 +69,4 @@ def balanced_cluster(folder, closes_sessions=True):
         finally:
             balancer.stop()
             ports.close()
+            print(balancer.log_path.read_text())  # pytest shows it if the test fails

@@ -1,11 +1,19 @@
 """Applications whose only route to the cluster is HAProxy."""
 
 import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+
+import pytest
 
 from tests.cluster.haproxy import balanced_cluster
 from zraft.local.cluster import eventually
 from zraft.local.ports import HOST
+from zraft.recipes import Lock, Queue
+
+FREEZE_SECONDS = 12
+"""Longer than the default TTL of a lock."""
 
 
 def node_of(client):
@@ -23,7 +31,14 @@ def is_closed(connection):
     return True
 
 
-def test_the_shipped_configuration_drops_a_frozen_node_and_works_without_a_quorum(tmp_path):
+def seconds_until_closed(port):
+    start = time.monotonic()
+    with socket.create_connection((HOST, port), timeout=30) as connection:
+        assert is_closed(connection)
+    return time.monotonic() - start
+
+
+def test_the_shipped_configuration_as_one_node_after_another_fails(tmp_path):
     with balanced_cluster(tmp_path) as balancer, ExitStack() as exits:
         nodes = balancer.cluster.nodes
         with balancer.client() as client:
@@ -41,3 +56,54 @@ def test_the_shipped_configuration_drops_a_frozen_node_and_works_without_a_quoru
         with balancer.client() as client:
             assert client.get("k", stale=True) == b"v"
             assert node_of(client) == survivor
+
+        nodes[survivor].kill()
+        eventually("no node is running", lambda: "backend 'running' has no server" in balancer.log_path.read_text())
+        assert seconds_until_closed(balancer.port) > 0.9, "or else clients would reconnect in a tight loop"
+
+
+class Application:
+    """A client that holds a lock and a queue item, watches a key, and waits for the next item."""
+
+    def __init__(self, balancer, name, exits):
+        self.name = name
+        self.threads = exits.enter_context(ThreadPoolExecutor(1))
+        self.client = exits.enter_context(balancer.client())
+        self.lock = exits.enter_context(Lock(self.client, f"locks/{name}"))
+        self.watch = self.client.watch(f"news/{name}", since=self.client.revision())
+        self.queue = Queue(self.client, f"queues/{name}")
+        self.queue.put("first")
+        self.item = self.queue.take(30)
+
+    def wait_for_item(self):
+        self.next_item = self.threads.submit(self.queue.take, 60)
+
+    def check(self, producer, value):
+        assert not self.lock.lost, self.lock.lost_reason
+        producer.set(f"news/{self.name}", value)
+        Queue(producer, f"queues/{self.name}").put(value)
+        assert self.watch.next(30).value == value
+        assert [holder.token for holder in self.lock.holders()] == [self.lock.token]
+        assert self.item.done(), "the worker has kept its claim"
+        self.item = self.next_item.result()
+        assert self.item.value == value
+
+
+@pytest.mark.exclusive
+@pytest.mark.timeout(240)
+def test_locks_watches_and_workers_survive_the_freeze_of_each_node(tmp_path):
+    with balanced_cluster(tmp_path, closes_sessions=False) as balancer, ExitStack() as exits:
+        applications = []
+        for name, node in balancer.cluster.nodes.items():
+            while name not in [node_of(each.client) for each in applications]:
+                assert len(applications) < 20, f"HAProxy sends no client to {name}"
+                applications.append(Application(balancer, len(applications), exits))
+                time.sleep(0.5)  # a node that was frozen is used again after its next health check
+            for application in applications:
+                application.wait_for_item()
+            node.pause()
+            time.sleep(FREEZE_SECONDS)
+            with balancer.client() as producer:
+                for application in applications:
+                    application.check(producer, name.encode())
+            node.resume()
