@@ -123,7 +123,7 @@ def test_quorum_loss(own, operator):
 
     operator.follow(own, orphan, again="NotFound")
     operator.follow(own, recover, answer="zraft-0")
-    operator.fail(own, reset, "zraft-0 is the only voter", **{"zraft-1": "zraft-0"})
+    operator.fail(own, reset, "needs zraft-0 for a quorum", **{"zraft-1": "zraft-0"})
     operator.follow(own, reset)
     operator.follow(own, release, again="NotFound")
     operator.follow(own, start)

@@ -183,7 +183,7 @@ def test_quorum_loss(site, operator):
         best = f"the best survivor is {name}"
         wait_for(lambda best=best: best in operator.run(site.own, status).output, best)
         operator.follow(survivor, recover, answer=name)
-        operator.fail(survivor, reset, "is the only voter")
+        operator.fail(survivor, reset, f"needs {name} for a quorum")
         for machine in (late, m3):
             operator.follow(machine, reset)
         operator.follow(survivor, start)

@@ -51,14 +51,14 @@ def test_each_recovery_step_on_the_wrong_machine(site, operator):
     m3.lose_disk()
 
     wait_for(lambda: "the best survivor is n1" in operator.run(m3, status).output, "the best survivor")
-    operator.fail(m2, recover, "n1 has a newer log", answer="n1")
+    operator.fail(m2, recover, "has a quorum once n2 runs again", answer="n1")
     operator.fail(m3, recover, "no node data found", answer="n1")
     operator.once(m1, recover, answer="n1")
-    operator.fail(m1, reset, "n1 is the only voter")
+    operator.fail(m1, reset, "needs n1 for a quorum")
     operator.once(m2, start)  # with the old cluster's data
     operator.once(m1, start)
-    operator.fail(m2, add, "set-aside")
-    operator.fail(m1, reset, "n1 is the only voter")
+    operator.fail(m2, add, "belong to 2 clusters")
+    operator.fail(m1, reset, "needs n1 for a quorum")
 
     for machine in (m2, m3):
         operator.once(machine, reset)

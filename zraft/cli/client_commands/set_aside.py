@@ -12,7 +12,7 @@ from zraft.system.platforms import require_unix
 
 
 @click.command("set-aside", cls=SessionCommand, short_help="Set a node's data aside, so that it can be added again.")
-@click.option("--abandon", metavar="CLUSTER_ID", help="Proceed even if the node is the only voter of this cluster.")
+@click.option("--abandon", metavar="CLUSTER_ID", help="Proceed even if this cluster needs the node for a quorum.")
 @click.pass_obj
 def set_aside_command(session: CliSession, abandon: str | None) -> None:
     """Move a stopped node's data to DATA_DIR/set-aside-N, and make the node wait to be added to a cluster.
@@ -20,8 +20,8 @@ def set_aside_command(session: CliSession, abandon: str | None) -> None:
     Run `zraft-cli -c CONFIG set-aside` as root or as the node's user; CONFIG needs no change. Then start the node, and
     run `members add`, or `members replace` if it is still a member.
 
-    The command deletes nothing, and is safe to interrupt and to repeat. It refuses a running node, and the only voter
-    of a cluster, such as the survivor after `recover`.
+    The command deletes nothing, and is safe to interrupt and to repeat. It refuses a running node, and a node that its
+    cluster needs for a quorum, such as the survivor after `recover`.
 
     Exit status: 0 the node can be started; 1 refused or failed.
     """

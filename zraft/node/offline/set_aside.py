@@ -45,7 +45,7 @@ class SetAside(NamedTuple):
 def set_aside(data_dir: Path, node: str, abandon: str = "", on_progress: Progress = ignore_progress) -> SetAside:
     """Set the node's data aside. This can be repeated, also after a crash at any step.
 
-    The data of a cluster's only voter is moved only if `abandon` is the id of that cluster. `on_progress(done, total)`
+    If its cluster has no quorum without the node, `abandon` must be that cluster's id. `on_progress(done, total)`
     counts the files that are verified. Raises StorageError if it is refused or fails.
     """
     disk, mark, moving = RealDisk(), data_dir / MARK_NAME, data_dir / MOVING_NAME
@@ -71,7 +71,9 @@ def set_aside(data_dir: Path, node: str, abandon: str = "", on_progress: Progres
     except DirectoryInUse as error:
         raise DirectoryInUse(f"{data_dir}: in use by a running node or another command: stop it first") from error
     except OSError as error:
-        remedy = "run this as root or as the node's user" if isinstance(error, PermissionError) else "check the disk"
+        remedy = "check the path and the disk"
+        if isinstance(error, PermissionError):
+            remedy = "check its owner, run this as root or as the node's user"
         raise StorageError(
             f"{error.filename or data_dir}: cannot set the data aside: {error.strerror}; no data was lost: {remedy}, "
             "and repeat the command"
@@ -100,10 +102,10 @@ def _inspect(data_dir: Path, on_progress: Progress) -> Inspection | None:
 
 
 def _check(found: Inspection, node: str, abandon: str) -> None:
-    """Raise StorageError if the data belongs to another node, or if its cluster would end with it.
+    """Raise StorageError if the data belongs to another node, or if its cluster has no quorum without it.
 
-    A recovered survivor is its cluster's only voter until the others have caught up. From then on it is an ordinary
-    member, so a later incident needs no override.
+    That protects a recovered survivor until its cluster has three voters. From then on it is an ordinary member, so a
+    later incident needs no override.
     """
     data_dir, meta, members = found.directory, found.meta, recorded_members(found)
     if meta is not None and meta.node_id not in ("", node):
@@ -112,11 +114,11 @@ def _check(found: Inspection, node: str, abandon: str) -> None:
             "check `node` and `data_dir` in the configuration"
         )
     cluster_id = f"{members.cluster_id:016x}"
-    is_only_voter = list(members.electorate) == [node] and (meta is None or members.is_store(node, meta.store_id))
-    if is_only_voter and abandon != cluster_id:
+    is_voter = node in members.electorate and (meta is None or members.is_store(node, meta.store_id))
+    if is_voter and not members.is_quorum(set(members.electorate) - {node}) and abandon != cluster_id:
         raise StorageError(
-            f"{data_dir}: {node} is the only voter of its cluster, as after a recovery; nothing was changed: run this "
-            f"on the other nodes instead, or, to give up that cluster, add --abandon {cluster_id}"
+            f"{data_dir}: its cluster needs {node} for a quorum (voters: {', '.join(members.electorate)}), as after a "
+            f"recovery; nothing was changed: keep this node, or give up the cluster with --abandon {cluster_id}"
         )
 
 

@@ -11,20 +11,26 @@ import pytest
 from tests.unit.node.offline.old_cluster import (
     CONFIG,
     LAST_INDEX,
+    MEMBERS,
     SNAPSHOT_INDEX,
     RecoveredNode,
+    encoded,
     error_message,
     force,
     make_node,
+    restore,
+    state_at,
 )
 from tests.wording import mentions
 from zraft.messages import Entry, EntryKind
+from zraft.node.offline import stopped_node
 from zraft.node.offline.backups import members_in_backup
 from zraft.node.offline.data_directory import OLD_DATA_PREFIX, replaced_data
-from zraft.node.offline.inspection import inspect_directory
-from zraft.node.offline.replacement import STAGING_NAME, record_option_used, settle
+from zraft.node.offline.inspection import DataHealth, inspect_directory
+from zraft.node.offline.replacement import OPTION_USED_NAME, STAGING_NAME, record_option_used, settle
 from zraft.node.offline.salvage import salvage
 from zraft.protocol.wire.peers import pack_entries
+from zraft.raft import Membership
 from zraft.storage.disk import RealDisk
 from zraft.storage.log.format import Batch
 from zraft.storage.log.wal import WriteAheadLog
@@ -77,6 +83,36 @@ def test_a_malformed_snapshot_with_valid_checksums_stops_recover(data_dir):
     (data_dir / SNAPSHOT).write_bytes(encoder.begin() + encoder.add(b"not a state") + encoder.finish())
     message = error_message(data_dir, lambda: force(data_dir))
     assert mentions(message, f"{data_dir} ... snapshot of entry {SNAPSHOT_INDEX} ... salvage")
+
+
+def test_a_backup_whose_members_have_the_wrong_types_is_rejected(tmp_path, backup):
+    backup.write_bytes(encoded(state_at(LAST_INDEX), config=Membership(7, MEMBERS, stores={"n1": "five"}).encode()))
+    assert "membership is malformed" in error_message(tmp_path, lambda: restore(backup, tmp_path / "new"))
+
+
+def test_a_staging_directory_that_cannot_be_created_is_reported(data_dir, monkeypatch):
+    create = RealDisk.make_directory
+    monkeypatch.setattr(
+        RealDisk, "make_directory", lambda disk, path: broken() if STAGING_NAME in path else create(disk, path)
+    )
+    assert mentions(error_message(data_dir, lambda: force(data_dir)), "Input/output error ... the data is unchanged")
+
+
+def test_a_staged_recovery_never_looks_committed_while_it_is_undone(data_dir, monkeypatch):
+    staging, removed, unlink = data_dir / STAGING_NAME, [], RealDisk.unlink
+    make_node(staging)
+    (staging / OPTION_USED_NAME).touch()
+    monkeypatch.setattr(RealDisk, "unlink", lambda disk, path: (removed.append(path), unlink(disk, path)))
+    settle(data_dir)
+    assert removed[0] == str(staging / OPTION_USED_NAME) and RecoveredNode(data_dir).is_old
+
+
+def test_a_damaged_repair_marker_is_reported_by_inspection_and_by_recovery(data_dir):
+    (data_dir / "repair").write_text("garbage")
+    assert inspect_directory(data_dir).verdict[0] is DataHealth.DAMAGED
+    with stopped_node(data_dir, "n1") as survivor:
+        assert mentions(*survivor.damaged, f"{data_dir / 'repair'} ... rewritten")
+    assert inspect_directory(data_dir).verdict[0] is DataHealth.INTACT
 
 
 def test_a_backup_that_ends_within_its_header_is_rejected(backup):

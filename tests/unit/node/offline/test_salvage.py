@@ -119,6 +119,13 @@ def test_entries_that_were_overwritten_after_a_gap_are_left_out(node):
     assert end == (90, 2) and mentions(missing, "91 to 95")
 
 
+def test_entries_that_were_overwritten_by_those_of_an_earlier_term_are_left_out(node):
+    append(node, 101, 103, 3)
+    append(node, 101, 106, 2)
+    flip_entries(node, 101, 102)
+    assert salvaged(node)[0] == (100, 2)
+
+
 def test_overwritten_entries_are_replaced(node):
     append(node, 90, 95, term=3)
     assert salvaged(node) == ((95, 3), "")

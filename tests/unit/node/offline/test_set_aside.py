@@ -10,8 +10,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
+from tests.unit.cli.programs import run_cli
 from tests.unit.node.offline.crashes import crash_at_the_commit, crashes, interpose, use_disk
 from tests.unit.node.offline.old_cluster import (
     LAST_INDEX,
@@ -26,7 +26,6 @@ from tests.unit.node.offline.old_cluster import (
     replace,
 )
 from tests.wording import facts, mentions
-from zraft.cli.main import cli
 from zraft.errors import StorageError
 from zraft.messages import Entry, EntryKind
 from zraft.node import offline
@@ -131,21 +130,25 @@ def test_a_running_node_and_another_nodes_data_are_refused(data_dir):
     assert mentions(error_message(data_dir, lambda: set_aside(data_dir, "n2")), "'n1' ... 'n2' ... `data_dir`")
 
 
-@pytest.mark.parametrize("learners", [{}, {"n2": MEMBERS["n2"]}], ids=["alone", "with a learner"])
-def test_the_survivor_is_refused_unless_its_cluster_is_abandoned(data_dir, learners):
+@pytest.mark.parametrize(
+    "growth",
+    [{}, {"learners": {"n2": MEMBERS["n2"]}}, {"voters": {name: MEMBERS[name] for name in ("n1", "n2")}}],
+    ids=["alone", "with a learner", "with a second voter"],
+)
+def test_the_survivor_is_refused_unless_its_cluster_is_abandoned(data_dir, growth):
     cluster_id = f"{force(data_dir)[0].cluster_id:016x}"
-    if learners:
-        append_members(data_dir, lambda members: members._replace(learners=learners))
+    if growth:
+        append_members(data_dir, lambda members: members._replace(**growth))
     for abandon in ("", "0123456789abcdef"):
         text = error_message(data_dir, lambda abandon=abandon: set_aside(data_dir, "n1", abandon))
-        assert mentions(text, f"only voter ... --abandon {cluster_id}")
+        assert mentions(text, f"needs n1 for a quorum ... --abandon {cluster_id}")
     assert set_aside(data_dir, "n1", cluster_id).moved and waits(data_dir)
     assert RecoveredNode(data_dir / "before-recovery-1").is_old
 
 
 def test_the_survivor_of_an_interrupted_recovery_is_refused(data_dir, monkeypatch):
     crash_at_the_commit(monkeypatch, data_dir, commits=True)
-    with pytest.raises(StorageError, match="only voter"):
+    with pytest.raises(StorageError, match="needs n1 for a quorum"):
         set_aside(data_dir, "n1")
 
 
@@ -197,19 +200,20 @@ def test_it_completes_a_restore_that_was_interrupted(tmp_path, backup, monkeypat
         assert waits(data_dir) and before in [contents(path) for path in data_dir.glob("*-1")]
 
 
-def test_a_disk_error_at_any_step(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("failure", "advice"), [(errno.ENOSPC, "disk"), (errno.EACCES, "as root")])
+def test_a_disk_error_at_any_step(tmp_path, monkeypatch, failure, advice):
     for at in count(1):
 
         def fail(number, at=at):
             if number == at:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                raise OSError(failure, os.strerror(failure))
 
         data_dir = make_node(tmp_path / f"failed-{at}")
         disk = interpose(monkeypatch, fail)
         try:
             set_aside(data_dir, "n1")
         except StorageError as error:
-            assert mentions(str(error), "No space left ... repeat")
+            assert mentions(str(error), f"{os.strerror(failure)} ... {advice} ... repeat")
         use_disk(monkeypatch, RealDisk)
         set_aside(data_dir, "n1")
         assert waits(data_dir) and RecoveredNode(data_dir / "set-aside-1").last_index == LAST_INDEX
@@ -252,12 +256,12 @@ def test_the_command_reads_the_configuration(data_dir, setting):
     config.write_text(f"node: n1\ndata_dir: {setting.format(data_dir)}\ncluster: {cluster}\n")
     kept = data_dir / "set-aside-1"
     for expected in (f"now in {kept}", f"already in {kept}"):
-        result = CliRunner().invoke(cli, ["-c", str(config), "set-aside"])
+        result = run_cli("-c", config, "set-aside")
         assert result.exit_code == 0 and expected in result.output and "members add" in result.output
-    result = CliRunner().invoke(cli, ["-c", str(config), "-o", "json", "set-aside"])
+    result = run_cli("-c", config, "-o", "json", "set-aside")
     assert json.loads(result.output) == {"node": "n1", "data_dir": str(data_dir), "moved": False, "old_data": str(kept)}
 
 
 def test_the_command_needs_a_configuration():
-    result = CliRunner().invoke(cli, ["set-aside"])
+    result = run_cli("set-aside")
     assert result.exit_code == 2 and "-c CONFIG" in result.output
