@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
 from pathlib import Path
 from random import Random
-from typing import Any
 
+from zraft.diagnosis import Report
 from zraft.errors import StorageError
 from zraft.node.faults import damage
 from zraft.node.offline.inspection import DataHealth, inspect_directory
@@ -45,12 +44,12 @@ def _overwrite(path: Path, file: str, kind: str, rng: Random) -> str:
     return f"{'flipped a bit' if kind == 'flip' else f'zeroed {len(written)} bytes'} at byte {offset} of {path}"
 
 
-def reported_damage(report: Mapping[str, Any]) -> str:
+def reported_damage(report: Report) -> str:
     """Return why a status does not show an undamaged voter, or "" if it does."""
-    if report.get("error"):
-        return "it is not responding"
-    if found := report.get("repair", {}).get("reason") or report.get("log_damage") or report.get("snapshot_damage"):
-        return str(found)
+    if "repair" in report:
+        return report["repair"]["reason"]
+    if found := report.get("log_damage") or report.get("snapshot_damage"):
+        return found
     if report.get("role") not in ("leader", "follower") or not report.get("caught_up"):
         return "it has not caught up with a leader"
     is_voter = any(member["id"] == report["node"] and member["role"] == "voter" for member in report["members"])
@@ -74,6 +73,6 @@ def damage_on_disk(directory: Path, snapshot_index: int = 0) -> str:
     return f"{directory}: the snapshot of entry {snapshot_index} is missing" if newest < snapshot_index else ""
 
 
-def remaining_damage(report: Mapping[str, Any], directory: Path) -> str:
+def remaining_damage(report: Report, directory: Path) -> str:
     """Return why a running node with this status does not count as repaired, or "" if it does."""
     return reported_damage(report) or damage_on_disk(directory, report["snapshot_index"])

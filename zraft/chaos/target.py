@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
-from typing import Any
 
+from zraft.diagnosis import Report
 from zraft.errors import ZraftError
 from zraft.local.cluster import Cluster
 from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_4
@@ -73,7 +73,7 @@ class RunningNodes:
     is_own = False
     json_addresses: dict[str, tuple[str, int]] = {}
 
-    def __init__(self, reports: Sequence[Mapping[str, Any]], pids: Mapping[str, int]) -> None:
+    def __init__(self, reports: Sequence[Report], pids: Mapping[str, int]) -> None:
         self.endpoints = {report["node"]: report["endpoint"] for report in reports}
         self.has_transactions = all(report.get("feature_level", LEVEL_1) >= LEVEL_2 for report in reports)
         self.has_increments = all(report.get("feature_level", LEVEL_1) >= LEVEL_4 for report in reports)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from zraft.client.aio import AsyncClient
+from zraft.diagnosis import ClusterView, Report
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.node.faults.inject import stall_fault
 
@@ -50,7 +51,7 @@ class NodeMonitor:
         """(process id, actor) -> the highest incarnation seen."""
         self.hashes: dict[int, str] = {}
         """Last applied index -> hash of its state."""
-        self.report: dict[str, Any] | None = None
+        self.report: Report | None = None
         self.responded_at_seconds = -1.0
         self._clock = clock
         self._polled_at_seconds = -POLL_SECONDS
@@ -75,7 +76,7 @@ class NodeMonitor:
         await self._inject({"op": "heal"})
 
     @property
-    def fresh_report(self) -> dict[str, Any] | None:
+    def fresh_report(self) -> Report | None:
         """The node's status if it is running and has reported it recently, otherwise None."""
         is_fresh = not self.is_stopped and self._clock() - self.responded_at_seconds < FRESH_SECONDS
         return self.report if is_fresh else None
@@ -114,8 +115,8 @@ class NodeMonitor:
         return True
 
     async def _poll_status(self) -> None:
-        (report,) = await self._client.status()
-        if report.get("error"):
+        report = ClusterView(await self._client.status()).responses.get(self.name)
+        if report is None:  # also if a load balancer has moved the connection to another node
             return
         self.report = report
         self.responded_at_seconds = self._clock()
@@ -158,10 +159,6 @@ class NodeMonitor:
 
 
 def leader_of(watches: dict[str, NodeMonitor]) -> Leadership | None:
-    """Return the leader and its term, or None. If several nodes claim leadership, the highest term wins."""
-    found = [
-        Leadership(int(report["term"]), name)
-        for name, watch in watches.items()
-        if (report := watch.fresh_report) and report.get("role") == "leader"
-    ]
-    return max(found, default=None)
+    """Return the leader and its term, or None."""
+    leader = ClusterView([report for watch in watches.values() if (report := watch.fresh_report)]).leader
+    return Leadership(leader["term"], leader["node"]) if leader else None

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -13,6 +12,7 @@ from zraft.cli.chaos_commands import damage, faults, processes, run  # noqa: F40
 from zraft.cli.chaos_commands.nodes import PROGRAM, cli, find, send_all, survey_for
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession
+from zraft.diagnosis import ClusterView, Report
 from zraft.errors import OutcomeUnknown
 from zraft.node.config import ACTORS
 from zraft.node.faults import inject
@@ -44,8 +44,8 @@ def kill_actor_command(session: CliSession, node: str, actor: str, mid_handler: 
     # Imported here, because --help, --version and usage errors do not need pyzmq, which is slow to import.
     from zraft.client.sync import Client
 
-    nodes, node = survey_for(session, node)
-    report = find(nodes, node)
+    cluster, node = survey_for(session, node)
+    report = find(cluster, node)
     endpoint, before = report["endpoint"], _incarnation(report, actor)
     with Client(endpoint) as client:
         started = time.monotonic()
@@ -74,27 +74,26 @@ def stall_actor_command(session: CliSession, node: str, actor: str, seconds: flo
     """
     if seconds * 1000 > MAX_STALL_MS:
         raise click.BadParameter(f"a stall lasts at most {MAX_STALL_MS // 1000} s", param_hint="--for")
-    nodes, node = survey_for(session, node)
-    find(nodes, node)
-    send_all(nodes, {node: inject.stall_fault(actor, seconds)})
+    cluster, node = survey_for(session, node)
+    find(cluster, node)
+    send_all(cluster, {node: inject.stall_fault(actor, seconds)})
     click.echo(f"stalled {actor} of {node} for {seconds:g} s")
 
 
-def _incarnation(report: Mapping[str, Any], actor: str) -> int:
+def _incarnation(report: Report, actor: str) -> int:
     actors = report.get("actors") or {}
     if actor not in actors:
         running = ", ".join(sorted(actors)) or "none known"
         raise Failure(f"{report['node']} does not run {actor}; its actors: {running}", ExitStatus.FAILED)
-    return int(actors[actor]["incarnation"])
+    return actors[actor]["incarnation"]
 
 
 def _wait_for_restart(client: Client, node: str, actor: str, before: int, deadline: float) -> int:
     """Wait for the actor to restart and return its new incarnation. Raises Failure at the monotonic `deadline`."""
     while time.monotonic() < deadline:
-        for report in client.status():
-            actors = report.get("actors") or {}
-            if report.get("node") == node and actor in actors and actors[actor]["incarnation"] > before:
-                return int(actors[actor]["incarnation"])
+        actors = ClusterView(client.status()).responses.get(node, Report()).get("actors", {})
+        if actor in actors and actors[actor]["incarnation"] > before:
+            return actors[actor]["incarnation"]
         time.sleep(0.005)
     raise Failure(f"{actor} of {node} did not restart within {RESTART_SECONDS:.0f} s", ExitStatus.UNAVAILABLE)
 

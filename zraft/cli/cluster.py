@@ -17,7 +17,7 @@ from zraft.cli.shared.output import align, echo, escape_lines, shown
 from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, version_option
 from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
-from zraft.diagnosis import ClusterView
+from zraft.diagnosis import ClusterView, Report
 from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import ConsoleProcess, GatewayProcess, NodeProcess, Signals, stop_all
@@ -174,7 +174,7 @@ class ClusterRunner:
         self._gateways = [GatewayProcess(config, gateways) for config in settings] if gateways else []
         self._endpoints = [config.cluster[config.node].client for config in settings if config.node in config.cluster]
         self._consoles = [ConsoleProcess(self._endpoints, DEFAULT_PORT, settings[0].data_dir.parent)] if web else []
-        self._status: dict[str, Mapping[str, Any]] = {}
+        self._status: dict[str, Report] = {}
         self._already_running: list[str] = []
         self._had_leader = False
         self._ended: set[str] = set()
@@ -210,7 +210,7 @@ class ClusterRunner:
     def _watch(self, client: Client) -> ExitStatus:
         """Poll and display the nodes. Return DONE when stopped, or FAILED if all exit before a leader is elected."""
         while self._signals.stops == 0 and not self._screen.is_lost:
-            self._status = {node["node"]: node for node in ClusterView(client.status()).responding}
+            self._status = ClusterView(client.status()).responses
             self._report_exits()
             leader = ClusterView([status for status in self._status.values() if self._is_own(status)]).leader
             if leader and not leader.get("change"):
@@ -243,7 +243,7 @@ class ClusterRunner:
             f"a cluster on other ports with: {how_to_run(PROGRAM)} --init DIR --port 8101"
         )
 
-    def _is_own(self, status: Mapping[str, Any]) -> bool:
+    def _is_own(self, status: Report) -> bool:
         """Return whether a status is from a configured node, whoever started it, and not from another cluster."""
         node = next((node for node in self._nodes if node.name == status["node"]), None)
         if node is None:
@@ -303,8 +303,8 @@ class ClusterRunner:
         return [Row(name, "-", "-", "-", "-", "not running") for name in late]
 
     def _row(self, node: NodeProcess) -> Row:
-        status = self._status.get(node.name)
-        if status is not None:
+        status: Mapping[str, object] = self._status.get(node.name, {})
+        if status:
             note = "" if status["pid"] == node.pid else "started elsewhere"
         else:
             status, note = ({"pid": node.pid}, "no response") if node.is_running else ({}, "not running")
@@ -399,7 +399,7 @@ class Screen:
         self._height = len(lines)
 
 
-def _config_of(status: Mapping[str, Any]) -> Path | None:
+def _config_of(status: Report) -> Path | None:
     """Return the configuration file of a running node; None if it cannot be found."""
     from zraft.cli.chaos_commands.processes import process_of
 

@@ -49,7 +49,7 @@ class ClusterView:
 
     Attributes:
         statuses: The plain dicts, for JSON output.
-        reports: The same in typed form.
+        reports: The same in typed form, without failures of members that responded at another address.
         responding: The reports of the nodes that responded.
         failed: The other reports.
         best: The report that the membership comes from. Empty if no node knows the membership.
@@ -62,13 +62,16 @@ class ClusterView:
     def __init__(self, statuses: Sequence[Mapping[str, Any]], required_index: int = 0) -> None:
         self.required_index = required_index
         self.statuses = statuses
-        self.reports = [_typed(status) for status in statuses]
-        self.responding = [report for report in self.reports if not isinstance(report, FailedReport)]
-        self.failed = [report for report in self.reports if isinstance(report, FailedReport)]
+        reports = [_typed(status) for status in statuses]
+        self.responding = [report for report in reports if not isinstance(report, FailedReport)]
         self.best: Report = most_authoritative(self.responding) or {}
         self.leader: Report = self.best if self.best.get("role") == "leader" else {}
         self.members: dict[str, MemberStatus] = {member["id"]: member for member in self.best.get("members", ())}
         self.voters = [name for name, member in self.members.items() if member["role"] == "voter"]
+        # Through a tunnel or a load balancer, a member responds although its own address is unreachable.
+        ours = {each.get("node") for each in self.responding if each.get("cluster_id") == self.best.get("cluster_id")}
+        self.reports = [each for each in reports if not (isinstance(each, FailedReport) and self.name_of(each) in ours)]
+        self.failed = [report for report in self.reports if isinstance(report, FailedReport)]
 
     @property
     def leader_id(self) -> str | None:
@@ -95,13 +98,22 @@ class ClusterView:
     @property
     def missing(self) -> list[str]:
         """The members that did not respond or were not queried. A verdict on the cluster must account for them."""
-        responded = {report["node"] for report in self.responding}
-        return [name for name in self.members if name not in responded]
+        return [name for name in self.members if name not in self.responses]
 
     @property
     def responding_members(self) -> list[Report]:
         """The responses without those of removed nodes, which a configuration file may still list."""
         return [report for report in self.responding if report["node"] in self.members] or self.responding
+
+    @property
+    def names(self) -> list[str]:
+        """The ids of the members, and of other nodes that responded."""
+        return sorted({*self.members, *self.responses})
+
+    @property
+    def responses(self) -> dict[str, Report]:
+        """The reports of the nodes that responded, by id."""
+        return {report["node"]: report for report in sorted(self.responding, key=self.name_of)}
 
     def name_at(self, endpoint: str) -> str:
         """Return the id of the member with this client address, or ""."""
@@ -126,8 +138,7 @@ class ClusterView:
         return isinstance(report, FailedReport) and bool(self.members) and not self.name_at(report.endpoint)
 
     def without_former(self) -> ClusterView:
-        pairs = zip(self.statuses, self.reports, strict=True)
-        return ClusterView([status for status, report in pairs if not self.is_former(report)], self.required_index)
+        return ClusterView([each for each in self.statuses if not self.is_former(_typed(each))], self.required_index)
 
 
 def _typed(status: Mapping[str, Any]) -> Report | FailedReport:

@@ -7,14 +7,14 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, cast
+from typing import cast
 
 from zraft.client import txn
 from zraft.client.adapters import AsyncAdapter
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import OPEN_SESSION, Request, SavedSnapshot
-from zraft.diagnosis import ClusterView
+from zraft.diagnosis import ClusterView, Report
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.node.faults import inject
 from zraft.protocol.codec import encode_command
@@ -32,7 +32,7 @@ PARTITION_MS = 30_000
 DISPLAY_SECONDS = 5.0
 """How long a fault outlasts its measurement, so that the cluster view, which samples once a second, shows it."""
 
-Nodes = dict[str, dict[str, Any]]
+Nodes = dict[str, Report]
 """Statuses by node name."""
 
 
@@ -84,9 +84,11 @@ class Experiment:
         """Measure until every node reports a complete status and `condition` holds."""
         deadline = time.monotonic() + WAIT_SECONDS
         while time.monotonic() < deadline:
-            nodes = inject.by_name(await self.client.status(all_members=True))
+            cluster = ClusterView(await self.client.status(all_members=True))
+            nodes = cluster.responses
             fields = [status.get(field) for status in nodes.values() for field in ("term", "revision", "actors")]
-            if nodes and None not in fields and nodes.keys() >= self.nodes.keys() and condition(nodes):
+            is_complete = nodes and not cluster.missing and None not in fields
+            if is_complete and nodes.keys() >= self.nodes.keys() and condition(nodes):
                 self.nodes = nodes
                 return nodes
             await self.sleep(POLL_SECONDS)

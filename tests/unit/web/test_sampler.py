@@ -5,6 +5,7 @@ from contextlib import aclosing
 
 import pytest
 
+from tests.unit.cli.fake_client import report
 from zraft.web import sampler
 
 
@@ -40,3 +41,27 @@ async def test_polling_stops_without_a_page_and_resumes_with_one(monkeypatch):
             await idle.view()
             await asyncio.sleep(0.05)
             assert client.polls == visits
+
+
+class Balanced(FakeClient):
+    """Two nodes with the same pid, as in containers, and a load balancer that leads to node number `chosen`."""
+
+    chosen = 1
+
+    async def node_status(self, endpoint):
+        number = self.chosen if endpoint == "balancer" else int(endpoint[-1])
+        return report(f"n{number}", number, role="follower" if number > 1 else "leader", endpoint=endpoint, pid=1)
+
+
+async def test_a_load_balancer_may_switch_to_another_node(monkeypatch):
+    monkeypatch.setattr(sampler, "INTERVAL_SECONDS", 3600)
+    monkeypatch.setattr("zraft.web.nodes.MIN_INTERVAL_SECONDS", 0)
+    client = Balanced()
+    async with aclosing(sampler.Sampler(client, ["balancer"])) as shared:
+        await shared.view()
+        client.chosen = 2
+        await shared.refresh()
+        view = await shared.view()
+        assert [(node["id"], node["role"]) for node in view["nodes"]] == [("n1", "leader"), ("n2", "follower")]
+        assert view["verdict"] == "healthy"
+        assert shared.nodes[1].interval is None, "the counters of two nodes were compared"

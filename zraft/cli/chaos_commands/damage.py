@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import click
 
-from zraft.cli.chaos_commands.nodes import Nodes, cli, find, resolve, survey
+from zraft.cli.chaos_commands.nodes import cli, find, resolve, survey
 from zraft.cli.chaos_commands.processes import process_of
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.cli.shared.session import CliSession
-from zraft.diagnosis import ClusterView
+from zraft.diagnosis import ClusterView, Report
 from zraft.node.config import Config, load_config
 from zraft.node.faults.damage import FILES, KINDS
 from zraft.system.commands import how_to_run, shell_path
@@ -51,13 +49,13 @@ def damage_command(session: CliSession, node: str, file: str, kind: str, seed: i
 
     config = None if session.config is None else load_config(session.config)
     is_stopped = config is not None and config.node == node and not is_in_use(str(config.data_dir))
-    nodes = {} if is_stopped and force else survey(session)
+    cluster = ClusterView([]) if is_stopped and force else survey(session)
     if config is None or not is_stopped:
-        node = resolve(nodes, node)
-        config = _config_of_running(nodes, node)
-    if not config.chaos or not (is_stopped or nodes[node].get("chaos")):
+        node = resolve(cluster, node)
+        config = _config_of_running(cluster, node)
+    if not config.chaos or not (is_stopped or find(cluster, node).get("chaos")):
         raise Failure(f"{node} does not accept faults: set `chaos: true` in {config.source}", ExitStatus.FAILED)
-    if not force and (risk := _risk(nodes, config, is_stopped)):
+    if not force and (risk := _risk(cluster, config, is_stopped)):
         raise Failure(f"{risk}; nothing was damaged. To risk the cluster's data, add --force", ExitStatus.FAILED)
     done = inflict(config.data_dir, file, kind, Random(seed))
     if not done:
@@ -67,25 +65,26 @@ def damage_command(session: CliSession, node: str, file: str, kind: str, seed: i
     echo(f"{done}; {start if is_stopped else f'the log of {node} will show the repair'}")
 
 
-def _config_of_running(nodes: Nodes, node: str) -> Config:
-    if nodes.get(node, {}).get("error"):
+def _config_of_running(cluster: ClusterView, node: str) -> Config:
+    if node in cluster.missing:
         text = "if it is stopped, pass its configuration file with -c"
         raise Failure(f"{node} is not responding: {text}", ExitStatus.UNAVAILABLE)
-    return load_config(process_of(find(nodes, node)).config)
+    return load_config(process_of(find(cluster, node)).config)
 
 
-def _risk(nodes: Nodes, config: Config, is_stopped: bool) -> str:
+def _risk(cluster: ClusterView, config: Config, is_stopped: bool) -> str:
     """Return why the cluster might not repair damage to this node, or ""."""
     from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 
-    cluster = ClusterView(list(nodes.values()))
     if len(cluster.voters) < MIN_VOTERS_FOR_REPAIR:
         return f"a repair needs {MIN_VOTERS_FOR_REPAIR} voters, but the cluster has {len(cluster.voters)}"
     for name in dict.fromkeys([*cluster.voters, config.node]):
         if name == config.node and is_stopped:
             problem = _stopped_problem(config, cluster)
+        elif report := cluster.responses.get(name):
+            problem = _running_problem(report)
         else:
-            problem = _running_problem(nodes.get(name, {"error": "no status"}))
+            problem = "it is not responding"
         if problem:
             return f"{name} is not healthy: {problem}"
     if _recent_repairs(config) >= config.repairs_per_day:
@@ -93,10 +92,10 @@ def _risk(nodes: Nodes, config: Config, is_stopped: bool) -> str:
     return ""
 
 
-def _running_problem(report: Mapping[str, Any]) -> str:
+def _running_problem(report: Report) -> str:
     from zraft.chaos.damage import reported_damage
 
-    if not report.get("error") and "recent_repairs" not in report:
+    if "recent_repairs" not in report:
         return f"it has not reported that it supports repairs (version {report.get('version')})"
     if problem := reported_damage(report):
         return problem

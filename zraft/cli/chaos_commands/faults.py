@@ -9,7 +9,6 @@ from typing import Any
 import click
 
 from zraft.cli.chaos_commands.nodes import (
-    Nodes,
     add_disk,
     add_links,
     cli,
@@ -23,6 +22,7 @@ from zraft.cli.chaos_commands.nodes import (
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Duration, ExitStatus, Failure, Number
 from zraft.cli.shared.session import JSON, CliSession, session_options
+from zraft.diagnosis import ClusterView, Report
 from zraft.errors import OutcomeUnknown
 from zraft.node.faults import inject
 from zraft.node.faults.state import ANY_PEER, MAX_DELAY_MS
@@ -54,10 +54,10 @@ def partition_command(session: CliSession, groups: tuple[str, ...]) -> None:
              zraft-chaos partition "n1 | n2,n3"
     """
     parsed = parse_groups(" ".join(groups))
-    nodes = survey(session)
-    parsed = [[resolve(nodes, name) for name in group] for group in parsed]
+    cluster = survey(session)
+    parsed = [[resolve(cluster, name) for name in group] for group in parsed]
     _require_disjoint(parsed)  # the leader may also be listed by its name
-    add_links(nodes, inject.partition(parsed))
+    add_links(cluster, inject.partition(parsed))
     sides = " and ".join(",".join(group) for group in parsed)
     _confirm(f"partitioned {sides}", ALL)
 
@@ -88,8 +88,8 @@ def isolate_command(session: CliSession, node: str) -> None:
 
     Example: zraft-chaos isolate leader
     """
-    nodes, node = survey_for(session, node)
-    add_links(nodes, {node: inject.isolate()})
+    cluster, node = survey_for(session, node)
+    add_links(cluster, {node: inject.isolate()})
     _confirm(f"isolated {node}", node)
 
 
@@ -102,13 +102,13 @@ def one_way_command(session: CliSession, source: str, target: str) -> None:
 
     Example: zraft-chaos one-way n1 n3
     """
-    nodes, source = survey_for(session, source)
-    target = resolve(nodes, target)
+    cluster, source = survey_for(session, source)
+    target = resolve(cluster, target)
     if source == target:
         raise click.UsageError(f"expected two nodes; {source} has no link to itself")
-    if target not in nodes:
-        find(nodes, target)
-    add_links(nodes, {source: inject.one_way(target)})
+    if target not in cluster.names:
+        find(cluster, target)
+    add_links(cluster, {source: inject.one_way(target)})
     _confirm(f"dropping messages from {source} to {target}", source)
 
 
@@ -134,8 +134,8 @@ def delay_command(session: CliSession, node: str, ms: float, jitter: float) -> N
     if ms + jitter > MAX_DELAY_MS:
         raise click.UsageError(f"expected a delay of at most {MAX_DELAY_MS} ms, got {ms + jitter:g} ms")
     min_ms, max_ms = max(0, ms - jitter), ms + jitter
-    nodes, node = survey_for(session, node)
-    add_links(nodes, {name: inject.delay(min_ms, max_ms, directions) for name, directions in _targets(nodes, node)})
+    cluster, node = survey_for(session, node)
+    add_links(cluster, {name: inject.delay(min_ms, max_ms, directions) for name, directions in _targets(cluster, node)})
     if max_ms:
         _confirm(f"{_links_of(node)} have an added delay of {_span([min_ms, max_ms])} in each direction", node)
     else:
@@ -154,18 +154,18 @@ def drop_command(session: CliSession, node: str, percent: float) -> None:
 
     Example: zraft-chaos drop n1 20
     """
-    nodes, node = survey_for(session, node)
-    add_links(nodes, {name: inject.drop(percent / 100, directions) for name, directions in _targets(nodes, node)})
+    cluster, node = survey_for(session, node)
+    add_links(cluster, {name: inject.drop(percent / 100, directions) for name, directions in _targets(cluster, node)})
     if percent:
         _confirm(f"{_links_of(node)} drop {percent:g} % of the messages in each direction", node)
     else:
         click.echo(f"{_links_of(node)} drop no messages, unless they are cut")
 
 
-def _targets(nodes: Nodes, node: str) -> list[tuple[str, Sequence[str]]]:
+def _targets(cluster: ClusterView, node: str) -> list[tuple[str, Sequence[str]]]:
     """Return (node, directions) pairs. `all` uses only outgoing rules, so that no message is affected twice."""
     if node == ALL:
-        return [(name, ("out",)) for name in nodes]
+        return [(name, ("out",)) for name in cluster.names]
     return [(node, ("in", "out"))]
 
 
@@ -187,8 +187,8 @@ def slow_disk_command(session: CliSession, node: str, ms: float) -> None:
 
     Example: zraft-chaos slow-disk n1 50
     """
-    nodes, node = survey_for(session, node)
-    add_disk(nodes, node, {"slow_ms": [ms, ms]})
+    cluster, node = survey_for(session, node)
+    add_disk(cluster, node, {"slow_ms": [ms, ms]})
     if ms:
         _confirm(f"each write and fsync of {node} takes {ms:g} ms longer", node)
     else:
@@ -203,8 +203,8 @@ def full_disk_command(session: CliSession, node: str) -> None:
 
     Example: zraft-chaos full-disk n1
     """
-    nodes, node = survey_for(session, node)
-    add_disk(nodes, node, {"full": True})
+    cluster, node = survey_for(session, node)
+    add_disk(cluster, node, {"full": True})
     _confirm(f"the disk of {node} is full", node)
 
 
@@ -218,12 +218,12 @@ def fail_fsync_command(session: CliSession, node: str) -> None:
 
     Example: zraft-chaos fail-fsync n1
     """
-    nodes, node = survey_for(session, node)
+    cluster, node = survey_for(session, node)
     try:
-        add_disk(nodes, node, {"fail_sync": True})
+        add_disk(cluster, node, {"fail_sync": True})
     except Failure as failure:
         # A busy node may reach the failing fsync, and stop, before it responds.
-        if isinstance(failure.__cause__, OutcomeUnknown) and survey(session)[node].get("error"):
+        if isinstance(failure.__cause__, OutcomeUnknown) and node in survey(session).missing:
             click.echo(f"{node} stopped responding because the fsync failed; restart it")
             return
         raise
@@ -244,13 +244,13 @@ def heal_command(session: CliSession, node: str | None) -> None:
 
     Example: zraft-chaos heal
     """
-    nodes = survey(session)
+    cluster = survey(session)
+    reports, silent = cluster.responses, cluster.missing
     if node is not None:
-        node = resolve(nodes, node)
-        nodes = {node: find(nodes, node)}
-    faulty = [name for name, report in nodes.items() if report.get("faults")]
-    send_all(nodes, dict.fromkeys(faulty, inject.HEAL))
-    silent = [name for name, report in nodes.items() if report.get("error")]
+        node = resolve(cluster, node)
+        reports, silent = {node: find(cluster, node)}, []
+    faulty = [name for name, report in reports.items() if report.get("faults")]
+    send_all(cluster, dict.fromkeys(faulty, inject.HEAL))
     if faulty:
         click.echo(f"healed {', '.join(faulty)}")
     elif not silent:
@@ -269,11 +269,11 @@ def faults_command(session: CliSession) -> None:
 
     Example: zraft-chaos faults
     """
-    nodes = survey(session)
-    silent = [name for name, report in nodes.items() if report.get("error")]
-    rows = [(name, *row) for name, report in nodes.items() for row in _rows(report)]
+    cluster = survey(session)
+    reports, silent = cluster.responses, cluster.missing
+    rows = [(name, *row) for name, report in reports.items() for row in _rows(report)]
     if rows or session.as_json:
-        data = {name: None if name in silent else report.get("faults") or {} for name, report in nodes.items()}
+        data = {name: None if name in silent else reports[name].get("faults") or {} for name in cluster.names}
         session.print_table(data, ("NODE", "WHERE", "FAULT"), rows)
     elif not silent:
         click.echo("no faults in force")
@@ -281,7 +281,7 @@ def faults_command(session: CliSession) -> None:
         raise Failure(f"{', '.join(silent)}: no response", ExitStatus.UNAVAILABLE)
 
 
-def _rows(report: Mapping[str, Any]) -> list[tuple[str, str]]:
+def _rows(report: Report) -> list[tuple[str, str]]:
     """Return the location and description of each active fault on a node."""
     stalls = inject.in_force(report, "stalls")
     rows = [(actor, f"stalled for another {left_ms / 1000:.1f} s") for actor, left_ms in stalls.items()]

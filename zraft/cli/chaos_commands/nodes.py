@@ -25,7 +25,7 @@ from zraft.cli.shared.session import (
     session_options,
 )
 from zraft.cli.shared.suggestions import cluster_options
-from zraft.diagnosis import ClusterView
+from zraft.diagnosis import ClusterView, Report
 from zraft.errors import ZraftError
 from zraft.node.faults import inject
 from zraft.system.commands import how_to_run
@@ -33,9 +33,6 @@ from zraft.system.platforms import require_unix
 
 PROGRAM = "zraft-chaos"
 LEADER = "leader"
-
-Nodes = Mapping[str, Mapping[str, Any]]
-"""Maps node names to their statuses."""
 
 
 @click.group(cls=Group, params=session_options(*CLUSTER), context_settings=SESSION_SETTINGS)
@@ -54,28 +51,25 @@ def cli() -> None:
 cli.command_class = ClusterCommand
 
 
-def survey(session: CliSession) -> Nodes:
-    """Return the statuses of all members. Raises Failure if none responds."""
+def survey(session: CliSession) -> ClusterView:
+    """Query all members. Raises Failure if none responds."""
     with session.connect() as client:
-        reports = client.status(all_members=True)
-    require_response(ClusterView(reports))
-    return inject.by_name(reports)
+        return require_response(session.survey(client, all_members=True))
 
 
-def resolve(nodes: Nodes, name: str) -> str:
+def resolve(cluster: ClusterView, name: str) -> str:
     """Return `name`, or the leader's name if it is `leader` and no node is called that."""
-    if name != LEADER or name in nodes:
+    if name != LEADER or name in cluster.names:
         return name
-    leader = ClusterView(list(nodes.values())).leader
-    if not leader:
-        raise Failure(f"no leader responded; name one of the nodes: {', '.join(nodes)}", ExitStatus.UNAVAILABLE)
-    return str(leader["node"])
+    if not cluster.leader:
+        raise Failure(f"no leader responded; name one of the nodes: {', '.join(cluster.names)}", ExitStatus.UNAVAILABLE)
+    return cluster.leader["node"]
 
 
-def survey_for(session: CliSession, name: str) -> tuple[Nodes, str]:
-    """Return the statuses of all members, and the node that `name` means."""
-    nodes = survey(session)
-    return nodes, resolve(nodes, name)
+def survey_for(session: CliSession, name: str) -> tuple[ClusterView, str]:
+    """Query all members, and also return the node that `name` means."""
+    cluster = survey(session)
+    return cluster, resolve(cluster, name)
 
 
 def suggest(*arguments: str) -> str:
@@ -84,38 +78,38 @@ def suggest(*arguments: str) -> str:
     return " ".join([how_to_run(PROGRAM), *map(shlex.quote, arguments), *options])
 
 
-def find(nodes: Nodes, name: str) -> Mapping[str, Any]:
+def find(cluster: ClusterView, name: str) -> Report:
     """Return a node's status. Raises Failure if the node is unknown or did not respond."""
-    if name not in nodes:
-        raise Failure(f"unknown node {name!r}; the nodes are: {', '.join(nodes)}", ExitStatus.FAILED)
-    if nodes[name].get("error"):
-        responding = ", ".join(other for other, report in nodes.items() if not report.get("error"))
-        raise Failure(f"{name} is not responding; available nodes: {responding}", ExitStatus.UNAVAILABLE)
-    return nodes[name]
+    if name not in cluster.names:
+        raise Failure(f"unknown node {name!r}; the nodes are: {', '.join(cluster.names)}", ExitStatus.FAILED)
+    if name in cluster.missing:
+        available = ", ".join(cluster.responses)
+        raise Failure(f"{name} is not responding; available nodes: {available}", ExitStatus.UNAVAILABLE)
+    return cluster.responses[name]
 
 
-def add_links(nodes: Nodes, added: Mapping[str, inject.Links]) -> None:
+def add_links(cluster: ClusterView, added: Mapping[str, inject.Links]) -> None:
     """Add link faults to each node's active ones. Raises Failure, before any change, if a node did not respond."""
-    active = {name: inject.in_force(find(nodes, name), "links") for name in added}
-    send_all(nodes, {name: inject.links_fault(inject.combine_links(active[name], added[name])) for name in added})
+    active = {name: inject.in_force(find(cluster, name), "links") for name in added}
+    send_all(cluster, {name: inject.links_fault(inject.combine_links(active[name], added[name])) for name in added})
 
 
-def add_disk(nodes: Nodes, name: str, added: inject.Rule) -> None:
-    rule = inject.combine_disk(inject.in_force(find(nodes, name), "disk"), added)
-    send_all(nodes, {name: inject.disk_fault(rule)})
+def add_disk(cluster: ClusterView, name: str, added: inject.Rule) -> None:
+    rule = inject.combine_disk(inject.in_force(find(cluster, name), "disk"), added)
+    send_all(cluster, {name: inject.disk_fault(rule)})
 
 
-def send_all(nodes: Nodes, faults: Mapping[str, Mapping[str, Any]]) -> None:
+def send_all(cluster: ClusterView, faults: Mapping[str, Mapping[str, Any]]) -> None:
     """Send each node its fault. The first error raises a Failure that lists the nodes already changed."""
     from zraft.client.sync import Client
 
     done: list[str] = []
     if not faults:
         return
-    with Client([nodes[name]["endpoint"] for name in faults]) as client:
+    with Client([find(cluster, name)["endpoint"] for name in faults]) as client:
         for name, fault in faults.items():
             try:
-                inject.send(client, nodes[name]["endpoint"], fault)
+                inject.send(client, find(cluster, name)["endpoint"], fault)
             except ZraftError as error:
                 already = f" ({', '.join(done)}: already applied)" if done else ""
                 raise Failure(f"{error}{already}", status_for(error)) from error

@@ -8,10 +8,9 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import click
@@ -20,6 +19,7 @@ from zraft.cli.chaos_commands.nodes import cli, find, survey_for
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, terminable
 from zraft.cli.shared.session import CliSession
+from zraft.diagnosis import Report
 from zraft.errors import ConfigError
 from zraft.node.config import load_config
 from zraft.system.commands import how_to_run, shell_path
@@ -49,8 +49,8 @@ def kill_node_command(session: CliSession, node: str) -> None:
 
     Example: zraft-chaos kill-node n1
     """
-    nodes, node = survey_for(session, node)
-    found = process_of(find(nodes, node))
+    cluster, node = survey_for(session, node)
+    found = process_of(find(cluster, node))
     _signal(node, found.pid, signal.SIGKILL)
     deadline = time.monotonic() + EXIT_SECONDS
     while _config_of(node, found.pid) is not None:
@@ -75,8 +75,8 @@ def pause_command(session: CliSession, node: str, seconds: float) -> None:
 
     Example: zraft-chaos pause n1 --for 2.5
     """
-    nodes, node = survey_for(session, node)
-    found = process_of(find(nodes, node))
+    cluster, node = survey_for(session, node)
+    found = process_of(find(cluster, node))
     with terminable():
         started = time.monotonic()
         try:
@@ -102,12 +102,12 @@ def _signal(node: str, pid: int, number: signal.Signals) -> None:
 # --- finding the process
 
 
-def process_of(report: Mapping[str, Any]) -> NodeOnThisMachine:
+def process_of(report: Report) -> NodeOnThisMachine:
     """Find the local process of the node with this status, or raise Failure.
 
     The PID alone is not enough: if the node runs on another host or in a container, it may name an unrelated process.
     """
-    node, pid = report["node"], int(report["pid"])
+    node, pid = report["node"], report["pid"]
     if not is_this_machine(report["endpoint"]):
         host = urlsplit(report["endpoint"]).hostname
         raise Failure(f"{node} runs at {host}, which is not this machine: run this command there", ExitStatus.FAILED)

@@ -70,7 +70,7 @@ def _require_known(nodes: Sequence[str], cluster: ClusterView) -> None:
     """Raise Failure for a name that is not a member's. In etcdctl and consul, `snapshot` takes a subcommand instead."""
     from zraft.cli.habits import advice_for
 
-    known = sorted({*cluster.members, *(report["node"] for report in cluster.responding)})
+    known = cluster.names
     unknown = next((name for name in nodes if name not in known), None)
     if unknown is None:
         return

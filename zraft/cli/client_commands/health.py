@@ -68,7 +68,7 @@ def _check_stop(session: CliSession, node: str) -> None:
     if not cluster.leader or not cluster.required_index:
         raise Failure(f"cannot tell whether {node} can be stopped: no leader responded", ExitStatus.UNAVAILABLE)
     # Any node that is not a member could be stopped, but a misspelled name must not pass the check.
-    if node not in cluster.members and node not in (report["node"] for report in cluster.responding):
+    if node not in cluster.names:
         raise click.UsageError(f"{node} is not a member (members: {', '.join(cluster.members)})")
     reason = why_not_stop(node, cluster, diagnose(cluster))
     text = f"do not stop {node}: {reason}" if reason else f"{node} can be stopped"
@@ -91,10 +91,12 @@ def _largest_users(client: Client, store_bytes: int) -> list[str]:
 
 def _not_named(session: CliSession, cluster: ClusterView) -> set[str]:
     """Return the nodes that are at none of the `-e` addresses. Without that option, there are none."""
-    named = session.endpoints()
-    found = [report["node"] for report in cluster.responding if report["endpoint"] not in named]
-    found += [cluster.name_of(report) for report in cluster.failed if report.endpoint not in named]
-    return set(found) if session.endpoint else set()
+    if not session.endpoint:
+        return set()
+    endpoints = session.endpoints()
+    named = [report["node"] for report in cluster.responding if report["endpoint"] in endpoints]
+    named += [cluster.name_of(report) for report in cluster.failed if report.endpoint in endpoints]
+    return {cluster.name_of(report) for report in cluster.reports}.difference(named)
 
 
 def _check_health(session: CliSession) -> None:
@@ -107,6 +109,8 @@ def _check_health(session: CliSession) -> None:
             read_error = ""
         except (Unavailable, OutcomeUnknown) as error:
             read_error = str(error)
+        if not read_error and not cluster.leader:  # the read waited for an election, or found a route to the leader
+            cluster = _survey(session, client, MAX_LAG_MS / 1000)
         is_full = not read_error and any(problem.name == "quota_nearly_full" for problem in diagnose(cluster))
         notes = _largest_users(client, cluster.best["store_bytes"]) if is_full else []
     if not session.endpoint:
