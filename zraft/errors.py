@@ -162,6 +162,22 @@ class DataLost(DataDamaged):
     """The files look intact, but hold less than the node has acknowledged."""
 
 
+class SafetyStop(DataLost):
+    """The files are intact, but contradict the cluster. They may be the only good copy, so an operator must decide.
+
+    The text is what the data directory records, so it also identifies the stop after a restart.
+    """
+
+    PREFIX = "safety stop: "
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(self.PREFIX + reason)
+
+
+def is_safety_stop(reason: str) -> bool:
+    return reason.startswith(SafetyStop.PREFIX)
+
+
 # Aliases: the names in 0.1.0 and 0.2.0.
 Forgotten = Compacted
 RevisionForgotten = RevisionCompacted

@@ -777,6 +777,15 @@ class Identity(NamedTuple):
     damaged_store_id: int = 0  # during a repair: the store that peers still address
 
 
+class Claimed(NamedTuple):
+    """transport -> consensus: a node of an unknown cluster expects another data directory under this node's name.
+
+    Sent for each such frame, unless consensus is behind.
+    """
+
+    sender: str
+
+
 class FindNode(NamedTuple):
     """consensus -> transport: identify the node at this peer address. Retried until NodeFound arrives."""
 
@@ -959,6 +968,6 @@ BusMessage = (
     | KillActor | StopHost | HostStopped | HostDied | StopRequest | HandOver | HandedOver | AccessListUpdate
     | StallRequest | StallHost | Probe | ProbeResponse | HostBusy | Stalled | Credit | LinkedPeers | Timestamps
     | CancelReads | MeasureVolume | VolumeMeasured | CpuSample | Damaged | LogDamaged | NeedSnapshot | MarkDamaged
-    | ReplaceStore | StoreChanged | ReloadRequest | Reconfigure | LeaderChanged | Tunneled
+    | ReplaceStore | StoreChanged | ReloadRequest | Reconfigure | LeaderChanged | Tunneled | Claimed
 )  # fmt: skip
 BUS_MESSAGES = get_args(BusMessage)

@@ -49,6 +49,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged files in the last 24 hours: check its disk."
+      - alert: ZraftSafetyStop
+        expr: max without (problem) (zraft_problem{problem="safety_stop"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.instance }} contradicts its cluster, and may hold the only copy of acknowledged writes: keep them
+            with `zraft-cli salvage`, or give them up with `zraft-cli members replace`.
       - alert: ZraftDiskSlow
         expr: |
           histogram_quantile(0.99, sum by (le, instance) (rate(zraft_fsync_duration_seconds_bucket[5m]))) > 0.1
@@ -106,7 +113,7 @@ groups:
         annotations:
           summary: "No backup of {{ $labels.job }} has succeeded for 26 hours."
       - alert: ZraftProblem
-        expr: zraft_problem{problem!~"no_leader|behind|disk_full|disk_slow|disk_space_low|snapshot_failed|open_files|stalled|quota_nearly_full"} == 1
+        expr: zraft_problem{problem!~"no_leader|behind|disk_full|disk_slow|disk_space_low|snapshot_failed|open_files|stalled|quota_nearly_full|safety_stop"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -113,6 +113,22 @@ tests:
           - exp_labels: {severity: warning, job: zraft, instance: n2}
             exp_annotations:
               summary: "n2 is low on disk space, or could not save a snapshot."
+  - name: a node has made a safety stop
+    interval: 5s
+    input_series:
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="safety_stop"}'
+        values: '1x20'
+      - series: 'zraft_problem{job="zraft", instance="n2", problem="safety_stop"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: ZraftSafetyStop
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zraft, instance: n1}
+            exp_annotations:
+              summary: >-
+                n1 contradicts its cluster, and may hold the only copy of acknowledged writes: keep them
+                with `zraft-cli salvage`, or give them up with `zraft-cli members replace`.
   - name: the disk has room
     interval: 5s
     input_series:

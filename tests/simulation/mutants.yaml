@@ -30,9 +30,10 @@ expiry-by-use: {profile: sessions, invariant: equal state}
 fence-of-anybody: {profile: recipes, invariant: no write with an older token follows one with a newer token}
 first-election-by-majority: {profile: elections, invariant: a wiped node does not participate}
 forgets-it-was-slow: {profile: limited-leaders, invariant: leadership does not return to a slow node}
+forgets-the-safety-stop: {profile: slow-links, invariant: a committed entry stays}
 former-life-acks: {profile: rejoins, invariant: a leader counts what is durable}
-hands-over-to-equals: {profile: slow-clusters, invariant: only a slow leader hands over}
 founds-beside-a-cluster: {profile: elections, invariant: no cluster is founded beside a running one}
+hands-over-to-equals: {profile: slow-clusters, invariant: only a slow leader hands over}
 ignores-the-level: {profile: old-level, invariant: applied once}
 index-outlives-state: {profile: actor-kills, invariant: no unexpected actor crash}
 item-goes-with-its-worker: {profile: recipes, invariant: no queue item is lost}
@@ -58,6 +59,7 @@ no-fence: {profile: kills-in-writes, invariant: recovered state matches the disk
 no-pre-vote: {profile: one-link, invariant: a healthy leader is not deposed}
 no-restore: {profile: snapshots, invariant: no unexpected actor crash}
 no-stickiness: {profile: one-link, invariant: a healthy leader is not deposed}
+overwrites-committed: {profile: slow-links, invariant: a committed entry stays}
 part-missing: {profile: lossy, invariant: no unexpected actor crash}
 promotes-at-once: {profile: members, invariant: a new voter is caught up}
 queries-without-the-head: {profile: slow-links, invariant: no query is stale}
@@ -69,6 +71,7 @@ removed-campaigns: {profile: members, invariant: a non-voter starts no election}
 removed-leader-counts-itself: {profile: members, invariant: committed is on a quorum}
 removed-leader-leads-on: {profile: members, invariant: a removed leader steps down}
 renewal-without-effect: {profile: leases, invariant: applied once}
+repairs-after-a-safety-stop: {profile: slow-links, invariant: a committed entry stays}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}
 salvages-across-gaps: {profile: corrupt-logs, invariant: salvage leaves no gaps}
 saved-before-durable: {profile: installs, invariant: a saved snapshot is durable}
@@ -88,11 +91,11 @@ sync-retried: {profile: failing-syncs, invariant: only damage needs a repair}
 trims-before-publishing: {profile: recipes, invariant: every replica can load and follow the log}
 truncate-always: {profile: lossy, invariant: applied <= committed and durable}
 trusts-snapshots: {profile: corrupt-snapshots, invariant: no unexpected node exit}
+tunnel-repeats: {profile: forwarding, invariant: a forwarded request arrives once}
 two-changes-at-once: {profile: members, invariant: one change at a time}
 unsynced-snapshot: {profile: snapshots, invariant: durable data is recovered}
 vote-before-durable: {profile: lossy, invariant: durable before sent}
 vote-from-before-the-damage: {profile: lost-votes, invariant: durable data is recovered}
-tunnel-repeats: {profile: forwarding, invariant: a forwarded request arrives once}
 watch-answers-too-far: {profile: watches, invariant: a watch delivers every change once}
 watch-forgets-what-a-snapshot-brought: {profile: snapshots, invariant: equal snapshots}
 watch-repeats: {profile: streams, invariant: a watch delivers every change once}

@@ -7,7 +7,7 @@ import pytest
 from tests.sampling import sampled
 from zraft.client import requests
 from zraft.sim.cluster import SimCluster
-from zraft.sim.options import FAULTS, Options, draw_options, nodes_of
+from zraft.sim.options import FAULTS, REPAIRS_IN_CHANGES, Options, draw_options, nodes_of
 from zraft.sim.profiles import PROFILES
 from zraft.sim.runner import SimPlan, SimResult, run
 
@@ -67,4 +67,4 @@ def test_operations_in_progress_explain_what_others_have_seen(monkeypatch: pytes
 def test_short_seeds_cover_every_kind_of_fault() -> None:
     """A kind of fault that is never drawn would test nothing. The summary of --seeds shows which faults took effect."""
     drawn = {kind for seed in SHORT_SEEDS for kind in draw_options(seed, nodes_of(seed), SHORT_MS).faults}
-    assert drawn == set(FAULTS)
+    assert drawn == {*FAULTS, *REPAIRS_IN_CHANGES}

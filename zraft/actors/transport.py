@@ -9,6 +9,7 @@ from zraft.bus.actor import Actor, Context
 from zraft.flow.parts import LEVEL_WITH_PARTS, Part, PartReceiver, PartSender, needs_parts
 from zraft.messages import (
     VACANT,
+    Claimed,
     FindNode,
     IAm,
     Identity,
@@ -147,6 +148,7 @@ class Transport(Actor):
                 why = self.why_dropped(frame)
                 if why:
                     self.drop(frame.sender, why)
+                    self.report_claim(frame)
                     continue
             if peer is None:
                 self.link_temporarily(frame.sender, frame.address)
@@ -226,6 +228,13 @@ class Transport(Actor):
         # know the cluster ID yet.
         is_ours = frame.cluster_id == identity.cluster_id or frame.receiver_store_id == identity.store_id
         return "" if is_ours else "the sender is not a member of this cluster"
+
+    def report_claim(self, frame: PeerFrame) -> None:
+        """Tell consensus if a dropped frame shows that a member with this node's name has other data."""
+        identity = self.identity
+        expects_other = frame.receiver == self.node and frame.receiver_store_id not in (0, VACANT, identity.store_id)
+        if expects_other and not identity.waiting and self.context.has_credit("consensus"):
+            self.context.send("consensus", Claimed(frame.sender))
 
     def drop(self, sender: str, why: str) -> None:
         """Drop and count a frame, and log each reason once."""

@@ -26,7 +26,8 @@ EFFECTS = (
     "slow-frames", "torn-or-lost-writes", "snapshots-local", "snapshots-received", "joiners-wiped", "learners-added",
     "voters-added", "voters-removed", "changes-joint", "changes-cancelled", "changes-refused", "majority-lost",
     "runs-with-locks", "fenced-writes", "fenced-writes-refused", "items-confirmed", "items-taken-over",
-    "damage-removed", "stores-replaced", "forwarded-calls",
+    "damage-removed", "stores-replaced", "forwarded-calls", "repair-in-change", "voters-returned-in-a-change", "move",
+    "moves-logged",
 )  # fmt: skip
 """The counters in the summary: injected faults and their effects on frames, writes, members and recipes."""
 

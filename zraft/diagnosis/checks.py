@@ -205,8 +205,19 @@ def _stall(actors: list[str]) -> Finding:
 
 
 @check("node", unready=True)
+def safety_stop(node: Report, _: ClusterView) -> Finding:
+    if not is_safety_stopped(node):
+        return None
+    return f"has made a {node['repair']['reason']}", node["repair"]["waiting"]
+
+
+def is_safety_stopped(node: Report) -> bool:
+    return "repair" in node and node["repair"].get("safety_stop", False)
+
+
+@check("node", unready=True)
 def damaged(node: Report, _: ClusterView) -> Finding:
-    if node.get("role") != "damaged":
+    if node.get("role") != "damaged" or is_safety_stopped(node):
         return None
     repair = node.get("repair", {"reason": "unknown", "waiting": ""})
     return f"has damaged data ({repair['reason']}) and is waiting for repair", repair["waiting"]
@@ -321,11 +332,16 @@ def snapshot_failed(node: Report, _: ClusterView) -> Finding:
 
 @check("node")
 def volume_too_small(node: Report, cluster: ClusterView) -> Finding:
-    """Warn before a node's quota becomes the cluster's: until an upgrade is finalized, or while it is a learner."""
+    """Warn before a node's quota becomes the cluster's, and if its volume has shrunk since its quota was recorded."""
     own = node.get("volume_quota_bytes")
     used, quota = cluster.best.get("store_bytes", 0), cluster.best.get("quota_bytes")
     if not own or 100 * used < QUOTA_WARNING_PERCENT * own or (quota and quota <= own):
         return None
+    if node.get("own_quota_bytes", own) > own:
+        return (
+            f"has a volume that now has room for a quota of only {own:,} bytes, and the store uses {used:,}",
+            "enlarge the volume, or lower its `quota_bytes`",
+        )
     when = "once it votes" if node.get("role") in ("learner", "joining") else "after `finalize-upgrade`"
     return (
         f"has a volume that will lower the quota to {own:,} bytes {when}, and the store uses {used:,}",

@@ -41,7 +41,7 @@ def assess(cluster: ClusterView, read_error: str) -> Health:
     """Return the cluster's health. `read_error` says why it serves no linearizable reads, or is "" if it does."""
     problems = diagnose(cluster)
     write_error = next((str(problem) for problem in problems if problem.name == "read_only"), "")
-    return Health(read_error or write_error, problems, _notices(cluster.responding))
+    return Health(read_error or write_error, problems, _damage_notices(cluster) + _founder_notices(cluster))
 
 
 def diagnose(cluster: ClusterView) -> list[Problem]:
@@ -72,10 +72,10 @@ def _run(checks: Sequence[Check], subject: str, report: Report | FailedReport, c
     return problems
 
 
-def _notices(reports: Sequence[Report]) -> list[str]:
+def _damage_notices(cluster: ClusterView) -> list[str]:
     """Describe the damage that nodes have already repaired. It is not a problem, but their disks may be failing."""
     found = []
-    for report in reports:
+    for report in cluster.responding:
         if repairs := report.get("recent_repairs"):
             times = "once" if repairs == 1 else f"{repairs} times"
             what = f"was repaired from its peers {times} in the last 24 hours ({report['last_damage']})"
@@ -85,6 +85,16 @@ def _notices(reports: Sequence[Report]) -> list[str]:
             continue
         found.append(f"{report['node']} {what}: check its disk")
     return found
+
+
+def _founder_notices(cluster: ClusterView) -> list[str]:
+    """Name the members of a grown cluster that still have the configuration with which they founded it."""
+    return [
+        f"{report['node']} would found a second cluster if it started without its data: set `join: true` in its "
+        "configuration"
+        for report in cluster.responding_members
+        if report.get("founds_alone") and len(report.get("members", ())) > 1
+    ]
 
 
 def why_not_stop(node: str, cluster: ClusterView, problems: Sequence[Problem]) -> str:

@@ -50,6 +50,7 @@ class MembershipChangeStatus(TypedDict):
 class RepairStatus(TypedDict):
     reason: str  # what is damaged
     waiting: str  # what the repair is waiting for, and what to do
+    safety_stop: bool  # the files are intact, but contradict the cluster, so an operator must decide
 
 
 class ConsensusStatus(TypedDict, total=False):
@@ -74,6 +75,8 @@ class ConsensusStatus(TypedDict, total=False):
     feature_level: int
     available_feature_level: int | None  # None except on the leader
     change: MembershipChangeStatus | None
+    founds_alone: bool  # with an empty data directory, its configuration would bootstrap a cluster of one node
+    own_quota_bytes: int  # the quota that this node asks for as a voter at feature level 4, or 0 for none
     volume_quota_bytes: int | None  # this node's default quota, if the size of its volume determines that
     disk_wait_ms: int | None  # how long log writes have persistently taken; None without enough samples
     cpu_wait_ms: int | None  # the same for the wait for a CPU

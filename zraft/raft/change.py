@@ -18,6 +18,7 @@ from zraft.raft.membership import Address, Addresses, Membership
 
 MAX_BASE_REVISION = 1 << 52  # leaves half of the integers that JSON parsers keep exact
 MIN_VOTERS_FOR_REPAIR = 3
+SET_ASIDE = "stop it, run `zraft-cli set-aside` on its machine, and start it again"
 FIELDS = {
     "add": {"id", "peer", "client", "learner"},
     "remove": {"id"},
@@ -42,6 +43,7 @@ class MembershipChange(NamedTuple):
     cancels: bool = False  # whether this cancels a change that is waiting for a learner or for a quorum
     moving: Addresses = {}  # a member that keeps its data, with its new addresses
     replaced: str = ""  # the member, also in `joining`, that continues with an empty data directory
+    is_automatic: bool = False  # whether that is a repair which no operator has asked for
 
 
 def is_finalize_upgrade(data: bytes) -> bool:
@@ -151,7 +153,7 @@ def _remove(members: Membership, node: str) -> MembershipChange:
     voters = tuple(voter for voter in members.voters if voter != node)
     cancels = node in members.learners and node in members.target
     if cancels and members.voters.keys() <= set(members.target):
-        # The change only adds voters, and the others must not stay learners: one may be a voter that is being repaired.
+        # The change only adds voters, so it continues with the others.
         voters = tuple(voter for voter in members.target if voter != node)
     return MembershipChange(voters, tuple(learner for learner in members.learners if learner != node), {}, cancels)
 
@@ -187,7 +189,8 @@ def _set(members: Membership, wanted: list[str], nodes: Addresses) -> Membership
     if known:
         raise ChangeRejected(f"cannot change the addresses of {_listed(known)}: move the node in a separate change")
     learners = tuple(node for node in members.learners if node not in voters)
-    cancels = bool(members.target) and not members.outgoing and set(voters) == set(members.voters)
+    is_current = set(voters).difference(members.returning) == set(members.voters)
+    cancels = bool(members.target) and not members.outgoing and is_current
     return MembershipChange(voters, learners, nodes, cancels)
 
 
@@ -214,14 +217,21 @@ def first_step(members: Membership, change: MembershipChange, stores: Mapping[st
         )
     addresses = {**members.members, **change.joining}
     _check_addresses(addresses)
-    target = () if set(change.voters) == set(members.voters) else change.voters
+    returning = tuple(node for node in members.returning if node in (*change.voters, *change.learners))
+    target = _target(members.voters, dict.fromkeys(change.voters + returning))  # canceling demotes nobody
     stay = {*members.voters, *change.voters, *change.learners}
     learners = {node: at for node, at in addresses.items() if node in stay and node not in members.voters}
     known = {node: store for node, store in {**members.stores, **stores}.items() if node in stay}
-    step = members._replace(learners=learners, target=target, stores=known)
+    step = members._replace(learners=learners, target=target, stores=known, returning=returning)
+    if step == members and returning:
+        raise ChangeRejected(f"only the repair of {_listed(returning)} is in progress: wait for it, or remove the node")
     if step == members:
         raise ChangeRejected("the cluster already has this membership")
     return step
+
+
+def _target(voters: Collection[str], wanted: Collection[str]) -> tuple[str, ...]:
+    return () if set(wanted) == set(voters) else tuple(wanted)
 
 
 def _replacement_step(members: Membership, change: MembershipChange, stores: Mapping[str, int]) -> Membership:
@@ -232,15 +242,16 @@ def _replacement_step(members: Membership, change: MembershipChange, stores: Map
     """
     node = change.replaced
     if node in members.voters and node in stores and stores[node] == members.stores.get(node):
-        raise ChangeRejected(
-            f"{node}: its data directory is an older copy, from before its last repair: stop the node, move the "
-            "directory away, start it with `join: true`, and try again"
-        )
+        raise ChangeRejected(f"{node}: its data directory is an older copy, from before its last repair: {SET_ASIDE}")
     _check_addresses({**members.members, **change.joining})
     voters = {voter: at for voter, at in members.voters.items() if voter != node}
-    target = () if set(change.voters) == set(voters) else change.voters
+    target = _target(voters, change.voters)
+    returning = (*members.returning, node) if node in members.voters else members.returning
     learners, known = {**members.learners, **change.joining}, {**members.stores, **stores}
-    return members._replace(voters=voters, learners=learners, target=target, stores=known)
+    # An operator may have given the node another volume. An automatic repair must not lower the cluster's quota.
+    quotas = {name: quota for name, quota in members.quotas.items() if name != node or change.is_automatic}
+    step = members._replace(voters=voters, learners=learners, target=target, stores=known, quotas=quotas)
+    return step._replace(returning=returning if target else ())
 
 
 def _check_addresses(addresses: Addresses) -> None:
@@ -260,9 +271,21 @@ def next_step(members: Membership, caught_up: Collection[str]) -> Membership | N
         stay = {*members.voters, *members.learners}
         stores = {node: store for node, store in members.stores.items() if node in stay}
         return members._replace(outgoing={}, target=(), stores=stores)
+    for node in members.returning:
+        if node in caught_up:
+            return _returning_step(members, node)
     if not members.target or any(node in members.learners and node not in caught_up for node in members.target):
         return None
     addresses = members.members
     voters = {node: addresses[node] for node in members.target}
     learners = {node: at for node, at in members.learners.items() if node not in voters}
-    return members._replace(voters=voters, learners=learners, outgoing=members.voters)
+    return members._replace(voters=voters, learners=learners, outgoing=members.voters, returning=())
+
+
+def _returning_step(members: Membership, node: str) -> Membership:
+    """Return `members` with the reverse of `_replacement_step`, which needs no joint configuration either."""
+    voters = {**members.voters, node: members.learners[node]}
+    learners = {name: at for name, at in members.learners.items() if name != node}
+    target = _target(voters, members.target)
+    returning = tuple(name for name in members.returning if name != node and target)
+    return members._replace(voters=voters, learners=learners, target=target, returning=returning)

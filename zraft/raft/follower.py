@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.errors import impossible
+from zraft.errors import SafetyStop
 from zraft.flow import limits
 from zraft.messages import (
     AppendEntries,
@@ -31,9 +31,11 @@ def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> N
     prev, entries = message.prev_log_index, message.entries
     last_new = prev + len(entries)
     if prev < log.base_index:  # entries covered by a snapshot are committed, so they match the leader's
-        entries = entries[log.base_index - prev :]
-        prev = min(log.base_index, last_new)
+        covered, entries = entries[: log.base_index - prev], entries[log.base_index - prev :]
+        prev += len(covered)
+        check_history(node, prev, covered[-1].term if covered else message.prev_log_term)
     elif not log.has(prev, message.prev_log_term):
+        check_history(node, prev, message.prev_log_term)
         conflict_index, conflict_term = log.last_index + 1, 0
         if prev <= log.last_index:
             conflict_term = log.term(prev)
@@ -61,8 +63,11 @@ def append(node: RaftState, prev: int, entries: Sequence[Entry]) -> None:
     for offset, entry in enumerate(entries):
         index = prev + 1 + offset
         if log.has(index, entry.term):
+            if log.differs(index, entry):
+                raise rolled_back(node, f"{node.leader_id} has another entry {index} of term {entry.term}")
             continue
         if index <= log.last_index:
+            check_history(node, index, entry.term)
             truncate(node, index)
         new = entries[offset:]
         log.append(new)
@@ -73,17 +78,38 @@ def append(node: RaftState, prev: int, entries: Sequence[Entry]) -> None:
 
 
 def truncate(node: RaftState, first: int) -> None:
-    """Remove the entries from `first` on, which conflict with the leader's. None of them can be committed."""
-    if first <= node.commit_index:
-        raise impossible("a committed entry conflicts with the leader's", index=first, commit=node.commit_index)
+    """Remove the entries from `first` on, which conflict with the leader's."""
     node.note(f"truncating entries {first}..{node.log.last_index}: they conflict with the leader's")
     node.log.truncate(first)
     node.truncate_configs(first)
 
 
+def check_history(node: RaftState, index: int, term: int) -> None:
+    """Raise SafetyStop if the leader's entry at `index` contradicts a committed one (committed-entries-stay)."""
+    log = node.log
+    if index < log.base_index:
+        conflicts = term > log.term(log.base_index)  # terms never decrease along a log
+    else:
+        conflicts = index <= node.commit_index and not log.has(index, term)
+    if conflicts:
+        raise rolled_back(node, f"{node.leader_id} has overwritten the committed entry {index}")
+
+
+def rolled_back(node: RaftState, evidence: str) -> SafetyStop:
+    """Return the error for something that is only possible if other members have forgotten their promises."""
+    return SafetyStop(
+        f"{evidence}, so other members have lost committed writes, as after a rollback to older copies of their disks. "
+        f"{node.id} may hold the only copy of those, up to entry {node.log.last_index}"
+    )
+
+
 def learn_commit(node: RaftState, leader_commit: int) -> None:
-    """Advance the commit index to the leader's (figure 2, AppendEntries receiver, step 5)."""
-    if leader_commit > node.commit_index:
+    """Advance the commit index to the leader's (figure 2, AppendEntries receiver, step 5).
+
+    That waits until the leader's term is durable. Otherwise this node could restart in an earlier term, with applied
+    entries that the leader of that term rightly lacks (committed-entries-stay).
+    """
+    if leader_commit > node.commit_index and node.hard_state_durable:
         node.commit_index = min(leader_commit, node.log.last_index)
 
 
@@ -103,6 +129,9 @@ def on_install_snapshot(node: RaftState, leader: str, message: InstallSnapshot) 
     """
     index = message.last_included_index
     node.leader_commit = max(node.leader_commit, index)
+    check_history(node, index, message.last_included_term)
+    if not node.hard_state_durable:
+        return  # as in `learn_commit`; the leader retries
     if index > node.commit_index and node.log.has(index, message.last_included_term):
         learn_commit(node, index)
     if index > node.commit_index:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zraft.errors import DataLost
+from zraft.errors import DataLost, SafetyStop
 from zraft.messages import (
     PEER_RESPONSES,
     VACANT,
@@ -23,6 +23,9 @@ from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 
 FROM_LEADERS = (AppendEntries, Heartbeat, InstallSnapshot)
+FOUNDING_MS = 60_000
+"""How long a node that has founded a cluster alone gives way to an existing one. After that it is more likely that the
+other cluster has come back by mistake."""
 
 
 def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
@@ -80,8 +83,25 @@ def on_other_store(node: RaftState, sender: str, meant_for: int) -> None:
         node.noted_peers.add(sender)
         node.note(
             f"{sender} expects a different data directory for {node.id}, so this node is not a member. If its data "
-            f"was lost, start it with an empty data directory, and run `zraft-cli members replace {node.id}`"
+            f"was lost, stop it, run `zraft-cli set-aside`, start it, and run `zraft-cli members replace {node.id}`"
         )
+
+
+def on_claimed(node: RaftState, sender: str) -> None:
+    """Keep a node that started empty from serving as a new cluster, because another one counts it as a member.
+
+    A sole initial member needs no votes, so it may have been elected already, and a restart would elect it again. It
+    therefore raises SafetyStop (wiped-disk-does-not-vote).
+    """
+    if node.membership.members.keys() == {node.id}:
+        if node.started_fresh and node.now_ms - node.first_tick_ms < FOUNDING_MS:
+            raise SafetyStop(
+                f"the data directory was empty, but {sender} belongs to a cluster that includes {node.id}, so this "
+                "node does not serve as a new one. If the volume is not mounted or the addresses are wrong, correct "
+                "that; and set `join: true`"
+            )
+    elif node.fresh and node.id in node.membership.voters:
+        wait_as_wiped(node, sender)
 
 
 def shows_data(message: Any) -> bool:
@@ -118,7 +138,7 @@ def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
         raise DataLost(f"{what}: its data directory was replaced by an older copy, or the disk lost synced writes")
     if leader not in node.noted_peers:
         node.noted_peers.add(leader)
-        remedy = f"move its files aside, start it, and run `zraft-cli members replace {node.id}`"
+        remedy = f"stop it, run `zraft-cli set-aside`, start it, and run `zraft-cli members replace {node.id}`"
         node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 

@@ -106,6 +106,10 @@ class RaftLog:
         """Whether the entry at `index` has this term. Always false before the base."""
         return self._run_first[0] <= index <= self.last_index and self.term(index) == term
 
+    def differs(self, index: int, entry: Entry) -> bool:
+        """Whether the entry at `index` is in memory, and is not this one."""
+        return self.tail_first <= index <= self.last_index and self._entries[index - self.tail_first] != entry
+
     def first_index_of_run(self, index: int) -> int:
         """Return the first index with the same term as `index`, but not before the base."""
         return max(1, self._run_first[self._run(index)])

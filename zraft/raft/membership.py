@@ -63,6 +63,10 @@ class Membership(NamedTuple):
     """The (node id, address) pairs that are no longer valid, oldest first, from feature level 4 on. They tell outdated
     entries in configuration files from those that name a proxy."""
 
+    returning: tuple[str, ...] = ()
+    """The learners that were voters until their data directory was replaced. Each regains its vote once it has caught
+    up, whatever else `target` is waiting for. An older leader ignores this, and waits for the whole target."""
+
     @property
     def quota_bytes(self) -> int:
         """The cluster's quota, which is the smallest among the voters, or 0 if there is none."""
@@ -143,7 +147,7 @@ class Membership(NamedTuple):
             fields["stores"] = dict(self.stores)
         if self.level > LEVEL_1:
             fields["level"] = self.level
-        for name in ("epoch", "provisional_id", "quotas", "base_revision", "former"):
+        for name in ("epoch", "provisional_id", "quotas", "base_revision", "former", "returning"):
             if getattr(self, name):
                 fields[name] = getattr(self, name)
         return json.dumps(fields, sort_keys=True).encode()
@@ -160,7 +164,8 @@ class Membership(NamedTuple):
         quotas = dict(fields.get("quotas", {}))
         former = tuple((node, address) for node, address in fields.get("former", ()))
         membership = cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id, quotas)
-        return membership._replace(base_revision=fields.get("base_revision", 0), former=former)
+        base_revision, returning = fields.get("base_revision", 0), tuple(fields.get("returning", ()))
+        return membership._replace(base_revision=base_revision, former=former, returning=returning)
 
 
 def level_of(config: bytes) -> int:

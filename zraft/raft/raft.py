@@ -40,7 +40,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from zraft.errors import DataDamaged, DataLost, impossible
+from zraft.errors import DataDamaged, DataLost
 from zraft.flow import limits
 from zraft.messages import (
     VACANT,
@@ -101,6 +101,7 @@ class Raft(RaftState):
         """
         before, self.now_ms = self.now_ms, now_ms
         if not before:
+            self.first_tick_ms = now_ms
             self.arm_election()
         else:
             # A busy leader must not mistake a late tick for a pause, or it would keep leading without a quorum.
@@ -258,7 +259,7 @@ class Raft(RaftState):
     def follow(self, leader_id: str) -> None:
         """Record contact with the current term's leader, and reset the election timeout (paper 5.2)."""
         if self.role is RaftRole.LEADER:
-            raise impossible("two leaders in one term", term=self.current_term, this=self.id, other=leader_id)
+            raise follower.rolled_back(self, f"{leader_id} also leads term {self.current_term}")
         if self.role is not RaftRole.FOLLOWER or self.leader_id != leader_id:
             self.become_follower(self.current_term, leader_id, f"{leader_id} is the leader")
         half_ms = self.settings.heartbeat_ms // 2  # the clock was read up to a heartbeat ago
@@ -340,6 +341,12 @@ class Raft(RaftState):
             self.send(sender, InstallSnapshotResponse(self.current_term, message.last_included_index, 0))
         elif kind is RequestVote:
             self.send(sender, VoteResponse(self.current_term, False, False))
+
+    def on_claimed(self, sender: str) -> None:
+        """Handle a cluster that this node does not know, but that has a member with its name and address."""
+        identity.on_claimed(self, sender)
+        if self.is_wiped and not self.membership.members:
+            self.become_follower(self.current_term, self.leader_id, "its data directory is empty")
 
     def on_leader_commit(self, index: int) -> None:
         self.leader_commit = max(self.leader_commit, index)

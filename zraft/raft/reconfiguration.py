@@ -119,7 +119,9 @@ def raise_level(leader: Leader, level: int) -> bool:
                 f"{member} runs an older version or is not responding: this requires all members to run the version of "
                 f"{node.id} or a later one. Upgrade or remove {member}, then try again"
             )
-    append_config(leader, node.membership._replace(level=level))
+    # The recorded quotas do not reflect the volumes yet, so the members announce theirs again.
+    quotas = {} if level >= LEVEL_4 > node.membership.level else node.membership.quotas
+    append_config(leader, node.membership._replace(level=level, quotas=quotas))
     return True
 
 

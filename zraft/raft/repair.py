@@ -2,7 +2,7 @@
 
 The member has forgotten votes and acknowledgments, so its new directory must not inherit the old one's role. One
 configuration turns it into a learner with a new store id. Only when a quorum without it has committed that may it set
-its files aside (replace-after-commit). The ordinary steps of a membership change then promote it again.
+its files aside (replace-after-commit). Another one makes it a voter again once it has caught up.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def on_repair_request(leader: Leader, peer: str, request: RepairRequest, new_sto
             node.send(peer, RepairApproved(new_store_id))
     elif request.is_automatic and membership.stores.get(peer) == request.store_id:
         try:
-            change = replacement(membership, peer)
+            change = replacement(membership, peer)._replace(is_automatic=True)
             reconfiguration.change_members(leader, change, {peer: new_store_id})
         except ChangeRejected:
             return

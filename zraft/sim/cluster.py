@@ -180,7 +180,7 @@ class SimCluster:
                 node=name,
                 own=own,
                 initial_membership=Membership(0, {}) if machine.joins else shared.initial_membership,
-                addresses={name: own} if machine.joins else shared.initial_membership.voters,
+                addresses={**({} if machine.joins else shared.initial_membership.voters), name: own},
                 settings=shared.settings,
                 quota=shared.quota,
                 snapshot_policy=EagerPolicy(self.options.snapshot_entries),

@@ -144,7 +144,9 @@ class Configurations:
         replaced = _replaced(before, after)
         if len(replaced) > 1 or replaced & after.electorate.keys():
             raise Violation("an empty disk inherits no vote", f"{name} replaces {sorted(replaced)}: {after.describe()}")
-        if not before.outgoing and not joint and after.voters.keys() != before.voters.keys() - replaced:
+        returned = after.voters.keys() & before.returning
+        single = before.voters.keys() - replaced | returned  # majorities of sets that differ by one node overlap
+        if not before.outgoing and not joint and (after.voters.keys() != single or len(replaced | returned) > 1):
             raise Violation("a change of voters is joint", f"{name}: from {before.describe()} to {after.describe()}")
         if joint and after.outgoing.keys() != before.voters.keys():
             raise Violation("a change of voters is joint", f"{name}: from {before.describe()} to {after.describe()}")
@@ -195,6 +197,7 @@ class Configurations:
         self.committed.append((index, members))
         counts = self._counts
         counts["stores-replaced"] += len(_replaced(before, members))
+        counts["voters-returned-in-a-change"] += bool(members.target and members.voters.keys() & before.returning)
         counts["changes-joint"] += bool(members.outgoing)
         counts["voters-added"] += len(members.voters.keys() - before.electorate.keys())
         counts["voters-removed"] += len(before.outgoing.keys() - members.electorate.keys())

@@ -12,8 +12,9 @@ from zraft.errors import ImpossibleState
 from zraft.node.faults import damage
 from zraft.node.offline.inspection import inspect_directory
 from zraft.node.offline.salvage import salvage
-from zraft.sim.availability import raft_of
-from zraft.sim.member_faults import MemberFaults
+from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.link_faults import SEEK_US, both_ways
+from zraft.sim.member_faults import SEEK_FOR_US, MemberFaults
 from zraft.sim.node import DISK_OWNERS, SimMachine
 from zraft.sim.operators import MemberChange, as_json
 from zraft.sim.violation import Violation
@@ -23,6 +24,8 @@ from zraft.storage.log.opening import intact_meta
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers, segment_path
 from zraft.storage.snapshots.format import SnapshotParser
+
+STUCK_US = (1_500_000, 4_000_000)
 
 
 class DamageFaults(MemberFaults):
@@ -156,6 +159,28 @@ class DamageFaults(MemberFaults):
         model = self._shared.invariants.disk_models[machine.name]
         model.has_harmless_damage, model.is_damaged = is_harmless, not is_harmless
         self._crash(machine, power=False)
+
+    def _repair_in_change(self, machine: SimMachine) -> str:
+        """Add a node, cut it off before it has caught up, and damage a voter while that change is pending."""
+        node = self._ready_joiner()
+        if not node:
+            return ""
+        self._seek_learner(self._network.machines[node], self._scheduler.now_us + SEEK_FOR_US)
+        return self._ask(self._add(node, learner=False), machine.name)
+
+    def _seek_learner(self, joiner: SimMachine, end_us: int) -> None:
+        now_us, leader = self._scheduler.now_us, leader_of(self._network.machines.values())
+        if not self._active or now_us >= end_us:
+            return
+        if leader is None or joiner.name not in leader.membership.learners:
+            self._scheduler.at(now_us + SEEK_US // 5, self._seek_learner, joiner, end_us)
+            return
+        self._cut(both_ways(joiner.name, self._others(joiner)), False, self._rng.randint(*STUCK_US))
+        victim = self._network.machines[self._rng.choice(list(leader.membership.voters))]
+        may_lose = self.stays_electable(leader.membership, excluding=victim.name)
+        if may_lose and (done := self._damage_file(victim, "log-end", "zero", crash_chance=1)):
+            self._shared.counts["repair-in-change"] += 1
+            self._shared.trace.event(now_us, f"fault: while {joiner.name} is being added: {done}")
 
     def _replace(self, machine: SimMachine) -> str:
         """Run `members replace` for a member that was wiped or, by mistake, for any other."""

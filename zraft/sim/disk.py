@@ -283,6 +283,17 @@ class SimDisk:
         self._handles = {}
         self._locked = {}
 
+    def image(self) -> dict[str, bytes]:
+        """Return a copy of all files, as a snapshot of a running virtual machine would."""
+        return {path: bytes(file.view) for path, file in self._names.items()}
+
+    def revert(self, image: dict[str, bytes]) -> None:
+        """Durably replace all files with an earlier `image`. The process must not be running."""
+        self.wipe()
+        for path, contents in image.items():
+            self._names[path] = SimFile()
+            self.damage(path, contents)
+
     def damage(self, path: str, contents: bytes | None) -> None:
         """Durably replace a file's contents, or delete it if they are None. No operation may be in progress."""
         self._durable_names, self._name_changes = dict(self._names), []

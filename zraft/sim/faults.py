@@ -25,7 +25,7 @@ MINORITY_US = 1_000_000
 SEEK_FOR_US = 400_000
 COUNTED_LATER = (  # counted when they take effect, not when they are injected
     "stalled-disk", "slow-disk", "full-disk", "failing-sync", "kill-in-write", "crash-in-snapshot", "cut-with-tail",
-    "rejoin", "crash-in-change",
+    "rejoin", "crash-in-change", "repair-in-change",
 )  # fmt: skip
 KILLABLE = ("frontend", "transport", "consensus", "log_writer", "snapshot_writer", "applier", "election_timer")
 
@@ -75,6 +75,8 @@ class SimFaults(DamageFaults, SlowFaults):
             "unfit-joiner": self._unfit_joiner,
             "rejoin": self._rejoin,
             "crash-in-change": self._crash_in_change,
+            "move": self._move,
+            "repair-in-change": self._repair_in_change,
             # Only profiles use the rest.
             "leader-in-minority": self._leader_in_minority,
             "flap-clients": self._flap_clients,

@@ -4,6 +4,7 @@ Each one starts a new history under faults, while some nodes are restored late a
 history. A history must contain exactly its acknowledged writes, and must reject the IDs and revisions of every other
 (new-history-new-numbers, restores-do-not-mix). Restored nodes must wait while they can see another cluster
 (no-second-founding), and a recovery must choose a node that has every write (recovery-keeps-the-newest-log).
+The run ends with `rollback`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from zraft.messages import VACANT, EntryKind
 from zraft.node.offline import State
 from zraft.sim.availability import raft_of
 from zraft.sim.options import NO_SNAPSHOTS, Options
+from zraft.sim.rollback import revert_majority
 from zraft.sim.shared import Shared
 from zraft.sim.site import Site
 from zraft.sim.transcript import Trace
@@ -68,6 +70,9 @@ class Histories:
             if not self._backups or self._rng.random() < 0.3:
                 self._backups.append(Backup(self.site.read_state(self._members[0]), dict(self._tokens)))
             self._rng.choice([self._bootstrap, self._force, self._restore, self._restore, self._restore])()
+        if len(self._names) >= 3:
+            self._bootstrap()
+            revert_majority(self.site, self._rng)
 
     # --- the ways to start a history
 

@@ -19,6 +19,7 @@ HELD_US = 100_000
 UNHEARD_US = 300_000
 CUT_US = (200_000, 2_000_000)
 SPREAD_US = 60_000
+MOVE_US = 1_400_000  # shorter than the time after which a node counts as healthy
 FINALIZE_RETRY_US = 1_000_000
 
 
@@ -178,6 +179,31 @@ class MemberFaults(LinkFaults):
             at_us = self._scheduler.now_us + self._rng.randrange(SPREAD_US)
             self._scheduler.at(at_us, self._ask, change, node)
         return "; ".join(change.what for change in changes)
+
+    def _move(self, machine: SimMachine) -> str:
+        """Restart a member at its other peer address, so that a second move returns it. No other file is updated."""
+        shared, name = self._shared, machine.name
+        if name not in self._configurations.newest.members or not shared.invariants.committed:
+            return ""
+        old = shared.addresses[name]
+        host = "127.0.0.2" if "127.0.0.1" in old.peer else "127.0.0.1"
+        new = shared.addresses[name] = old._replace(peer=f"tcp://{host}:{old.peer.rpartition(':')[2]}")
+        machine.crash(power=False)
+        del shared.peer_at[old.peer]
+        shared.peer_at[new.peer] = name
+        self._start(machine)
+        self._scheduler.at(self._scheduler.now_us + MOVE_US, self._forward_unless_logged, name, old.peer)
+        body = as_json(op="move", id=name, peer=new.peer, client=new.client)
+        return self._ask(MemberChange(body, f"move {name} to {new.peer}"), self._rng.choice(shared.names))
+
+    def _forward_unless_logged(self, name: str, old_peer: str) -> None:
+        """Let the old address work again if the move did not succeed, which an operator would have to see to."""
+        self._availability.disturbed(name)
+        configs = self._configurations.newest, *self._configurations.pending()
+        if any(name in members.members and members.members[name].peer == old_peer for members in configs):
+            self._shared.peer_at[old_peer] = name
+        else:
+            self._shared.counts["moves-logged"] += 1
 
     def _unfit_joiner(self, machine: SimMachine) -> str:
         """Try to add a node that is down, has the wrong identity, holds stale data, or uses a member's address."""

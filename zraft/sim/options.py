@@ -92,6 +92,9 @@ MEMBERS = (
 """Combinations of faults and membership changes."""
 
 
+REPAIRS_IN_CHANGES = ("repair-in-change", "move", "members", "damage-anywhere", "replace")
+"""Repairs that coincide with pending membership changes and moves. A move needs feature level 4."""
+
 TAIL = ("cut-with-tail",)
 """Needs a leader with many writes, and frequent snapshots."""
 
@@ -217,6 +220,8 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         sample_ms=rng_for("samples").choice([100, 1_000, 1_000]),
         large_bytes=rng_for("parts").choice([0, 0, 0, 0, 0, 0, 0, 0, 50, 200]),
     )
+    if faults in MEMBERS and nodes > 1 and rng_for("moves").random() < 0.4:
+        return drawn._replace(faults=faults + REPAIRS_IN_CHANGES, bootstrap_level=LEVEL_4)
     if faults == LATE:
         return drawn._replace(
             clients=6, client_window=3, think_ms=60, read_ratios=(0.9,), client_timeout_ms=(300, 1_000),

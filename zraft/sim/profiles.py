@@ -7,7 +7,7 @@ a profile, the seed determines only the schedule.
 from __future__ import annotations
 
 from zraft.protocol.levels import LEVEL_1
-from zraft.sim.options import MOSTLY_READS, Options
+from zraft.sim.options import MOSTLY_READS, REPAIRS_IN_CHANGES, Options
 
 # The first election needs every node, so an earlier fault could keep the cluster from ever starting.
 _LIGHT = Options(
@@ -88,6 +88,7 @@ PROFILES = {
     "early-changes": _LIGHT._replace(nodes=2, faults=("change-after-transfer",), sync_us=3_000),
     "unfit-joiners": _LIGHT._replace(faults=("members", "unfit-joiner"), fault_interval_ms=150),
     "rejoins": _LIGHT._replace(faults=("rejoin",), think_ms=30),
+    "repairs-in-changes": _DAMAGE._replace(faults=(*REPAIRS_IN_CHANGES, "crash-power"), fault_interval_ms=700),
     # features
     "sessions": _SNAPSHOTS._replace(faults=("transfer",), clients=4),
     "transactions": _BUSY._replace(faults=("pause-node",), fault_interval_ms=1_000, accounts=4),

@@ -24,7 +24,7 @@ from zraft.node.offline.backups import restored_state
 from zraft.node.offline.data_directory import State, new_store_id, write_files
 from zraft.node.offline.new_cluster import forced_state, newest_state
 from zraft.raft import Membership
-from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, START_UNIX_US, EagerPolicy
+from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, REPAIRS_PER_DAY, START_UNIX_US, EagerPolicy
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.shared import Shared
@@ -32,6 +32,7 @@ from zraft.sim.slot import SimPort
 from zraft.sim.violation import Violation
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import WriteAheadLog
+from zraft.storage.repairs import Repairs
 from zraft.storage.snapshots.store import SnapshotStore
 
 DATA_DIR = "/data"
@@ -47,6 +48,7 @@ class Site:
         self.scheduler = shared.scheduler
         self.clock_error_us = 0
         self.provisional_id = 0  # of the latest restore
+        self.is_rolled_back = False  # whether disks were reverted, so that replicas may differ, and stop
         self.network = SimNetwork(shared, self._deliver_response, lambda: None)
         self.machines = self.network.machines
         self._clients: dict[str, ClientCore] = {}
@@ -177,6 +179,7 @@ class Site:
                 segment_bytes=shared.options.segment_bytes,
             ),
             open_snapshots=partial(reopen, SnapshotStore),
+            repairs=Repairs(machine.disk, DATA_DIR, partial(new_store_id, shared.disk_rng), lambda: 0, REPAIRS_PER_DAY),
             peers=peers,
             clients=SimPort(to_client, CLIENT_INBOX),
             unix_us=self.unix_us,
@@ -187,11 +190,11 @@ class Site:
         name = process.machine.name
         if isinstance(actor, Applier) and actor.machine.last_applied and (cluster_id := self.cluster_id(name)):
             index, state_hash = actor.machine.last_applied, actor.machine.state_hash
-            if self._hashes.setdefault((cluster_id, index), state_hash) != state_hash:
+            if self._hashes.setdefault((cluster_id, index), state_hash) != state_hash and not self.is_rolled_back:
                 raise Violation("equal state", f"{name} differs at entry {index} of cluster {cluster_id:016x}")
 
     def on_actor_died(self, process: SimProcess, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
-        if not death.killed:
+        if not death.killed and not (death.is_damaged and self.is_rolled_back):
             what = f"{death.actor} of {process.machine.name}: {''.join(traceback())}"
             raise Violation("no unexpected actor crash", what)
 

@@ -25,7 +25,7 @@ class Stage(str, Enum):
     """How far a repair has come."""
 
     SUSPECTED = "suspected"  # the files show the damage, so the next start checks whether they have been put back
-    LOST = "lost"  # the files look intact, but the node has acknowledged more than they hold
+    LOST = "lost"  # the files look intact, but lack what the node has acknowledged, or caused a safety stop
     APPROVED = "approved"
     MOVED = "moved"
     DONE = "done"

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from zraft.errors import StorageError
+from zraft.errors import StorageError, is_safety_stop
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptLog, UnsupportedVersion
 from zraft.storage.log.format import Batch
@@ -100,7 +100,7 @@ class Repairs:
     def expire_copy(self, marker: Marker) -> bool:
         """Remove the files that the last repair set aside if they are old, or if their space is needed.
 
-        They are never the last copy, because a quorum without this node held everything when they were set aside.
+        A quorum without this node held everything when they were set aside, or an operator gave them up.
         Returns whether files were removed.
         """
         with suppress(OSError):  # the node works without this
@@ -131,6 +131,8 @@ class Repairs:
             self._disk.close(lock)
 
     def _why_manual(self, marker: Marker) -> str:
+        if is_safety_stop(marker.reason):
+            return "its files are intact"
         if not self._per_day:
             return "automatic repair is turned off (repairs_per_day: 0)"
         if self.recent(marker) >= self._per_day:

@@ -52,7 +52,7 @@ def test_notices_are_rate_limited_for_each_peer(quotas):
 
 
 def test_a_changed_quota_is_announced_although_the_configuration_had_the_old_one(quotas):
-    raft = SimpleNamespace(membership=Membership(1, {}, quotas={"n1": 100}))
+    raft = SimpleNamespace(membership=RECORDED, store_id=1)
     quotas.announce(raft, "n2")
     assert quotas.recorded_in is raft.membership
     quotas.configure(Quota(50), quotas.volume)

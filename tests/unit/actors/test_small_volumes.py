@@ -163,3 +163,45 @@ def test_the_log_that_is_retained_for_a_follower_never_fills_the_disk(monkeypatc
     last_index = raft_of(scene.pick("leader")).commit_index
     scene.run_until(lambda: scene.status(follower)["last_applied"] >= last_index, 20_000)
     assert not scene.cluster.counts["full-disk"]
+
+
+def shrink_and_restart(scene, machine):
+    machine.crash(power=False)
+    machine.disk.capacity_bytes = 60 * MIB
+    machine.start()
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_volume_that_reports_a_smaller_size_warns_and_an_operator_can_lower_the_quota(monkeypatch, caplog, role):
+    scene = Volumes(monkeypatch, nodes=1 if role == "leader" else 3)
+    assert not scene.fill(4)
+    machine = scene.pick(role)
+    shrink_and_restart(scene, machine)
+    scene.run_for(1_500)
+    assert scene.quota_bytes == QUOTA_BYTES and not scene.fill(5)
+    assert "room for a quota of only 1,048,576 bytes" in scene.problems()["volume_too_small", machine.name]
+    assert caplog.text.count("but the quota stays") == 1
+    deliver(actor(machine, "consensus"), "supervisor", Reconfigure(Quota(2 * MIB, False)))
+    scene.run_for(700)
+    assert scene.quota_bytes == 2 * MIB
+
+
+@pytest.mark.parametrize(("is_automatic", "expected"), [(True, QUOTA_BYTES), (False, MIB)])
+def test_only_an_operator_s_replacement_lowers_the_quota(monkeypatch, is_automatic, expected):
+    monkeypatch.setattr("zraft.sim.cluster.REPAIRS_PER_DAY", int(is_automatic))
+    scene = Volumes(monkeypatch)
+    machine = scene.pick("follower")
+    machine.crash(power=False)
+    machine.disk.damage(f"/{machine.name}/{max(machine.disk.list_directory(f'/{machine.name}'), key=is_log)}", None)
+    scene.cluster.invariants.disk_models[machine.name].is_damaged = True
+    shrink_and_restart(scene, machine)
+    scene.run_for(500)
+    if not is_automatic:
+        assert scene.status(machine)["own_quota_bytes"] == MIB
+        assert not scene.ask(requests.replace_member(machine.name, None, None))
+    scene.run_for(1_500)
+    assert scene.status(machine)["role"] == "follower" and scene.quota_bytes == expected
+
+
+def is_log(name):
+    return name.endswith(".wal")

@@ -11,6 +11,7 @@ from zraft.actors.transport import MAX_TEMPORARY_LINKS
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
+    Claimed,
     FindNode,
     Heartbeat,
     Identity,
@@ -188,7 +189,8 @@ def test_a_sender_that_knows_the_store_id_is_accepted_without_a_cluster_id():
     ]
     scene.say(Outbound((("n7", 22, b"b"),)))
     assert sent_to(scene) == [("n7", 22, (b"b",))]
-    assert scene.frames(frame(b"a", sender="n8"), frame(b"a", sender="n8", meant=STORE + 1)) == []
+    assert scene.frames(frame(b"a", sender="n8")) == []
+    assert scene.frames(frame(b"a", sender="n8", meant=STORE + 1)) == [("consensus", Claimed("n8"))]
 
 
 def test_a_member_link_replaces_the_temporary_link_and_closes_on_removal(scene):

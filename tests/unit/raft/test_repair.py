@@ -6,7 +6,8 @@ import pytest
 
 from tests.unit.raft.membership_scenes import elected_cluster
 from zraft.messages import RepairApproved, RepairRequest
-from zraft.raft.change import ChangeRejected, parse_change
+from zraft.raft import Address, Membership
+from zraft.raft.change import ChangeRejected, first_step, next_step, parse_change, replacement
 
 NEW = 999
 
@@ -70,3 +71,57 @@ def test_the_leader_is_not_replaced(cluster):
     raft = cluster["n1"].raft
     with pytest.raises(ChangeRejected, match="leader"):
         raft.change_members(parse_change(raft.membership, b'{"op": "replace", "id": "n1"}'), {"n1": NEW})
+
+
+# --- a repair while another change is waiting
+
+NODES = {f"n{number}": Address(f"client {number}", f"peer {number}") for number in range(1, 5)}
+THREE = Membership(9, {name: NODES[name] for name in ("n1", "n2", "n3")}, stores={"n3": 3})
+
+
+def changed(members, **request):
+    return first_step(members, parse_change(members, json.dumps(request).encode()), {})
+
+
+def repairing(target):
+    """Return the configuration in which n3 is being repaired while a change to `target` waits for n4."""
+    pending = changed(THREE, op="set", voters=target, nodes={"n4": NODES["n4"]._asdict()})
+    return Membership.decode(first_step(pending, replacement(pending, "n3"), {"n3": NEW}).encode())
+
+
+def settled(members, caught_up):
+    while (step := next_step(members, caught_up)) is not None:
+        members = step
+    return members
+
+
+@pytest.mark.parametrize("target", [["n1", "n2", "n3", "n4"], ["n1", "n3", "n4"], ["n1", "n2", "n4"]], ids=str)
+def test_a_repaired_voter_regains_its_vote_and_the_change_still_completes(target):
+    members = repairing(target)
+    assert next_step(members, set()) is None
+    members = settled(members, {"n3"})
+    assert (set(members.voters), members.target, members.returning) == (set(THREE.voters), tuple(target), ())
+    members = settled(members, {"n4"})
+    assert (set(members.members), members.is_changing) == (set(target), False)
+
+
+@pytest.mark.parametrize("target", [["n1", "n2", "n3", "n4"], ["n1", "n2", "n4"]], ids=str)
+@pytest.mark.parametrize(
+    "cancel",
+    [
+        {"op": "remove", "id": "n4"},
+        *({"op": "set", "voters": ids, "nodes": {}} for ids in (["n1", "n2"], [*THREE.voters])),
+    ],
+    ids=["remove", "set the current voters", "set the former voters"],
+)
+def test_canceling_the_change_does_not_demote_the_repaired_voter(target, cancel):
+    members = settled(changed(repairing(target), **cancel), {"n3"})
+    assert (set(members.voters), members.is_changing, members.returning) == (set(THREE.voters), False, ())
+
+
+def test_a_repair_is_canceled_only_by_removing_the_node():
+    members = first_step(THREE, replacement(THREE, "n3"), {"n3": NEW})
+    with pytest.raises(ChangeRejected, match="only the repair of n3"):
+        changed(members, op="set", voters=["n1", "n2"], nodes={})
+    members = changed(members, op="remove", id="n3")
+    assert (set(members.members), members.is_changing, members.returning) == ({"n1", "n2"}, False, ())

@@ -72,7 +72,7 @@ class Consensus(Actor):
         start_commands: Mapping[str, str],
     ) -> None:
         super().__init__(context)
-        addresses = AddressBook(overrides)
+        addresses = AddressBook(overrides, node)
         state = addresses, Quotas(node, quota), ApplierProgress(context), Responder(context, addresses)
         self.parts = Parts(context, node, initial_membership, settings, unix_us, start_commands, *state)
         self.raft: Raft | None = None  # the core of the phase `Running`

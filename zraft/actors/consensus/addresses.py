@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from zraft.bus.actor import Context
 from zraft.messages import Endpoints, Identity, LeaderChanged, MoveNotice, Peer, SaveClusterId
@@ -16,26 +17,41 @@ NO_LEADER = LeaderChanged("", False)
 log = logging.getLogger(__name__)
 
 
+class Move(NamedTuple):
+    """Where a member says it is. That holds as long as this node's log has the same `record` of the member."""
+
+    address: Address
+    former: set[str]
+    record: tuple[Address, set[str], int | None]
+
+
 class AddressBook:
     """Resolves member addresses.
 
     `overrides` come from the configuration file, and take precedence over the log to support proxies and NAT. One that
-    names a member's former address is merely outdated, and is ignored.
+    names a member's former address is merely outdated, and is ignored. But if this `node` is itself back at a former
+    address, its file is newer than the log, and the others have probably returned too.
     """
 
-    def __init__(self, overrides: Mapping[str, Address]) -> None:
+    def __init__(self, overrides: Mapping[str, Address], node: str = "") -> None:
+        self.node = node
         self.overrides = overrides
         self.compared: set[tuple[str, Address]] = set()
-        self.moves: dict[str, tuple[Address, set[str]]] = {}  # not in this node's log yet: (address, former addresses)
+        self.moves: dict[str, Move] = {}  # those that this node's log does not have yet
         self.next_notice_ms = 0
 
     def of(self, membership: Membership, node: str) -> Address:
         """Return the address that this node uses to reach a member."""
-        logged, former = membership.members[node], membership.former_addresses(node)
-        if node in self.moves and not self.moves[node][1].isdisjoint(logged):
-            logged, former = self.moves[node]
+        logged, former, _ = record = _record_of(membership, node)
+        if node in self.moves and self.moves[node].record == record:
+            logged, former, _ = self.moves[node]
+        elif self.has_returned(membership):
+            former = set()
         pairs = zip(self.overrides.get(node, logged), logged, strict=True)
         return Address._make(current if override in former else override for override, current in pairs)
+
+    def has_returned(self, membership: Membership) -> bool:
+        return not membership.former_addresses(self.node).isdisjoint(self.overrides.get(self.node, ()))
 
     def compare(self, membership: Membership) -> None:
         """Log each override that differs from the log, once."""
@@ -54,26 +70,36 @@ class AddressBook:
                 )
 
     def send_notices(self, raft: Raft) -> None:
-        """If this node has moved, tell the members that may not know. Only a leader knows which those are."""
+        """If this node has moved, tell the members that may not know.
+
+        Only a leader knows which those are. If the node has returned to a former address, no log has that yet.
+        """
         membership, leader = raft.membership, raft.leader
         if not membership.former or raft.now_ms < self.next_notice_ms or raft.id not in membership.members:
             return
         self.next_notice_ms = raft.now_ms + NOTICE_INTERVAL_MS
         own = self.overrides.get(raft.id) or membership.members[raft.id]  # where it listens, whatever the log says
-        former = membership.former_addresses(raft.id).difference(own)
-        if not former or (leader is None and raft.has_live_leader()):
+        former, has_returned = membership.former_addresses(raft.id), self.has_returned(membership)
+        if has_returned:
+            former.update(membership.members[raft.id])
+        former.difference_update(own)
+        if not former or (leader is None and raft.has_live_leader() and not has_returned):
             return
         notice = MoveNotice(own.client, own.peer, "\n".join(sorted(former)))
-        for peer in membership.members:
-            if peer != raft.id and (leader is None or leader.progress[peer].match_index < raft.config_index):
+        for peer in [node for node in membership.members if node != raft.id]:
+            if leader is None or has_returned or leader.progress[peer].match_index < raft.config_index:
                 raft.notify(peer, notice)
 
     def on_notice(self, membership: Membership, peer: str, store_id: int, notice: MoveNotice) -> bool:
         """Record where a member says it is, and return whether that changes its address."""
         if peer not in membership.members or not membership.is_store(peer, store_id):
             return False
-        before = self.of(membership, peer)
-        self.moves[peer] = Address(notice.client, notice.peer), set(notice.former.splitlines())
+        before, former = self.of(membership, peer), set(notice.former.splitlines())
+        address = Address(notice.client, notice.peer)
+        if address == membership.members[peer] or not former.isdisjoint(membership.members[peer]):
+            self.moves[peer] = Move(address, former, _record_of(membership, peer))
+        else:
+            self.moves.pop(peer, None)
         return self.of(membership, peer) != before
 
     def of_leader(self, raft: Raft) -> str:
@@ -90,6 +116,10 @@ class AddressBook:
             for node in config.members
             if node != raft.id
         }
+
+
+def _record_of(membership: Membership, node: str) -> tuple[Address, set[str], int | None]:
+    return membership.members[node], membership.former_addresses(node), membership.stores.get(node)
 
 
 class Announcer:
@@ -119,8 +149,6 @@ class Announcer:
         node's responses to commit it.
         """
         membership = raft.membership
-        if membership is not self.membership:
-            self.addresses.moves.clear()  # the log may have overtaken them; any that are still needed are repeated
         if not self.cluster_id and membership.cluster_id and self.is_id_certain(raft):
             self.cluster_id, self.membership = membership.cluster_id, None  # forces an update of the frontend
             self.context.send("log_writer", SaveClusterId(self.cluster_id))

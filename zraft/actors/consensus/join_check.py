@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from zraft.messages import NodeFound
 from zraft.raft import Membership
-from zraft.raft.change import ChangeRejected, MembershipChange
+from zraft.raft.change import SET_ASIDE, ChangeRejected, MembershipChange
 
 JOIN_CHECK_TIMEOUT_MS = 3_000  # the timeout for joining nodes to respond
 PROBE_INTERVAL_MS = 50
@@ -57,17 +57,17 @@ class JoinCheck:
         if found.cluster_id and found.cluster_id != cluster_id:
             raise ChangeRejected(
                 f"{node}: it belongs to another cluster ({found.cluster_id:016x}; this one is {cluster_id:016x}). To "
-                "move it here, stop it, move its data directory aside, and start it with `join: true`"
+                f"move it here, {SET_ASIDE}"
             )
         if not found.waiting and self._is_replacing:
             raise ChangeRejected(
-                f"{node}: it is running with its data, so there is nothing to replace. To discard that data, stop "
-                "the node, move its data directory away, and start it with `join: true`"
+                f"{node}: it is running with its data, so there is nothing to replace. To discard that data, "
+                + SET_ASIDE
             )
         if not found.waiting:
             raise ChangeRejected(
                 f"{node}: it is not waiting to be added: it has existing data or is bootstrapping its own cluster. "
-                "Stop it, move its data directory aside, and start it with `join: true`"
+                f"To add it without that data, {SET_ASIDE}"
             )
         if found.client and found.client != client:
             raise ChangeRejected(f"{node}: it advertises the client address {found.client}, not {client}")

@@ -7,6 +7,8 @@ bootstrap and joins need no additional entry.
 
 from __future__ import annotations
 
+import logging
+
 from zraft.messages import Quota, QuotaNotice
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft import Annotator, Membership, Raft
@@ -15,6 +17,8 @@ from zraft.storage.volume import Volume
 REPEAT_MS = 250
 EXPIRY_MS = 5_000
 """Notices expire, so that a later leader does not bring back a value that has changed in the meantime."""
+
+log = logging.getLogger(__name__)
 
 
 class Quotas(Annotator):
@@ -26,28 +30,58 @@ class Quotas(Annotator):
         self.volume = Volume()
         self.volume_bytes = 0  # a lower default quota that the size of the volume calls for, or 0
         self.recorded_in: Membership | None = None  # a configuration that is known to have this node's quota
+        self._configured_bytes = 0  # the `quota_bytes` that a reload has removed
+        self._has_warned = False
         self._announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
         self._next_notice_ms: dict[str, int] = {}
 
     def configure(self, own: Quota, volume: Volume) -> None:
         """Adopt a new quota or volume. A change reaches the configuration in the same way as after a restart."""
+        if own.is_default and not self.own.is_default:
+            self._configured_bytes = self.own.size_bytes
         self.own, self.volume, self.recorded_in = own, volume, None
         self.volume_bytes = volume.quota_bytes if own.is_default and volume.quota_bytes < own.size_bytes else 0
+
+    def warn_if_shrunk(self, membership: Membership) -> None:
+        """Log once that the volume is too small for the quota that this node keeps."""
+        kept = self.own_with_volume(membership)
+        if 0 < self.volume_bytes < kept - kept // 32 and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "the volume now has room for a quota of only %d bytes, but the quota stays at %d: enlarge the volume, "
+                "or lower `quota_bytes`",
+                *(self.volume_bytes, kept),
+            )
 
     def own_in(self, membership: Membership) -> int:
         """Return the quota that this node wants a configuration to record.
 
         The volume counts only from level 4 on. Otherwise upgrading the first node of a cluster with more data would
-        make writes fail. A node that has no cluster yet expects the highest level.
+        make writes fail.
         """
-        follows_volume = membership.level >= LEVEL_4 or not membership.cluster_id
-        return self.volume_bytes if self.volume_bytes and follows_volume else self.own.size_bytes
+        return self.own.size_bytes if _ignores_volumes(membership) else self.own_with_volume(membership)
+
+    def own_with_volume(self, membership: Membership) -> int:
+        """Return this node's quota at level 4.
+
+        A volume does not lower the quota that is recorded already. Some report a smaller size as other data fills
+        their pool, and one such node would block the writes of the whole cluster.
+        """
+        if not self.volume_bytes:
+            return self.own.size_bytes
+        recorded = membership.quotas.get(self._node, 0)
+        if _ignores_volumes(membership) or recorded == self._configured_bytes:
+            return self.volume_bytes
+        return min(self.own.size_bytes, max(self.volume_bytes, recorded))
 
     def announce(self, raft: Raft, peer: str) -> None:
-        """Tell a peer this node's quota, unless the configuration has it."""
-        quota_bytes = self.own_in(raft.membership)
-        if raft.membership.quotas.get(self._node, 0) == quota_bytes:
-            self.recorded_in = raft.membership
+        """Tell a peer this node's quota, unless the configuration has it, or is from before this store was added."""
+        membership = raft.membership
+        if self._node not in membership.members or not membership.is_store(self._node, raft.store_id):
+            return
+        quota_bytes = self.own_in(membership)
+        if membership.quotas.get(self._node, 0) == quota_bytes:
+            self.recorded_in = membership
         elif raft.level_of(peer) >= LEVEL_3 and self.is_notice_due(peer, raft.now_ms):
             raft.notify(peer, QuotaNotice(quota_bytes))
 
@@ -80,3 +114,8 @@ class Quotas(Annotator):
         announced = {peer: quota for peer, (quota, expiry_ms) in self._announced.items() if now_ms < expiry_ms}
         known = {**membership.quotas, **announced, self._node: self.own_in(membership)}
         return membership._replace(quotas={node: known[node] for node in membership.members if known.get(node)})
+
+
+def _ignores_volumes(membership: Membership) -> bool:
+    """A node that has no cluster yet expects the highest level."""
+    return membership.level < LEVEL_4 and membership.cluster_id != 0

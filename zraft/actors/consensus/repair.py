@@ -1,5 +1,7 @@
 """Runs instead of the Raft core while the node's data is damaged, and asks the leader to have it replaced.
 
+After a safety stop the data is intact, and only an operator can have it replaced (committed-entries-stay).
+
 The node appears to its peers with the store id of the directory that will replace the damaged one. It sends nothing but
 `RepairRequest`, so it neither votes nor counts toward a quorum (replace-after-commit).
 """
@@ -11,7 +13,7 @@ from contextlib import suppress
 
 from zraft.actors.consensus.phase import Handlers, Inactive, Parts
 from zraft.actors.consensus.recovery import configs_from
-from zraft.errors import DataDamaged, NodeMustStop
+from zraft.errors import DataDamaged, NodeMustStop, is_safety_stop
 from zraft.messages import (
     Arm,
     Damaged,
@@ -56,6 +58,7 @@ class Repair(Inactive):
         super().__init__(parts)
         self.node = parts.node
         self.damaged = damaged
+        self.is_safety_stop = is_safety_stop(damaged.reason)
         self.members = known_members(damaged, snapshot, parts.initial_membership)
         self.patience_ms = max(MIN_PATIENCE_MS, 3 * parts.settings.election_timeout_ms[1])
         self.began_ms = self.heard_ms = self.logged_ms = self.context.now_ms()
@@ -63,7 +66,7 @@ class Repair(Inactive):
         self.expected_store_id = 0  # the store that this leader has in its configuration for this node
         self.levels: dict[str, int] = {}
         self.logged = ""
-        log.error("this node's data is damaged: %s", damaged.reason)
+        log.error("%s" if self.is_safety_stop else "this node's data is damaged: %s", damaged.reason)
 
     def handlers(self) -> Handlers:
         return super().handlers() | {Recovered: self.on_recovered, Inbound: self.on_inbound, Tick: self.on_tick}
@@ -75,7 +78,8 @@ class Repair(Inactive):
         others = [node for node in members.members if node != self.node]
         # The lost entries may have moved a member. Without its store id, transport also uses the address in its frames.
         peers = {node: Peer(self.parts.addresses.of(members, node).peer, 0) for node in others}
-        identity = Identity(damaged.cluster_id, damaged.new_store_id, True, peers, 0, damaged.store_id)
+        cluster_id = 0 if self.is_safety_stop else damaged.cluster_id  # it may be of a cluster founded by accident
+        identity = Identity(cluster_id, damaged.new_store_id, True, peers, 0, damaged.store_id)
         self.context.send("transport", identity)
 
     def on_neighbour_restarted(self, name: str) -> None:
@@ -109,6 +113,8 @@ class Repair(Inactive):
     @property
     def is_hopeless(self) -> bool:
         """Whether there is no sign of a cluster that has a quorum without this node."""
+        if self.is_safety_stop:
+            return False  # it keeps running, so that `health` and the alerts can report it
         voters = {*self.members.voters, *self.members.target}
         # The other of two voters leads for one more election timeout, so having heard it once proves nothing.
         hears_leader = self.leader and not self.has_timed_out
@@ -132,10 +138,18 @@ class Repair(Inactive):
         advice = self.advice()
         if advice != self.logged or now_ms - self.logged_ms >= REMINDER_MS:
             self.logged, self.logged_ms = advice, now_ms
-            log.warning("the repair of this node is waiting: %s", advice)
+            log.warning(
+                "this node is waiting: %s" if self.is_safety_stop else "the repair of this node is waiting: %s", advice
+            )
 
     def advice(self) -> str:
         """Return what the repair is waiting for, and what an operator can do."""
+        replace = f"run `zraft-cli members replace {self.node}`"
+        if self.is_safety_stop:
+            return (
+                f"it keeps its files until you decide. To keep its data, stop it, and save that with `zraft-cli "
+                f"salvage`. To give the data up, {replace}. See 'Resolve a safety stop' in docs/guides/recovery.md"
+            )
         if self.has_timed_out:
             return (
                 f"no leader has contacted it. Start the other members, or add {self.node} again if it was removed. "
@@ -144,8 +158,10 @@ class Repair(Inactive):
         if not self.leader:
             return "it has just started, and no leader has contacted it yet"
         if not self.understands(self.leader):
-            return f"the leader {self.leader} runs an older version: upgrade it, or transfer the leadership"
-        replace = f"run `zraft-cli members replace {self.node}`"
+            return (
+                f"the leader {self.leader} runs an older version, which cannot repair it: run `zraft-cli members "
+                f"remove {self.node}`, stop it, run `zraft-cli set-aside`, start it, and add it again"
+            )
         if self.damaged.why_manual:
             return f"{self.damaged.why_manual}; {replace}"
         if self.expected_store_id not in (0, self.damaged.store_id, self.damaged.new_store_id):
@@ -155,4 +171,8 @@ class Repair(Inactive):
     def status(self) -> ConsensusStatus:
         if self.is_hopeless:
             return super().status()  # the node is about to stop, so it must not report that it has started
-        return {"role": "damaged", "repair": {"reason": self.damaged.reason, "waiting": self.advice()}}
+        return {
+            "role": "damaged",
+            "repair": {"reason": self.damaged.reason, "waiting": self.advice(), "safety_stop": self.is_safety_stop},
+            "own_quota_bytes": self.parts.quotas.own_with_volume(Membership(0, {})),  # after `members replace`
+        }

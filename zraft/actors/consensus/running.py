@@ -31,6 +31,7 @@ from zraft.messages import (
     Apply,
     Arm,
     ChangeMembers,
+    Claimed,
     CommitNotice,
     CompactLog,
     CpuSample,
@@ -102,6 +103,7 @@ class Running:
         context = self.context = parts.context
         self.addresses, self.quotas, self.applier = parts.addresses, parts.quotas, parts.applier
         self.unix_us = parts.unix_us
+        self.founds_alone = parts.initial_membership.voters.keys() == {parts.node}
         initial = Membership(0, {}) if recovered.is_replacement else parts.initial_membership
         durable = durable_from(recovered, snapshot)
         self.raft = Raft(parts.node, initial, durable, parts.settings, context.rng, self.quotas)
@@ -144,6 +146,7 @@ class Running:
             VolumeMeasured: self.on_volume_measured,
             DiskFullChanged: lambda _, message: raft.on_disk_full(message.full),
             Inbound: self.on_inbound,
+            Claimed: lambda _, message: raft.on_claimed(message.sender),
             Propose: self.on_propose,
             Read: self.on_read,
             ReadInTerm: self.on_read_in_term,
@@ -206,8 +209,6 @@ class Running:
         if self.round_trips.waiting:
             self.round_trips.on_inbound(message)
         for peer, store_id, meant_for, bodies in message.frames:
-            if raft.membership is not self.quotas.recorded_in:
-                self.quotas.announce(raft, peer)
             for body in bodies:
                 try:
                     decoded = unpack_peer(body)
@@ -219,6 +220,8 @@ class Running:
                     self.on_notice(peer, store_id, decoded)
                 else:
                     raft.step(peer, decoded, store_id, meant_for)
+            if raft.membership is not self.quotas.recorded_in:
+                self.quotas.announce(raft, peer)
 
     def on_notice(self, peer: str, store_id: int, notice: PeerMessage) -> None:
         """Handle a peer message that has no term. RepairApproved is late here, because that repair is complete."""
@@ -307,6 +310,7 @@ class Running:
     def on_volume_measured(self, sender: str, message: VolumeMeasured) -> None:
         volume = self.quotas.volume.grown_to(message.size_bytes)
         self.quotas.configure(self.quotas.own, volume)
+        self.quotas.warn_if_shrunk(self.raft.membership)
         self.raft.limit_log(volume.interval_bytes, volume.retained_bytes)
 
     # --- from clients
@@ -441,6 +445,8 @@ class Running:
 
     def status(self) -> ConsensusStatus:
         own: ConsensusStatus = {
+            "founds_alone": self.founds_alone,
+            "own_quota_bytes": self.quotas.own_with_volume(self.raft.membership),
             "peer_undecodable": self.undecodable,
             "leader_changes": self.reachability.leader_changes,
             "stalled_peers": self.stalls.report(),

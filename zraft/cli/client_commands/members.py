@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from zraft.cli.client_commands.quota_check import check_quota, lower_quota_option
 from zraft.cli.client_commands.status import route_to_leader
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed
@@ -79,13 +80,16 @@ def list_command(session: CliSession) -> None:
 @click.option("--peer", required=True, type=ADDRESS, help="Peer address of the new node.")
 @click.option("--client", required=True, type=ADDRESS, help="Client address of the new node.")
 @click.option("--learner", is_flag=True, help="Keep the node a non-voting learner until `members promote`.")
+@lower_quota_option
 @click.pass_obj
-def add_command(session: CliSession, node: str, peer: str, client: str, learner: bool) -> None:
+def add_command(session: CliSession, node: str, peer: str, client: str, learner: bool, lower_quota: bool) -> None:
     """Add the node ID and wait until it has caught up.
 
     The node must already be running with `join: true`, have no data, and respond at both addresses. Otherwise nothing
     is changed.
     """
+    if not learner:
+        _check_new_voters(session, lambda cluster: {} if node in cluster.members else {node: client}, lower_quota)
     role, message = ("learner", "a learner") if learner else ("voter", "a voting member")
     _change(
         session,
@@ -136,9 +140,11 @@ def remove_command(session: CliSession, node: str) -> None:
 
 @members_group.command("promote")
 @click.argument("node", metavar="ID", type=NODE_ID)
+@lower_quota_option
 @click.pass_obj
-def promote_command(session: CliSession, node: str) -> None:
+def promote_command(session: CliSession, node: str, lower_quota: bool) -> None:
     """Promote the learner ID to a voter once it has caught up."""
+    _check_new_voters(session, lambda cluster: _learners_among([node], cluster), lower_quota)
     message = f"{node} is a voting member"
     _change(session, lambda cluster: cluster.promote_member(node), lambda roles: roles.get(node) == "voter", message)
 
@@ -147,8 +153,9 @@ def promote_command(session: CliSession, node: str) -> None:
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.option("--peer", type=ADDRESS, help="New peer address, if the node has moved.")
 @click.option("--client", type=ADDRESS, help="New client address, if the node has moved.")
+@lower_quota_option
 @click.pass_obj
-def replace_command(session: CliSession, node: str, peer: str | None, client: str | None) -> None:
+def replace_command(session: CliSession, node: str, peer: str | None, client: str | None, lower_quota: bool) -> None:
     """Let the member ID continue without its old data, and wait until it has regained its role.
 
     The node must be running, with an empty data directory or with one that it has found damaged. It copies the data
@@ -156,6 +163,7 @@ def replace_command(session: CliSession, node: str, peer: str | None, client: st
     """
     if bool(peer) != bool(client):
         raise click.UsageError("pass both --peer and --client, or neither")
+    _check_new_voters(session, lambda cluster: {node: client} if node in _future_voters(cluster) else {}, lower_quota)
     _change(
         session,
         lambda cluster: cluster.replace_member(node, peer, client),
@@ -177,6 +185,7 @@ def replace_command(session: CliSession, node: str, peer: str | None, client: st
 )
 @click.option("--client", "clients", type=MEMBER_ADDRESS, multiple=True, help="Client address of a new member.")
 @click.option("--peer", "peers", type=MEMBER_ADDRESS, multiple=True, help="Peer address of a new member.")
+@lower_quota_option
 @click.pass_obj
 def set_command(
     session: CliSession,
@@ -184,6 +193,7 @@ def set_command(
     new: Sequence[tuple[str, str, str]],
     peers: Sequence[tuple[str, str]],
     clients: Sequence[tuple[str, str]],
+    lower_quota: bool,
 ) -> None:
     """Replace the set of voters atomically.
 
@@ -201,6 +211,8 @@ def set_command(
         for kind in ("peer", "client"):
             if kind not in addresses:
                 raise click.UsageError(f"{node} needs both addresses: --{kind} {node}=ADDR is missing")
+    joining = {node: addresses["client"] for node, addresses in added.items()}
+    _check_new_voters(session, lambda cluster: _learners_among(nodes, cluster) | joining, lower_quota)
     _change(
         session,
         lambda cluster: cluster.set_members(nodes, added),
@@ -208,6 +220,26 @@ def set_command(
         f"the voting members are {', '.join(nodes)}",
         {node: addresses["peer"] for node, addresses in added.items()},
     )
+
+
+# --- checking a change
+
+
+def _check_new_voters(
+    session: CliSession, new_voters: Callable[[ClusterView], Mapping[str, str | None]], lower_quota: bool
+) -> None:
+    with session.connect() as client:
+        cluster = session.survey(client, all_members=True)
+    check_quota(session, cluster, new_voters(cluster), lower_quota)
+
+
+def _learners_among(nodes: Sequence[str], cluster: ClusterView) -> dict[str, str | None]:
+    return {node: None for node in nodes if node in cluster.members and node not in cluster.voters}
+
+
+def _future_voters(cluster: ClusterView) -> list[str]:
+    change = cluster.best.get("change")
+    return cluster.voters + (change["target"] if change else [])
 
 
 # --- watching a change

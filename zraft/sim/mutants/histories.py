@@ -6,8 +6,9 @@ from typing import Any
 
 from zraft.diagnosis import survivors
 from zraft.node.offline import backups
-from zraft.raft import bootstrap
-from zraft.sim.mutants.mutant import mutant
+from zraft.raft import bootstrap, follower
+from zraft.sim.mutants.mutant import instead_of, mutant
+from zraft.storage import repairs
 
 
 @mutant("epoch-from-the-backup", "new-history-new-numbers", scenario="histories")
@@ -28,3 +29,20 @@ def _founds_beside_a_cluster(patch: Any) -> None:
 @mutant("recover-the-longest-log", "recovery-keeps-the-newest-log", scenario="histories")
 def _recover_the_longest_log(patch: Any) -> None:
     patch(survivors, "last_term", lambda report: 0)
+
+
+@mutant("overwrites-committed", "committed-entries-stay", scenario="histories")
+def _overwrites_committed(patch: Any) -> None:
+    patch(follower, "check_history", lambda node, index, term: None)
+
+
+@mutant("forgets-the-safety-stop", "committed-entries-stay", scenario="histories")
+@instead_of(repairs.Repairs, "begin")
+def _forgets_the_safety_stop(original: Any, self: repairs.Repairs, reason: str, is_lost: bool, step: Any) -> Any:
+    """Records the stop as suspected damage, which the next start finds to be gone."""
+    return original(self, reason, False, step)
+
+
+@mutant("repairs-after-a-safety-stop", "committed-entries-stay", scenario="histories")
+def _repairs_after_a_safety_stop(patch: Any) -> None:
+    patch(repairs, "is_safety_stop", lambda reason: False)

@@ -149,7 +149,7 @@ def test_a_change_prints_its_result_as_json(client):
 def test_a_failed_change_is_reported_in_one_line(client, error, status, words):
     client.error = error
     assert outcome(run(*ADD)) == (status, "", f"zraft-cli: {words}\n")
-    assert client.asked_all == [], "there is nothing to watch"
+    assert client.asked_all == [True], "after the check of the quota, there is nothing to watch"
 
 
 @pytest.mark.parametrize(
