@@ -82,6 +82,7 @@ def test_a_commit_in_a_term_that_a_crash_undoes_does_not_make_the_previous_leade
     cluster.deliver(Packet("n3", "n2", AppendEntries(4, 5, 2, 6, ())))
     while node.applying:
         cluster.apply(node)
+    node.disk.queue.clear()
     cluster.restart_consensus(node)
     assert node.raft.current_term == 3
     cluster.deliver(Packet("n1", "n2", AppendEntries(3, 4, 2, 0, (command(3),))))

@@ -184,7 +184,12 @@ def test_a_cluster_returns_to_its_earlier_addresses_and_logs_them(returning):
     scene.relocate(addresses)
     scene.start(*ALL)
     assert scene.ask(requests.get_value("k")) == b"at the standby site"
+    scene.ask(requests.transfer_leadership("n2"))
     scene.advance(SECOND_US)
+    scene.machines["n3"].crash(power=False)  # it forgets where the leader is
+    scene.start("n3")
+    scene.advance(SECOND_US)
+    assert scene.leaders() == ["n2"] and len(raft_of(scene.machines["n2"]).leader.active_peers()) == 2
     term = scene.status("n1")["term"]
     for name in returning:
         scene.ask(requests.move_member(name, home[name].peer, home[name].client))

@@ -83,7 +83,7 @@ class AddressBook:
         if has_returned:
             former.update(membership.members[raft.id])
         former.difference_update(own)
-        if not former or (leader is None and raft.has_live_leader() and not has_returned):
+        if not former or (leader is None and raft.has_live_leader()):
             return
         notice = MoveNotice(own.client, own.peer, "\n".join(sorted(former)))
         for peer in [node for node in membership.members if node != raft.id]:

@@ -233,6 +233,7 @@ def test_ctrl_c_does_not_cancel_the_change(client):
 def test_on_a_terminal_the_progress_is_one_line(client, terminal):
     terminal("client_commands.members")
     client.script += [
+        view(*TWO),
         view(*TWO, one(4, "learner", match_index=0), target=TARGET),
         view(*TWO, one(4, "learner", match_index=50), target=TARGET),
         view(*TWO, one(4)),
