@@ -19,7 +19,7 @@ from typing import Any
 
 from zraft.bus.actor import Actor, Context, RestartActor, earliest
 from zraft.bus.latencies import Latencies
-from zraft.errors import NodeMustStop
+from zraft.errors import NodeMustStop, is_safety_stop
 from zraft.messages import (
     Append,
     Appended,
@@ -290,7 +290,8 @@ class LogWriter(Actor):
     def give_up_log(self, reason: str, is_lost: bool) -> None:
         if self.repairs is None:
             raise NodeMustStop(reason)
-        self.damage_count, self.reported_damage = self.damage_count + 1, ""
+        self.damage_count += not is_safety_stop(reason)  # that says nothing about the disk
+        self.reported_damage = ""
         self.handlers |= dict.fromkeys(self.log_handlers(), lambda sender, message: None)  # some may be in transit
         self.damaged = self.repairs.begin(reason, is_lost, self.context.report_progress)
 

@@ -71,7 +71,7 @@ def test_a_leader_is_busy_without_credit_at_the_log_writer():
     ("writer", "message"),
     [
         ("log_writer", AppendEntries(5, 5, 3, 0, (Entry(5, 0, EntryKind.NOOP, b""),))),
-        ("snapshot_writer", InstallSnapshot(5, 100, 3, 0, 10, b"chunk")),
+        ("snapshot_writer", InstallSnapshot(4, 100, 3, 0, 10, b"chunk")),
     ],
 )
 def test_a_follower_discards_what_it_has_no_credit_to_write(writer, message):

@@ -248,7 +248,7 @@ def test_the_cluster_id_is_saved_once_it_is_committed():
     other = Scene(recovered=stored(2, cluster_id=0))
     other.taken()
     other.tick()
-    other.peers_say(("n2", AppendEntries(5, 2, 3, 2, ())))
+    other.peers_say(("n2", AppendEntries(4, 2, 3, 2, ())))
     assert ("log_writer", SaveClusterId(9)) in other.taken()
     other.tick()
     assert SaveClusterId(9) not in other.context.taken_for("log_writer")
@@ -262,7 +262,7 @@ def test_entries_not_in_memory_are_read_from_disk_for_the_applier():
     head, tail = (1, 4, 3, pack_entries(entries[:4]), True), (5, 1, 3, pack_entries(entries[4:]), False)
     scene = Scene(recovered=Recovered((4, None), (0, 0), 5, ((1, 3),), (head,), (tail,), 9, 77), applied=2)
     scene.tick()
-    scene.peers_say(("n2", AppendEntries(5, 5, 3, 5, ())))
+    scene.peers_say(("n2", AppendEntries(4, 5, 3, 5, ())))
     reads = [message for message in scene.context.taken_for("log_writer") if type(message) is ReadLog]
     assert [(read.peer, read.first_index) for read in reads] == [(None, 3)]
     scene.say("log_writer", LogRead(None, 3, (head,)))

@@ -69,7 +69,7 @@ def test_consensus_recovers_from_a_snapshot_and_the_following_log():
     assert list(raft.membership.voters) == ["n1", "n2", "n3"], "the membership comes from the snapshot"
     assert (raft.membership.cluster_id, scene.actor.phase.announcer.cluster_id) == (9, 9)
     scene.tick()
-    scene.peers_say(("n2", AppendEntries(5, 120, 3, 110, ())))
+    scene.peers_say(("n2", AppendEntries(raft.current_term, 120, 3, 110, ())))
     assert [(apply.first_index, len(unpack_entries(apply.entries))) for apply in scene.apply()] == [(101, 10)]
 
 

@@ -400,7 +400,7 @@ def test_a_copy_from_before_a_completed_repair_cannot_replace_the_member():
     machine.start()
     scene.run_for(300)
     assert mentions(status(machine)["repair"]["waiting"], f"members replace {machine.name}")
-    with pytest.raises(InvalidRequest, match=facts("older copy ... move ... away")):
+    with pytest.raises(InvalidRequest, match=facts("older copy ... set-aside")):
         ask(scene, requests.replace_member(machine.name, None, None))
 
 

@@ -10,7 +10,7 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
-from zraft.errors import StorageError
+from zraft.errors import StorageError, is_safety_stop
 from zraft.node.offline.data_directory import MARK_NAME, READ_BYTES, UNFINISHED, Progress, last_set_aside
 from zraft.node.offline.new_cluster import NoData, ignore_progress
 from zraft.node.offline.replacement import STAGING_NAME
@@ -68,12 +68,20 @@ class Inspection:
     unfinished: str
 
     @property
+    def recorded_stop(self) -> str:
+        """Why the node has given up this store although its files look intact, or ""."""
+        marker, meta = self.marker, self.meta
+        if marker is None or meta is None or marker.store_id != meta.store_id:
+            return ""
+        return marker.reason if marker.stage is Stage.LOST else ""
+
+    @property
     def log_loss(self) -> str:
         """Why the end of the log or the vote may be lost, or "" if both are intact."""
         if self.scan is None or self.meta is None:
             return "there is no readable log"
-        if self.marker is not None and self.marker.stage is Stage.LOST and self.marker.store_id == self.meta.store_id:
-            return self.marker.reason
+        if self.recorded_stop and not is_safety_stop(self.recorded_stop):
+            return self.recorded_stop
         if self.snapshots and self.scan.hard_state is None and not self.scan.stretches[-1].last_index:
             return str(self.scan.loss or "there is a snapshot, but the log is empty")
         return str(self.scan.loss or "")
@@ -95,8 +103,8 @@ class Inspection:
             return DataHealth.UNFINISHED, self.unfinished
         if self.marker is not None and self.marker.stage in (Stage.APPROVED, Stage.MOVED):
             return DataHealth.NEEDS_REPAIR, "a repair has begun, and continues when the node starts"
-        if self.log_loss or self.scan is None:
-            return DataHealth.NEEDS_REPAIR, self.log_loss
+        if self.log_loss or self.recorded_stop or self.scan is None:
+            return DataHealth.NEEDS_REPAIR, self.log_loss or self.recorded_stop
         covered = max((file.last_index for file in self.snapshots if not file.damage), default=0)
         if (base := self.scan.stretches[-1].base[0]) > covered:
             return DataHealth.NEEDS_REPAIR, f"no intact snapshot covers the gap in the log up to entry {base}"

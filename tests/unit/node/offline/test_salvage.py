@@ -21,7 +21,7 @@ from tests.unit.node.offline.old_cluster import (
 )
 from tests.wording import mentions
 from zraft.chaos.damage import inflict
-from zraft.errors import StorageError
+from zraft.errors import SafetyStop, StorageError
 from zraft.node.faults.damage import FILES, KINDS
 from zraft.node.offline import MARK_NAME, stopped_node
 from zraft.node.offline.inspection import DataHealth, inspect_directory
@@ -155,6 +155,12 @@ def test_a_marker_of_loss_overrules_intact_files(node):
     save_marker(RealDisk(), str(node), Marker(Stage.LOST, "an older copy", 5, 6))
     assert condition(node) is DataHealth.NEEDS_REPAIR and mentions(salvaged(node)[1], "after 100")
     assert mentions(run_cli("inspect", node).stdout, "repair: lost ... an older copy")
+
+
+def test_the_data_of_a_safety_stop_is_complete(node):
+    save_marker(RealDisk(), str(node), Marker(Stage.LOST, str(SafetyStop("a conflict")), 5, 6))
+    assert condition(node) is DataHealth.NEEDS_REPAIR and not salvaged(node)[1]
+    assert mentions(run_cli("inspect", node).stdout, "safety stop: a conflict")
 
 
 @pytest.mark.slow
