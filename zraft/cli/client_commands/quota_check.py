@@ -32,14 +32,14 @@ def check_quota(session: CliSession, cluster: ClusterView, voters: Mapping[str, 
             continue
         own = report.get("own_quota_bytes") or report.get("volume_quota_bytes")  # 0.4.0 reports only the latter
         if own and own < min(used, quota or used):
-            what = f"the quota to {own:,} bytes, but the store uses {used:,}, so writes that grow it"
+            sizes = f"{own:,} bytes, but the store uses {used:,}"
             if not is_allowed:
                 raise Failure(
-                    f"{node} would lower {what} would fail. Nothing was changed: enlarge its volume or memory, set "
-                    "its `quota_bytes`, or pass --lower-quota",
+                    f"{node} would lower the quota to {sizes}, so writes that grow it would fail. Nothing was changed: "
+                    "enlarge its volume or memory, set its `quota_bytes`, or pass --lower-quota",
                     ExitStatus.FAILED,
                 )
-            note(f"warning: {node} lowers {what} will fail")
+            note(f"warning: {node} lowers the quota to {sizes}, so writes that grow it will fail")
 
 
 def _survey_of(session: CliSession, endpoint: str) -> ClusterView:
