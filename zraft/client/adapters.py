@@ -10,10 +10,11 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from weakref import finalize
 
 from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
 from zraft.client.contention import Turns
-from zraft.client.core.leases import GuardedKey
+from zraft.client.core.leases import GuardedKey, Loss
 from zraft.client.core.position import Selection
 from zraft.client.namespace import full_request
 from zraft.client.operations import Step, Steps
@@ -170,13 +171,42 @@ def full_key(lease: AnyLease, key: bytes) -> Keys:
 def guard(lease: AnyLease, key: bytes, create_revision: int) -> None:
     """Treat `lease` as lost as soon as its `key` is deleted. The client watches the key in the background.
 
-    A lease guards one key at a time. To delete that key and keep the lease, first set `lease.kept.guard = None`."""
-    lease.kept.guard = GuardedKey(lease._client.namespace_prefix + key, create_revision)
+    A lease guards one key at a time. To delete that key and keep the lease, first call `unguard`."""
+    lease._kept.guard = GuardedKey(lease._client.namespace_prefix + key, create_revision)
     lease._keep()
+
+
+def unguard(lease: AnyLease) -> None:
+    lease._kept.guard = None
+
+
+def valid_until(lease: AnyLease) -> float:
+    """Return the time on the client's clock before which `lease` cannot expire."""
+    return lease._kept.valid_until
+
+
+def loss_of(lease: AnyLease) -> Loss | None:
+    """Return why the client has given up `lease`, or None if it has not, or if its holder has abandoned it."""
+    return lease._kept.loss
+
+
+def report_loss(lease: AnyLease) -> None:
+    """Call `on_lost` again if `lease` is lost, for a holder that was not yet ready the first time."""
+    if lease._kept.loss is not None:
+        lease._kept.on_lost()
+
+
+def abandon(lease: AnyLease) -> None:
+    """Stop renewing `lease`, so that it expires. This does no I/O, and is safe in any thread."""
+    lease._kept.is_abandoned = True
+
+
+def abandon_when_dropped(lease: AnyLease) -> None:
+    finalize(lease, setattr, lease._kept, "is_abandoned", True)
 
 
 def clean_up(lease: AnyLease, request: Request) -> None:
     """Retry `request` in the background until the abandoned `lease` expires or the client is closed."""
-    lease.kept.cleanup = full_request(lease._client.namespace_prefix, request)
+    lease._kept.cleanup = full_request(lease._client.namespace_prefix, request)
     with suppress(ZraftError, RuntimeError):  # the client or its event loop is closed
         lease._keep()

@@ -89,7 +89,7 @@ class AllOperations(Operations):
 
         Args:
             all_members: Also include the members that are not among the configured endpoints.
-            timeout: How long to wait for the nodes. The wait never exceeds 1 s.
+            timeout: How long to wait for the first response. The other nodes then get 1 s, or more on a distant link.
 
         Returns:
             One dict per node. If a node does not respond, its status fields are None and `error` gives the reason.
@@ -101,7 +101,7 @@ class AllOperations(Operations):
         """List the members as reported by the leader or, without a leader, by the most up-to-date node.
 
         Args:
-            timeout: How long to wait for the nodes. The wait never exceeds 1 s.
+            timeout: How long to wait for the first response. The other nodes then get 1 s, or more on a distant link.
 
         Returns:
             One dict per member, with `id`, `client`, `peer`, `role` ("voter" or "learner") and `outgoing` (whether

@@ -15,34 +15,27 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from zraft.client.administration import ALL_OPERATIONS, AllOperations
 from zraft.client.attempt import Attempt, until_committed
-from zraft.client.contention import Turns
+from zraft.client.base import BaseClient
 from zraft.client.core.core import ClientCore
 from zraft.client.core.leases import KeptLease
 from zraft.client.core.position import Selection
 from zraft.client.core.streams import Subscription
-from zraft.client.credentials import find_credentials
-from zraft.client.durations import Duration, to_seconds
-from zraft.client.endpoints import resolve_endpoints
+from zraft.client.durations import Duration
 from zraft.client.io.event_loop import EventLoopRunner, Waiters
 from zraft.client.io.sockets import Sockets
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, lease_id
 from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
-from zraft.client.pages import Scan
-from zraft.client.processes import ProcessGrants
+from zraft.client.pages import AsyncScan
 from zraft.client.requests import Data, Request, checked_key
-from zraft.client.survey import STATUS_SECONDS
 from zraft.client.txn import Keys, read
 from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
 from zraft.client.waiting import TASKS, suspended_seconds
-from zraft.client.watch import WatchReader, select
+from zraft.client.watch import BaseWatch, select
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.protocol.query_schema import WatchDetails
-
-# The timeout of the request that `request_progress` sends.
-PROGRESS_SECONDS = 5.0
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -62,7 +55,7 @@ def awaited(
     return method
 
 
-class AsyncClient:
+class AsyncClient(BaseClient):
     """An asyncio client of a zraft cluster. Use it as an async context manager, or await `close`.
 
     It has the same methods as `Client`, as coroutines, and raises the same errors. Tasks can share a client, and
@@ -84,7 +77,7 @@ class AsyncClient:
         Unavailable: The credentials cannot be read, because the process has too many open files.
     """
 
-    _namespace_prefix = b""
+    _waiting = TASKS
 
     def __init__(
         self,
@@ -94,19 +87,10 @@ class AsyncClient:
         *,
         credentials: str | os.PathLike[str] | None = None,
     ) -> None:
-        self._endpoints = resolve_endpoints(endpoints)
-        self._credentials = find_credentials(credentials, key)
-        self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
-        self._turns = Turns(TASKS)
-        self._grants = ProcessGrants()
+        super().__init__(endpoints, timeout, key, credentials)
         self._namespaces: weakref.WeakValueDictionary[bytes, AsyncClient] = weakref.WeakValueDictionary()
         self._runner: EventLoopRunner | None = None
         self._finalizer: weakref.finalize[..., AsyncClient] | None = None
-        self._closed = False
-
-    def __reduce__(self) -> tuple[type[AsyncClient], tuple[tuple[str, ...], float, str]]:
-        """Pickle only the settings. The copy opens its own connections and session."""
-        return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -126,11 +110,6 @@ class AsyncClient:
             await runner.close()
         else:
             runner.abandon()
-
-    @property
-    def namespace_prefix(self) -> bytes:
-        """The full prefix of a `namespace`. It is empty for any other client."""
-        return self._namespace_prefix
 
     def namespace(self, prefix: Data) -> AsyncClient:
         """Return a client whose keys are relative to `prefix`, and which cannot reach any others.
@@ -217,7 +196,7 @@ class AsyncClient:
                 print(entry.key, entry.json())
 
         All entries are from one revision, whatever is written meanwhile. After `Unavailable`, the same iterator can be
-        used again, and continues where it stopped.
+        used again, and continues where it stopped. Tasks that share it receive each entry once between them.
 
         Args:
             prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
@@ -230,11 +209,12 @@ class AsyncClient:
             An async iterator of the entries.
 
         Raises:
-            RevisionCompacted: The revision was compacted before the last page was read. Start again or, if newer data
-                is acceptable, scan the keys after the last one received.
+            RevisionCompacted: The revision was compacted before the last page was read. If newer data is acceptable,
+                scan the keys after the last one received. Starting again fails too if the writes go on.
             FutureRevision: The store has not reached `revision`, or a `stale` scan has moved to a node that lags.
         """
-        return _AsyncScan(Scan(read(prefix, keys_only=keys_only), revision, stale), self, timeout)
+        keys = read(prefix, keys_only=keys_only)
+        return AsyncScan(keys, revision, stale, self._turns, self._run, self._seconds(timeout))
 
     async def watch(
         self,
@@ -291,8 +271,9 @@ class AsyncClient:
         granted = await self._run(self._grants.grant(ttl, sent_at), timeout)
         lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
         kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
-        self._running(loop).keep(kept)
-        return AsyncLease(kept, self)
+        lease = AsyncLease(kept, self)
+        lease._keep()
+        return lease
 
     async def transact(
         self,
@@ -329,9 +310,6 @@ class AsyncClient:
 
         return await until_committed(call, self._run, self._turns, fence, deadline)
 
-    def _seconds(self, timeout: Duration | None) -> float:
-        return self._timeout if timeout is None else to_seconds(timeout, "timeout", minimum=-inf)
-
     async def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds(timeout)
@@ -356,7 +334,7 @@ class AsyncClient:
             return runner.ask_all(step, deadline)
         if isinstance(step, At):
             return runner.ask(step.request, min(deadline, runner.loop.time() + step.seconds), step.endpoint)
-        return runner.survey(min(deadline, runner.loop.time() + STATUS_SECONDS), step.all_members)
+        return runner.survey(deadline, step.all_members)
 
     def _running(self, loop: asyncio.AbstractEventLoop) -> EventLoopRunner:
         """Return the runner for the running event loop. Callers pass `loop` because looking it up costs a
@@ -387,9 +365,8 @@ class _Namespace(AsyncClient):
     """A view of `client`. It replaces the two methods through which all requests and watches reach the connections."""
 
     def __init__(self, client: AsyncClient, prefix: bytes) -> None:
-        self._root_client, self._namespace_prefix = client, prefix
-        self._timeout, self._grants = client._timeout, client._grants
-        self._turns = Turns(TASKS)  # its subjects are relative keys
+        self._root_client = client
+        self._init_namespace(client, prefix)
 
     def __reduce__(self) -> tuple[Any, Any]:
         return AsyncClient.namespace, (self._root_client, self._namespace_prefix)
@@ -408,17 +385,6 @@ class _Namespace(AsyncClient):
 
     def _running(self, loop: asyncio.AbstractEventLoop) -> EventLoopRunner:
         return self._root_client._running(loop)
-
-
-class _AsyncScan(AsyncIterator[KeyValue]):
-    def __init__(self, scan: Scan, client: AsyncClient, timeout: Duration | None) -> None:
-        self._scan, self._client, self._timeout = scan, client, timeout
-
-    async def __anext__(self) -> KeyValue:
-        entry = self._scan.take() or await self._client._run(self._scan.next_page(), self._timeout)
-        if entry is None:
-            raise StopAsyncIteration
-        return entry
 
 
 class AsyncTransaction(Attempt):
@@ -493,7 +459,7 @@ class AsyncLease(HeldLease):
         await getattr(self._client, "_root_client", self._client).revoke_lease(self._give_up(), timeout=timeout)
 
     def _keep(self) -> None:
-        self._client._running(asyncio.get_running_loop()).keep(self.kept)
+        self._client._running(asyncio.get_running_loop()).act(lambda core: core.leases.add(self._kept))
 
     async def __aenter__(self) -> AsyncLease:
         return self
@@ -503,11 +469,13 @@ class AsyncLease(HeldLease):
             await self.revoke(timeout=REVOKE_SECONDS)
 
 
-class AsyncWatch:
+class AsyncWatch(BaseWatch):
     """The `Watch` of an `AsyncClient`, an async iterator.
 
-    Only one task may read it at a time. Canceling a waiting task loses no changes.
+    Tasks that share it receive each change once between them. Canceling a waiting task loses no changes.
     """
+
+    _waiting = TASKS
 
     def __init__(
         self,
@@ -517,16 +485,9 @@ class AsyncWatch:
         prefix: bytes,
     ) -> None:
         self._waiters = Waiters()
-        self._reader = WatchReader(selection, since, self._waiters.wake, prefix)
         self._running = running
-        self._closed = False
         self._runner: EventLoopRunner | None = None  # that runs the reader's subscription
-        self._subscribe(self._reader.subscription, asyncio.get_running_loop())
-
-    @property
-    def revision(self) -> int:
-        """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
-        return self._reader.revision
+        super().__init__(selection, since, self._waiters.wake, prefix)
 
     def __aiter__(self) -> AsyncWatch:
         return self
@@ -534,7 +495,7 @@ class AsyncWatch:
     async def __anext__(self) -> Change:
         reader = self._reader
         if not (self._closed or reader.has_changes) and self._runs_in(loop := asyncio.get_running_loop()):
-            await self._waiters.wait(loop, None)  # the usual case, for which `_next` would be slower
+            await self._waiters.wait(loop, inf)  # the usual case, for which `_next` would be slower
         if not self._closed and (change := reader.next()) is not None:
             return change
         try:
@@ -578,15 +539,9 @@ class AsyncWatch:
         """
         return await self._next(self._reader.next_batch, timeout)
 
-    def request_progress(self) -> None:
-        """Make `next_batch` return soon even without changes, also if it is waiting in another task."""
-        self._reader.awaits_progress = True
-        loop, subscription = asyncio.get_running_loop(), self._reader.subscription
-        self._act(lambda core: core.streams.request_progress(subscription, loop.time() + PROGRESS_SECONDS))
-
     async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
         loop = asyncio.get_running_loop()
-        deadline = None if timeout is None else loop.time() + to_seconds(timeout, "timeout", minimum=-inf)
+        deadline = self._deadline(timeout)
         has_waited = False
         while not self._closed:
             taken = take()
@@ -596,11 +551,8 @@ class AsyncWatch:
             if not self._runs_in(loop):
                 await asyncio.sleep(0)  # a watch that keeps failing must let other tasks run
                 if subscription is self._reader.subscription and not self._closed:
-                    subscription.raise_once()
-                    self._subscribe(self._reader.renew(), loop)
-                    if self._reader.awaits_progress:
-                        self.request_progress()
-            elif has_waited and deadline is not None and loop.time() >= deadline:
+                    self._resume()
+            elif has_waited and loop.time() >= deadline:
                 return None
             else:
                 await self._waiters.wait(loop, deadline)
@@ -610,21 +562,20 @@ class AsyncWatch:
     async def close(self) -> None:
         """Stop the watch, ending any loop that iterates over it. The call is idempotent."""
         self._closed = True
-        self._act(lambda core: core.streams.remove(self._reader.subscription))
+        self._unsubscribe()
 
     def _runs_in(self, loop: asyncio.AbstractEventLoop) -> bool:
         """Return False if the subscription has ended, or belongs to another loop, as after a fork."""
         return self._runner is not None and self._runner.loop is loop and not self._reader.subscription.has_ended
 
     def _act(self, action: Callable[[ClientCore], object]) -> None:
-        """Call `action(core)` if the subscription is running in this event loop."""
         if self._runner is not None and self._runs_in(asyncio.get_running_loop()) and self._runner.works():
             self._runner.act(action)
 
-    def _subscribe(self, subscription: Subscription, loop: asyncio.AbstractEventLoop) -> None:
+    def _subscribe(self, subscription: Subscription) -> None:
         self._reader.subscription = subscription
         try:
-            self._runner = self._running(loop)
+            self._runner = self._running(asyncio.get_running_loop())
         except ZraftError as error:
             return subscription.end(error)
         self._runner.act(lambda core: core.streams.add(subscription))

@@ -34,7 +34,7 @@ class Attempt:
     end, unless a key or range that was read has changed."""
 
     def __init__(self) -> None:
-        self._revision = 0
+        self._revisions: list[int] = []  # of the first reads, if those are concurrent; item 0 is the snapshot's
         self._comparisons: dict[Bounds, Sequence[Comparison]] = {}
         self._written: dict[bytes, bytes | None] = {}
         self._operations: dict[bytes, Operation] = {}
@@ -86,7 +86,7 @@ class Attempt:
     def _range(self, prefix: Data | Keys) -> Steps[list[KeyValue]]:
         keys = prefix if isinstance(prefix, Keys) else txn.prefix(prefix)
         found = {entry.key: entry for entry in (yield from self._read(keys))}
-        for name, value in self._written.items():
+        for name, value in self._written.copy().items():  # another thread may be writing
             if _contains((keys.start, keys.end), name):
                 found.pop(name, None)
                 if value is not None:
@@ -94,12 +94,17 @@ class Attempt:
         return [found[name] for name in sorted(found)]
 
     def _read(self, keys: Keys) -> Steps[list[KeyValue]]:
-        found = yield from read_pages(txn.read(keys), self._revision, strict=True)
-        self._revision = self._revision or found.revision
+        at = self._revisions[0] if self._revisions else 0
+        found = yield from read_pages(txn.read(keys), at, strict=True)
+        if not at:
+            self._revisions.append(found.revision)
+            at = self._revisions[0]
+            if found.revision != at:
+                return (yield from self._read(keys))
         if keys.end == keys.start + b"\0":
             unchanged = [keys.mod_revision == (found[0].mod_revision if found else 0)]
         else:
-            unchanged = [keys.mod_revision < self._revision + 1, keys.count == found.total]
+            unchanged = [keys.mod_revision < at + 1, keys.count == found.total]
         self._comparisons[keys.start, keys.end] = unchanged
         return found
 

@@ -49,6 +49,7 @@ class CredentialsFile:
         self._read = partial(read_named_credentials, Path(self.path))
         self.newest = self.accepted = self._former = Key(*self._read())
         self.is_incomplete = False
+        self._used_by_pid = 0
         warn_if_world_readable(Path(self.path))
 
     @property
@@ -66,6 +67,13 @@ class CredentialsFile:
                 self.newest = Key(*self._read())
             except ConfigError:
                 self.is_incomplete = True
+
+    def on_connecting(self) -> None:
+        """Start a process with the current key. The one from the constructor, or from a parent, may be long retired."""
+        if self._used_by_pid != os.getpid():
+            self._used_by_pid = os.getpid()
+            self.reload()
+            self.on_accepted(self.newest)
 
     def keys(self) -> list[Key]:
         """Return the keys that a node may accept, newest first. Its access list can lag behind those of the others."""

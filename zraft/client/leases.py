@@ -110,26 +110,26 @@ class HeldLease:
     """The holder's view of a lease. `clock` is the clock of its client."""
 
     def __init__(self, kept: KeptLease, clock: Callable[[], float]) -> None:
-        self.kept = kept
+        self._kept = kept
         self._clock = clock
         self._pid = os.getpid()
 
     @property
     def id(self) -> int:
         """The id of the lease in the cluster."""
-        return self.kept.id
+        return self._kept.id
 
     @property
     def ttl(self) -> float:
         """How many seconds the lease lasts after a renewal."""
-        return self.kept.ttl
+        return self._kept.ttl
 
     @property
     def lost(self) -> bool:
         """Whether the lease was revoked, or may have expired because no renewal was acknowledged in time.
 
         This is always true in a forked child, because the lease stays with the parent."""
-        return self.kept.is_abandoned or self._pid != os.getpid() or self._clock() >= self.kept.valid_until
+        return self._kept.is_abandoned or self._pid != os.getpid() or self._clock() >= self._kept.valid_until
 
     @property
     def lost_reason(self) -> str | None:
@@ -138,14 +138,14 @@ class HeldLease:
             return None
         if self._pid != os.getpid():
             return Loss.FORKED.value
-        loss = self.kept.loss or (Loss.RELEASED if self.kept.is_abandoned else Loss.TIMED_OUT)
-        return f"{loss.value} ({self.kept.denial})" if loss is Loss.TIMED_OUT and self.kept.denial else loss.value
+        loss = self._kept.loss or (Loss.RELEASED if self._kept.is_abandoned else Loss.TIMED_OUT)
+        return f"{loss.value} ({self._kept.denial})" if loss is Loss.TIMED_OUT and self._kept.denial else loss.value
 
     def _give_up(self) -> int:
         """Stop the renewals before a revocation, and return the id."""
         if self._pid != os.getpid():
             raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the parent of this forked process")
-        self.kept.is_abandoned = True
+        self._kept.is_abandoned = True
         return self.id
 
     def __repr__(self) -> str:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from contextlib import suppress
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
+from zraft.client.contention import Turn, Turns
 from zraft.client.core.requests import Request, query
 from zraft.client.values import Entries, KeyValue, key_value
+from zraft.client.waiting import finish
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
 from zraft.protocol.codec import Query
 from zraft.protocol.kinds import RequestKind
@@ -18,6 +22,8 @@ PAGE_ENTRIES = 4096
 PAGE_BYTES = 1024 * 1024
 MIN_PAGE_BYTES = 64 * 1024
 PAGE_SECONDS = 0.5  # a slower page halves the page size, because other responses queue behind it
+
+Run = Callable[[Generator[Request, Any, Any], float], Awaitable[Any]]
 
 
 def read_pages(
@@ -61,34 +67,72 @@ def read_pages(
         read = _rest(read, page)
 
 
+class _Page(NamedTuple):
+    """The entries of a scan's page that nobody has taken, and what to read next (None after the last page)."""
+
+    entries: deque[KeyValue]
+    rest: Read | None
+    revision: int
+    next_bytes: int
+    following: list[_Page]  # if several callers have read the next page, only the first item counts
+
+
 class Scan:
-    """A read in key order whose caller takes one entry at a time. All pages have the revision of the first.
+    """A read in key order whose callers take one entry at a time. All pages have the revision of the first.
 
     The clients do not use generators for this: an error ends those, so a retry would look like the end of the range.
+    Callers need no lock, because every page has one successor. They take turns only to avoid reading it twice.
+
+    Args:
+        run: Executes steps with a timeout.
+        seconds: The timeout for each page.
     """
 
-    def __init__(self, read: Read, revision: int, stale: bool) -> None:
-        self._read, self._revision, self._stale = read, revision, stale
-        self._size = PAGE_BYTES
-        self._entries: Iterator[KeyValue] = iter(())
-        self._has_more = True
+    def __init__(self, read: Read, revision: int, stale: bool, turns: Turns, run: Run, seconds: float) -> None:
+        self._page = _Page(deque(), read, revision, PAGE_BYTES, [])
+        self._stale, self._turns, self._run, self._seconds = stale, turns, run, seconds
 
-    def take(self) -> KeyValue | None:
-        """Return the next entry of the current page, or None at its end."""
-        return next(self._entries, None)
+    async def _next_entry(self) -> KeyValue | None:
+        """Return the next entry, or None at the end of the range."""
+        while True:
+            page = self._page
+            with suppress(IndexError):
+                return page.entries.popleft()
+            if page.rest is None:
+                return None
+            now = self._turns.waiting.now
+            deadline = now() + self._seconds
+            with Turn(self._turns, stall_seconds=self._seconds) as turn:
+                await turn.wait((self, page.rest), deadline)
+                if not page.following:
+                    page.following.append(await self._run(self._read_after(page, page.rest), deadline - now()))
+            self._page = page.following[0]
 
-    def next_page(self) -> Generator[Request, Entries, KeyValue | None]:
-        """Read the next page, and take its first entry. Return None at the end of the range."""
-        if not self._has_more:
-            return None
+    def _read_after(self, page: _Page, read: Read) -> Generator[Request, Entries, _Page]:
         sent_at = monotonic()
-        page = yield page_request(self._read, self._revision, self._size, 0, self._stale)._replace(name="scan")
-        self._size = _next_size(self._size, monotonic() - sent_at)
-        self._revision = self._revision or page.revision
-        self._entries, self._has_more = iter(page), page.more and bool(page)
-        if self._has_more:
-            self._read = _rest(self._read, page)
-        return self.take()
+        found = yield page_request(read, page.revision, page.next_bytes, 0, self._stale)._replace(name="scan")
+        rest = _rest(read, found) if found.more and found else None
+        next_bytes = _next_size(page.next_bytes, monotonic() - sent_at)
+        return _Page(deque(found), rest, page.revision or found.revision, next_bytes, [])
+
+
+class BlockingScan(Scan, Iterator[KeyValue]):
+    def __next__(self) -> KeyValue:
+        try:
+            return self._page.entries.popleft()  # the usual case, for which a coroutine would be slow
+        except IndexError:
+            pass
+        if (entry := finish(self._next_entry())) is None:
+            raise StopIteration
+        return entry
+
+
+class AsyncScan(Scan, AsyncIterator[KeyValue]):
+    async def __anext__(self) -> KeyValue:
+        entries = self._page.entries
+        if (entry := entries.popleft() if entries else await self._next_entry()) is None:
+            raise StopAsyncIteration
+        return entry
 
 
 def _next_size(size: int, seconds: float) -> int:

@@ -8,13 +8,15 @@ from typing import Any
 
 from zraft.client import requests
 from zraft.client.core.core import ClientCore
+from zraft.client.core.link import Call
 from zraft.client.endpoints import is_endpoint
 from zraft.diagnosis import most_authoritative
 from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.wire.clients import LEADER_ONLY
 
-# A node that takes longer to respond is reported as unavailable.
+# Once a node has responded, the others get this long, so that a failed member does not use up the caller's timeout.
 STATUS_SECONDS = 1.0
+STATUS_ROUND_TRIPS = 8  # or this many round trips, which cover the handshake of a new connection on a distant link
 
 STATUS_FIELDS = (
     "node",
@@ -61,17 +63,31 @@ class StatusSurvey:
         self._node_at: dict[str, Any] = {}  # the node id for each endpoint discovered in a response
         self._told_by: dict[str, Mapping[str, Any]] = {}  # the status of a configured node that lists each endpoint
         self._leader: dict[str, Any] = {}
+        self._calls: dict[str, Call] = {}  # by endpoint, and "" for the leader
+        self._has_response = False
         if all_members and core.is_forwarding:
             self._missing += 1
-            core.submit(requests.status()._replace(body=LEADER_ONLY), deadline, self._on_leader_response)
+            request = requests.status()._replace(body=LEADER_ONLY)
+            self._calls[""] = core.submit(request, deadline, self._on_leader_response)
         for endpoint in endpoints:
             self._ask(endpoint)
 
     def _ask(self, endpoint: str) -> None:
-        self._core.submit(requests.status(), self._deadline, partial(self._on_response, endpoint), endpoint)
+        on_done = partial(self._on_response, endpoint)
+        self._calls[endpoint] = self._core.submit(requests.status(), self._deadline, on_done, endpoint)
+
+    def _limit_wait(self, endpoint: str) -> None:
+        """Bring the deadline forward, now that the first response has shown how far away the cluster is."""
+        self._has_response, now = True, self._core.heard_at(endpoint)
+        round_trip = now - self._calls[endpoint].sent_at
+        self._deadline = min(self._deadline, now + max(STATUS_SECONDS, STATUS_ROUND_TRIPS * round_trip))
+        for call in self._calls.values():
+            self._core.set_deadline(call, self._deadline)
 
     def _on_response(self, endpoint: str, report: Any, error: ZraftError | None) -> None:
         if error is None:
+            if not self._has_response:
+                self._limit_wait(endpoint)
             self._reports[endpoint] = {**report, "endpoint": endpoint}
             if self._all_members and not self._is_foreign(endpoint):
                 self._ask_members(self._reports[endpoint])
@@ -96,6 +112,7 @@ class StatusSurvey:
             endpoint = member["client"]
             if member["id"] == self._leader["node"] and self._reports.get(endpoint, {}).get("error"):
                 self._reports[endpoint] = {**self._leader, "endpoint": endpoint, "forwarded": True}
+        self._calls.clear()  # breaks a reference cycle
         self._on_done(self._deduplicated())
 
     def _is_foreign(self, endpoint: str) -> bool:

@@ -3,40 +3,38 @@
 from __future__ import annotations
 
 import inspect
+import os
 import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from math import inf
 from os import PathLike
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from zraft.client.administration import ALL_OPERATIONS, AllOperations
 from zraft.client.attempt import Attempt, until_committed
-from zraft.client.contention import Turns
+from zraft.client.base import BaseClient
+from zraft.client.core.core import ClientCore
 from zraft.client.core.leases import KeptLease
 from zraft.client.core.position import Selection
 from zraft.client.core.streams import Subscription
-from zraft.client.credentials import find_credentials
-from zraft.client.durations import Duration, to_seconds
-from zraft.client.endpoints import resolve_endpoints
-from zraft.client.io.thread import FOREVER_SECONDS, ChangeSignal, ClientThread, run_in_thread
+from zraft.client.durations import Duration
+from zraft.client.io.thread import ChangeSignal, ClientThread, run_in_thread
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, lease_id
 from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
-from zraft.client.pages import Scan
-from zraft.client.processes import ProcessGrants
+from zraft.client.pages import BlockingScan
 from zraft.client.requests import Data, Request, checked_key
-from zraft.client.survey import STATUS_SECONDS
 from zraft.client.txn import Keys, read
 from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
 from zraft.client.waiting import THREADS, finish, suspended_seconds
-from zraft.client.watch import WatchReader, select
+from zraft.client.watch import BaseWatch, select
 from zraft.client.writes import Fence
-from zraft.errors import Closed, Unavailable, ZraftError
+from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
+from zraft.net.native_threads import native
 from zraft.protocol.query_schema import WatchDetails
 
 P = ParamSpec("P")
@@ -58,7 +56,7 @@ def blocking(operation: Callable[Concatenate[AllOperations, P], Steps[T]]) -> Ca
     return method
 
 
-class Client:
+class Client(BaseClient):
     """A thread-safe, blocking client of a zraft cluster. Use it as a context manager, or call `close`.
 
     Keys and values are bytes; a str is encoded as UTF-8. Durations are seconds or a `timedelta`. The client finds the
@@ -86,7 +84,7 @@ class Client:
         Unavailable: The credentials cannot be read, because the process has too many open files.
     """
 
-    _namespace_prefix = b""
+    _waiting = THREADS
 
     def __init__(
         self,
@@ -96,21 +94,12 @@ class Client:
         *,
         credentials: str | PathLike[str] | None = None,
     ) -> None:
-        self._endpoints = resolve_endpoints(endpoints)
-        self._credentials = find_credentials(credentials, key)
-        self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
-        self._turns = Turns(THREADS)
-        self._grants = ProcessGrants()
+        super().__init__(endpoints, timeout, key, credentials)
         self._namespaces: weakref.WeakValueDictionary[bytes, Client] = weakref.WeakValueDictionary()
-        self._closed = False
         self._thread = ClientThread(self._endpoints, self._credentials)
         # The thread holds no reference to the client, so garbage collection of an unclosed client can stop it.
         self._finalizer = weakref.finalize(self, self._thread.request_stop)
         self._finalizer.atexit = False  # atexit handlers may still use the client
-
-    def __reduce__(self) -> tuple[type[Client], tuple[tuple[str, ...], float, str]]:
-        """Pickle only the settings. The copy opens its own connections and session, as after a fork."""
-        return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
     def __enter__(self) -> Client:
         return self
@@ -124,11 +113,6 @@ class Client:
         self._finalizer.detach()
         self._thread.request_stop()
         self._thread.join()
-
-    @property
-    def namespace_prefix(self) -> bytes:
-        """The full prefix of a `namespace`. It is empty for any other client."""
-        return self._namespace_prefix
 
     def namespace(self, prefix: Data) -> Client:
         """Return a client whose keys are relative to `prefix`, and which cannot reach any others.
@@ -215,7 +199,7 @@ class Client:
                 print(entry.key, entry.json())
 
         All entries are from one revision, whatever is written meanwhile. After `Unavailable`, the same iterator can be
-        used again, and continues where it stopped.
+        used again, and continues where it stopped. Threads that share it receive each entry once between them.
 
         Args:
             prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
@@ -228,12 +212,12 @@ class Client:
             An iterator of the entries.
 
         Raises:
-            RevisionCompacted: The revision was compacted before the last page was read. Start again or, if newer data
-                is acceptable, scan the keys after the last one received.
+            RevisionCompacted: The revision was compacted before the last page was read. If newer data is acceptable,
+                scan the keys after the last one received. Starting again fails too if the writes go on.
             FutureRevision: The store has not reached `revision`, or a `stale` scan has moved to a node that lags.
         """
-        scan = Scan(read(prefix, keys_only=keys_only), revision, stale)
-        return iter(lambda: scan.take() or self._run(scan.next_page(), timeout), None)
+        keys = read(prefix, keys_only=keys_only)
+        return BlockingScan(keys, revision, stale, self._turns, self._run_blocking, self._seconds(timeout))
 
     def watch(
         self,
@@ -318,7 +302,7 @@ class Client:
             OutcomeUnknown: The commit timed out and may have been applied.
             LockLost: `fence` is no longer held; nothing was written.
         """
-        deadline = self._deadline(timeout)
+        deadline = time.monotonic() + self._seconds(timeout)
 
         async def call() -> tuple[Attempt, T]:
             attempt = Transaction(self, deadline)
@@ -328,21 +312,15 @@ class Client:
                 raise TypeError("transact: an async function requires an AsyncClient")
             return attempt, result
 
-        async def run(steps: Steps[Any], seconds: float) -> Any:
-            return self._run(steps, seconds)
-
         try:
-            return finish(until_committed(call, run, self._turns, fence, deadline))
+            return finish(until_committed(call, self._run_blocking, self._turns, fence, deadline))
         except RuntimeError as error:
             if error.args == ("coroutine raised StopIteration",) and error.__cause__ is not None:
                 raise error.__cause__ from None  # the function's own exception, which Python wrapped (PEP 479)
             raise
 
-    def _deadline(self, timeout: Duration | None) -> float:
-        return time.monotonic() + (self._timeout if timeout is None else to_seconds(timeout, "timeout", minimum=-inf))
-
     def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
-        deadline = self._deadline(timeout)
+        deadline = time.monotonic() + self._seconds(timeout)
         try:
             step = next(steps)
             while True:
@@ -356,6 +334,10 @@ class Client:
             result: T = end.value
             return result
 
+    async def _run_blocking(self, steps: Steps[T], seconds: float) -> T:
+        """`_run` for the coroutines that both clients share. It blocks instead of suspending."""
+        return self._run(steps, seconds)
+
     def _execute(self, step: Step, deadline: float) -> Any:
         thread = self._serving()
         if isinstance(step, Request):
@@ -364,7 +346,7 @@ class Client:
             return thread.ask_all(step, deadline)
         if isinstance(step, At):
             return thread.ask(step.request, min(deadline, time.monotonic() + step.seconds), step.endpoint)
-        return thread.survey(min(deadline, time.monotonic() + STATUS_SECONDS), step.all_members)
+        return thread.survey(deadline, step.all_members)
 
     def _serving(self) -> ClientThread:
         thread = self._thread.serving()
@@ -379,9 +361,8 @@ class _Namespace(Client):
     """A view of `client`. It replaces the two methods through which all requests and watches reach the connections."""
 
     def __init__(self, client: Client, prefix: bytes) -> None:
-        self._root_client, self._namespace_prefix = client, prefix
-        self._timeout, self._grants = client._timeout, client._grants
-        self._turns = Turns(THREADS)  # its subjects are relative keys
+        self._root_client = client
+        self._init_namespace(client, prefix)
 
     def __reduce__(self) -> tuple[Any, Any]:
         return Client.namespace, (self._root_client, self._namespace_prefix)
@@ -406,7 +387,7 @@ class Transaction(Attempt):
     """The reads and writes of one attempt of `Client.transact`.
 
     Reads see the store at the revision of the first read, plus the transaction's own writes. Writes are buffered, and
-    committed atomically when the function returns.
+    committed atomically when the function returns. The function's threads or tasks can share the transaction.
     """
 
     def __init__(self, client: Client, deadline: float) -> None:
@@ -481,7 +462,7 @@ class Lease(HeldLease):
         getattr(self._client, "_root_client", self._client).revoke_lease(self._give_up(), timeout=timeout)
 
     def _keep(self) -> None:
-        kept = self.kept  # not `self`, which would keep a dropped lease object alive
+        kept = self._kept  # not `self`, which would keep a dropped lease object alive
         self._client._serving().act(lambda core: core.leases.add(kept))
 
     def __enter__(self) -> Lease:
@@ -492,7 +473,7 @@ class Lease(HeldLease):
             self.revoke(timeout=REVOKE_SECONDS)
 
 
-class Watch:
+class Watch(BaseWatch):
     """An endless iterator from `Client.watch` that yields every change exactly once, in revision order.
 
         for change in client.watch("config/", prefix=True):
@@ -505,27 +486,24 @@ class Watch:
     Raises:
         Compacted: The next changes are no longer in the history, or the cluster was replaced.
         Closed: The client is closed.
+        InvalidRequest: Another thread is reading the watch.
     """
 
-    def __init__(self, selection: Selection, since: int, serving: Callable[[], ClientThread], prefix: bytes) -> None:
-        self._news = ChangeSignal()
-        self._reader = WatchReader(selection, since, self._news.announce, prefix)
-        self._serving = serving
-        self._closed = False
-        self._thread: ClientThread | None = None  # that runs the reader's subscription
-        self._subscribe(self._reader.subscription)
+    _waiting = THREADS
 
-    @property
-    def revision(self) -> int:
-        """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
-        return self._reader.revision
+    def __init__(self, selection: Selection, since: int, serving: Callable[[], ClientThread], prefix: bytes) -> None:
+        self._signal = ChangeSignal()
+        self._serving = serving
+        self._thread: ClientThread | None = None  # that runs the reader's subscription
+        self._read_by: dict[int, int] = {}  # the reading thread by process id, because a fork drops the other threads
+        super().__init__(selection, since, self._signal.announce, prefix)
 
     def __iter__(self) -> Watch:
         return self
 
     def __next__(self) -> Change:
         try:
-            change = self.next(FOREVER_SECONDS)
+            change = self.next(None)
         except Closed:
             if not self._closed:
                 raise
@@ -534,11 +512,11 @@ class Watch:
             raise StopIteration
         return change
 
-    def next(self, timeout: Duration) -> Change | None:
+    def next(self, timeout: Duration | None) -> Change | None:
         """Wait for the next change.
 
         Args:
-            timeout: How long to wait.
+            timeout: How long to wait, or None to wait forever.
 
         Returns:
             The change, or None after the timeout.
@@ -549,13 +527,13 @@ class Watch:
         """
         return self._next(self._reader.next, timeout)
 
-    def next_batch(self, timeout: Duration) -> ChangeBatch | None:
+    def next_batch(self, timeout: Duration | None) -> ChangeBatch | None:
         """Wait for the next batch of changes. The changes of one revision are never split across batches.
 
         While nothing changes, an empty batch arrives about every 5 seconds to report the current revision.
 
         Args:
-            timeout: How long to wait.
+            timeout: How long to wait, or None to wait forever.
 
         Returns:
             The batch, or None after the timeout.
@@ -566,37 +544,38 @@ class Watch:
         """
         return self._next(self._reader.next_batch, timeout)
 
-    def request_progress(self) -> None:
-        """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
-        self._reader.awaits_progress = True
-        subscription, deadline = self._reader.subscription, time.monotonic() + LIVENESS_CHECK_SECONDS
-        if (thread := self._running_thread()) is not None:
-            thread.act(lambda core: core.streams.request_progress(subscription, deadline))
+    def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
+        deadline, caller = self._deadline(timeout), native.get_ident()
+        # Not a lock, for which a signal handler that interrupts the reader would wait forever.
+        if self._read_by.setdefault(os.getpid(), caller) != caller:
+            raise InvalidRequest(
+                "another thread is reading this watch: read it in one thread, and pass the changes on in a queue"
+            )
+        try:
+            return (None if self._closed else take()) or self._wait_for(take, deadline)
+        finally:
+            self._read_by = {}  # not `clear()`: a signal handler can raise after a call, which would lose the change
 
-    def _next(self, take: Callable[[], T | None], timeout: Duration) -> T | None:
-        deadline = time.monotonic() + to_seconds(timeout, "timeout", minimum=-inf)
-        news = None
+    def _wait_for(self, take: Callable[[], T | None], deadline: float) -> T | None:
+        signal = None
         while not self._closed:
-            subscription = self._reader.subscription
-            has_ended = subscription.has_ended or self._running_thread() is None  # before its last changes are taken
+            # Checked before the last changes are taken.
+            has_ended = self._reader.subscription.has_ended or self._running_thread() is None
             taken = take()
             if taken is not None:
                 return taken
             if has_ended:
-                subscription.raise_once()
-                self._subscribe(self._reader.renew())
-                if self._reader.awaits_progress:
-                    self.request_progress()
-            elif news is None or news.is_done:
-                news = self._news.expect()
-            elif not news.wait(min(left := deadline - time.monotonic(), LIVENESS_CHECK_SECONDS)) and left <= 0:
+                self._resume()
+            elif signal is None or signal.is_done:
+                signal = self._signal.expect()
+            elif not signal.wait(min(left := deadline - time.monotonic(), LIVENESS_CHECK_SECONDS)) and left <= 0:
                 return None
         raise Closed("this watch is closed")
 
     def close(self) -> None:
         """Stop the watch, ending any loop that iterates over it. The call is thread-safe and idempotent."""
         self._closed = True
-        self._news.announce()
+        self._signal.announce()
         self._unsubscribe()
 
     def _running_thread(self) -> ClientThread | None:
@@ -616,7 +595,6 @@ class Watch:
         if self._closed:  # by another thread, which has missed this subscription
             self._unsubscribe()
 
-    def _unsubscribe(self) -> None:
-        subscription = self._reader.subscription
-        if not subscription.has_ended and (thread := self._running_thread()) is not None:
-            thread.act(lambda core: core.streams.remove(subscription))
+    def _act(self, action: Callable[[ClientCore], object]) -> None:
+        if (thread := self._running_thread()) is not None:
+            thread.act(action)

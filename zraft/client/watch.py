@@ -9,16 +9,23 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
+from math import inf
+from typing import ClassVar
 
 from zraft.client import txn
+from zraft.client.core.core import ClientCore
 from zraft.client.core.position import Selection
 from zraft.client.core.requests import Origin, watch
 from zraft.client.core.streams import Subscription
+from zraft.client.durations import Duration, to_seconds
 from zraft.client.namespace import full_range, relative_changes
 from zraft.client.requests import Data
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
+from zraft.client.waiting import Waiting
 from zraft.protocol.query_schema import WatchDetails
+
+PROGRESS_SECONDS = 5.0  # the timeout of the request that `request_progress` sends
 
 MAX_BATCH_BYTES = 1024 * 1024
 """`next_batch` joins the waiting batches up to this size, so a program that is slow per batch still keeps up."""
@@ -118,3 +125,48 @@ class WatchReader:
 def _is_read_by(reference: weakref.ref[WatchReader], subscription: Subscription) -> bool:
     reader = reference()
     return reader is not None and reader.subscription is subscription
+
+
+class BaseWatch:
+    """What the watches of both clients share. A subclass does the waiting, and reaches the core."""
+
+    _waiting: ClassVar[Waiting]
+
+    def __init__(self, selection: Selection, since: int, on_news: Callable[[], None], prefix: bytes) -> None:
+        self._reader = WatchReader(selection, since, on_news, prefix)
+        self._closed = False
+        self._subscribe(self._reader.subscription)
+
+    @property
+    def revision(self) -> int:
+        """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
+        return self._reader.revision
+
+    def request_progress(self) -> None:
+        """Make `next_batch` return soon even without changes, also if it is waiting in another thread or task."""
+        self._reader.awaits_progress = True
+        subscription, deadline = self._reader.subscription, self._waiting.now() + PROGRESS_SECONDS
+        self._act(lambda core: core.streams.request_progress(subscription, deadline))
+
+    def _deadline(self, timeout: Duration | None) -> float:
+        return inf if timeout is None else self._waiting.now() + to_seconds(timeout, "timeout", minimum=-inf)
+
+    def _resume(self) -> None:
+        """Replace the subscription, which has ended and been read. If it has failed, raise its error first."""
+        self._reader.subscription.raise_once()
+        self._subscribe(self._reader.renew())
+        if self._reader.awaits_progress:
+            self.request_progress()
+
+    def _unsubscribe(self) -> None:
+        subscription = self._reader.subscription
+        if not subscription.has_ended:
+            self._act(lambda core: core.streams.remove(subscription))
+
+    def _subscribe(self, subscription: Subscription) -> None:
+        """Make `subscription` the reader's, and start it."""
+        raise NotImplementedError
+
+    def _act(self, action: Callable[[ClientCore], object]) -> None:
+        """Call `action(core)` if the subscription is running for this caller."""
+        raise NotImplementedError

@@ -17,7 +17,17 @@ from math import inf
 from typing import NamedTuple, cast
 
 from zraft.client import leases, txn
-from zraft.client.adapters import AnyLease, clean_up, full_key, guard, revoke
+from zraft.client.adapters import (
+    AnyLease,
+    abandon,
+    clean_up,
+    full_key,
+    guard,
+    loss_of,
+    report_loss,
+    revoke,
+    valid_until,
+)
 from zraft.client.leases import REVOKE_SECONDS, Loss
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import Request
@@ -99,7 +109,7 @@ class Acquisition:
     @property
     def valid_until(self) -> float:
         """The `time.monotonic()` value before which the lease cannot expire, or `-inf` once it is lost."""
-        return -inf if self._lease is None or self.lost else self._lease.kept.valid_until
+        return -inf if self._lease is None or self.lost else valid_until(self._lease)
 
     @property
     def held(self) -> txn.Comparison:
@@ -111,7 +121,7 @@ class Acquisition:
         return txn.Held(key.create_revision == self.token, self._has_lost_key)
 
     def _has_lost_key(self) -> bool:
-        return self._lease is not None and self._lease.kept.loss is not None
+        return self._lease is not None and loss_of(self._lease) is not None
 
     async def _acquire(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> bool:
         """Wait for the turn, and line up again whenever the place is lost. Returns whether the turn came in time."""
@@ -136,8 +146,7 @@ class Acquisition:
         self._lease, self.token = lease, place.created
         if on_lost is not None:
             armed.append(on_lost)
-            if lease.kept.loss is not None:  # lost just before the callback was armed
-                lease.kept.on_lost()
+            report_loss(lease)  # it may have been lost just before the callback was armed
         return True
 
     async def _line_up(self, place: _Place, deadline: Deadline) -> bool:
@@ -196,7 +205,7 @@ class Acquisition:
         """Stop renewing, so that the key expires even if a signal handler interrupts the rest of the release."""
         self._is_released = True
         if (place := self._place) is not None:
-            place.lease.kept.is_abandoned = True
+            abandon(place.lease)
 
     async def _release(self, timeout: float | None = None) -> None:
         self._abandon()
@@ -211,7 +220,7 @@ class Acquisition:
         place = self._place
         if place is None:
             return
-        loss = place.lease.kept.loss
+        loss = loss_of(place.lease)
         if loss is None or not place.created:
             with suppress(LeaseNotFound):
                 await revoke(place.lease, timeout)

@@ -21,9 +21,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, overload
-from weakref import WeakSet, finalize
+from weakref import WeakSet
 
-from zraft.client.adapters import AnyLease, full_key, guard, revoke
+from zraft.client.adapters import AnyLease, abandon, abandon_when_dropped, full_key, guard, revoke, unguard
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds, to_seconds
 from zraft.client.leases import REVOKE_SECONDS, checked_ttl
@@ -130,7 +130,7 @@ class _Item:
     async def _release(self, operations: list[Operation]) -> bool:
         if (lease := self._lease) is None:
             return False
-        lease.kept.guard = None  # deleting the claim must not cost the lease, which the next item reuses
+        unguard(lease)  # deleting the claim must not cost the lease, which the next item reuses
         # Not `held`: after an outage the claim may have survived although its lease counts as lost here.
         is_ours = [key(self._claim).create_revision == self.token, key(self._claim).lease == lease.id]
         result = await self._queue._client.txn(is_ours, then=[*operations, delete(self._claim)])
@@ -138,7 +138,7 @@ class _Item:
             self._lease = None
             self._queue._idle_leases.append(lease)
         elif self._lease is not None:
-            lease.kept.is_abandoned = True
+            abandon(lease)
         return result.succeeded
 
     async def _exit(self, error_type: type[BaseException] | None) -> None:
@@ -333,7 +333,7 @@ class _Queue(Generic[ClientT, ItemT]):
         except QuotaExceeded:  # the places of idle workers may hold the last leases, and then nobody could claim
             await self._search.line.leave()
             lease = await self._client.lease(self._ttl)
-        finalize(lease, setattr, lease.kept, "is_abandoned", True)  # a garbage-collected item returns to the queue
+        abandon_when_dropped(lease)  # a garbage-collected item returns to the queue
         self._leases.add(lease)
         return lease
 

@@ -14,10 +14,9 @@ import random
 from contextlib import suppress
 from math import inf
 from typing import NamedTuple
-from weakref import finalize
 
 from zraft.client import txn
-from zraft.client.adapters import AnyLease, clean_up, revoke
+from zraft.client.adapters import AnyLease, abandon, abandon_when_dropped, clean_up, revoke
 from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.requests import delete_key
 from zraft.errors import Compacted, InvalidRequest, LeaseNotFound, ZraftError
@@ -120,7 +119,7 @@ class Line:
     def _abandon(self) -> None:
         """Leave in the background, which delays neither a cancellation nor the error of an outage."""
         if (lease := self._forget()) is not None:
-            lease.kept.is_abandoned = True
+            abandon(lease)
             clean_up(lease, delete_key(self._last_key))
 
     def _forget(self) -> AnyLease | None:
@@ -157,7 +156,7 @@ class Line:
         lease, self._place = self._lease, None
         if lease is None or lease.lost:
             lease = await self._client.lease(PLACE_TTL)
-            finalize(lease, setattr, lease.kept, "is_abandoned", True)
+            abandon_when_dropped(lease)
         key = b"%s%016x-%x" % (self._prefix, revision, lease.id)
         self._last_key, self._lease, self._stuck_checks = key, lease, 0
         return await self._read(key, txn.put(key, b"", lease=lease))

@@ -10,7 +10,6 @@ from zraft.client.core.core import ClientCore
 from zraft.protocol.codec import Op, ResultCode, decode_command, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
-    WHY_NO_LEADER,
     ResponseStatus,
     TermReport,
     pack_responses,
@@ -76,6 +75,7 @@ class Script:
         leader_probes: The requests to report leadership, which are not counted as frames or pings.
         causes: Why each endpoint has no leader, unknown by default.
         asked_why: The endpoints that were asked for that.
+        status_at, asked_status: The same for the status, from which a client learns that a node is damaged.
     """
 
     def __init__(self, *endpoints):
@@ -96,6 +96,8 @@ class Script:
         self.leader_probes = []
         self.causes = {}
         self.asked_why = []
+        self.status_at = {}
+        self.asked_status = []
 
     def submit(self, request, timeout=5.0, endpoint=None):
         outcome = Outcome()
@@ -137,7 +139,7 @@ class Script:
             if outgoing.endpoint in self.down:
                 self.core.on_send_failed(outgoing, self.now)
                 continue
-            if not (items := self._answer_why(outgoing.endpoint, items)):
+            if not (items := self._answer_why(outgoing, items)):
                 continue
             cluster = 0
             if items[0][1] == RequestKind.CLUSTER:
@@ -162,14 +164,23 @@ class Script:
                     attempts.append(SentAttempt(outgoing.endpoint, request_id, kind, body, cluster, is_forwarded))
         return attempts
 
-    def _answer_why(self, endpoint, items):
+    def _answer_why(self, outgoing, items):
         """Respond to the requests for the cause of having no leader, and return the other requests."""
-        others = [item for item in items if tuple(item[1:]) != (RequestKind.PING, WHY_NO_LEADER)]
-        for request_id, _, _ in (item for item in items if item not in others):
-            self.asked_why.append(endpoint)
-            response = (request_id, int(ResponseStatus.OK), self.causes.get(endpoint, "").encode())
+        endpoint = outgoing.endpoint
+        ids = {call.request_id << 10 for call in outgoing.calls if call.request.name == "cause"}
+        for request_id, kind, _ in (item for item in items if item[0] in ids):
+            if kind == RequestKind.TERM:
+                self._answer_cluster(endpoint, request_id)
+                continue
+            if kind == RequestKind.PING:
+                self.asked_why.append(endpoint)
+                body = self.causes.get(endpoint, "")
+            else:
+                self.asked_status.append(endpoint)
+                body = json.dumps(self.status_at.get(endpoint, {}))
+            response = (request_id, int(ResponseStatus.OK), body.encode())
             self.core.on_frame(endpoint, pack_responses(self.frontend_id.setdefault(endpoint, 9), [response]), self.now)
-        return others
+        return [item for item in items if item[0] not in ids]
 
     def _answer_cluster(self, endpoint, request_id):
         cluster = self.cluster_at.get(endpoint, CLUSTER)

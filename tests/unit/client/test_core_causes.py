@@ -77,3 +77,23 @@ def test_only_the_default_endpoints_suggest_a_local_cluster(endpoints, is_defaul
     outcome = script.get(timeout=1)
     script.sent(after=1.1)
     assert "can be reached" in str(outcome.error) and ("zraft-cluster" in str(outcome.error)) == is_default
+
+
+DAMAGED = {"role": "damaged", "repair": {"reason": "a checksum is wrong", "waiting": "for a quorum"}}
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_a_client_that_reaches_only_a_damaged_node_is_told_so(is_connected):
+    script = Script(A).with_session() if is_connected else Script(A)
+    script.cluster_at, script.status_at = {A: 0}, {A: DAMAGED}
+    outcome = script.set(timeout=0.5)
+    reject_for(script, 0.6)
+    assert mentions(str(outcome.error), f"{A} has damaged data (a checksum is wrong) ... not applied")
+    assert "leader" not in str(outcome.error)
+
+
+def test_no_status_is_requested_during_an_election(script):
+    script.causes = {}
+    script.get()
+    reject_for(script, 3)
+    assert script.asked_why and not script.asked_status

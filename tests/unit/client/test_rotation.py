@@ -256,3 +256,17 @@ def test_a_shortage_of_descriptors_only_delays_the_rotation(scene):
     assert scene.wait() == ["old", "old"]
     scene.has_descriptors = True
     assert scene.wait() == ["new", "old"]
+
+
+@pytest.mark.parametrize("is_forked", [False, True])
+def test_the_first_connection_of_a_process_uses_the_current_key(scene, is_forked, monkeypatch):
+    file = scene.rotation._file if is_forked else CredentialsFile(str(scene.path))
+    scene.drop(A), scene.drop(B)
+    scene.write("new")
+    monkeypatch.setattr("os.getpid", lambda: -1)
+    scene.rotation = rotation.Rotation(file, scene.dealers, scene._connect)
+    scene.accepted[A] = {"old", "new"}
+    scene.open(A), scene.open(B)
+    assert scene.tried == [(A, "new"), (B, "new")]
+    scene.rotation.on_handshake_failed(B, scene, scene.now)
+    assert scene.wait() == ["new", "old"], "a node whose access list lags is still reached"

@@ -5,17 +5,22 @@ from pathlib import Path
 
 import pytest
 
+from zraft.client.core.leases import KeptLease
+from zraft.client.leases import HeldLease
+
 PACKAGE = Path(__file__).resolve().parents[3] / "zraft"
 
 
 def violations(source):
-    """Return the uses of a private attribute of anything that is named like a client, a lease or a watch."""
+    """Return where a private attribute of a client, a lease or a watch is used, or any attribute is changed."""
     found = []
     for node in [each for each in ast.walk(ast.parse(source)) if isinstance(each, ast.Attribute)]:
         owner = node.value.func if isinstance(node.value, ast.Call) else node.value
         name = getattr(owner, "attr", None) or getattr(owner, "id", "")
         is_private = node.attr.startswith("_") and not node.attr.startswith("__")
-        if is_private and name.endswith(("client", "lease", "watch", "awaited", "cast")):
+        if (is_private or not isinstance(node.ctx, ast.Load)) and name.endswith(
+            ("client", "lease", "watch", "awaited", "cast")
+        ):
             found.append(f"{node.lineno}: {ast.unparse(node)}")
     return found
 
@@ -26,6 +31,11 @@ def test_recipes_use_no_private_attribute_of_a_client():
     assert [f"{path.name}:{each}" for path in paths for each in violations(path.read_text())] == []
 
 
+def test_a_lease_exposes_no_state_that_the_check_would_miss():
+    lease = HeldLease(KeptLease(7, 10.0, 10.0, lambda: None), lambda: 0.0)
+    assert [name for name in vars(lease) if not name.startswith("_")] == []
+
+
 @pytest.mark.parametrize(
     ("source", "is_violation"),
     [
@@ -34,6 +44,8 @@ def test_recipes_use_no_private_attribute_of_a_client():
         ("follower.client._turns.waiting", True),
         ("awaited(given)._client", True),
         ("place.lease._client", True),
+        ("lease._kept.is_abandoned = True", True),
+        ("place.lease.id = 0", True),
         ("self._client.timeout", False),
         ("self._queue._name", False),
     ],

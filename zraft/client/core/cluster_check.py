@@ -16,13 +16,12 @@ from math import inf
 from typing import Any
 
 from zraft.client.core.calls import Calls
-from zraft.client.core.discovery import Leaderless
+from zraft.client.core.discovery import ASK_CLUSTER, Leaderless
 from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link
-from zraft.client.core.requests import Origin, Request
+from zraft.client.core.requests import Origin
 from zraft.client.core.route import Route, last_error
 from zraft.errors import Compacted, ZraftError
-from zraft.protocol.kinds import RequestKind
-from zraft.protocol.wire.clients import ResponseStatus, cluster_text, unpack_term_report
+from zraft.protocol.wire.clients import ResponseStatus, cluster_text
 
 ASK_ONE_EVERY_SECONDS = 10.0
 RESPONSE_SECONDS = 1.0
@@ -37,14 +36,6 @@ ASK_AGAIN_SECONDS = 0.03
 # A cluster and its replacement may overlap briefly, so calls fail only if the endpoints disagree for this long.
 DISPUTE_SECONDS = 1.0
 ASK_DISPUTED_SECONDS = 0.1
-
-
-def _to_cluster_id(result: tuple[Any, ...]) -> int:
-    term_report = unpack_term_report(result[1])
-    return 0 if term_report is None else term_report.cluster_id
-
-
-ASK_CLUSTER = Request("cluster", RequestKind.TERM, _to_cluster_id)
 
 
 class Round:

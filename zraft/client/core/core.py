@@ -135,6 +135,15 @@ class ClientCore:
             self._outbox.add(call)
         return call
 
+    def set_deadline(self, call: Call, deadline: float) -> None:
+        if not call.done:
+            call.deadline = deadline
+            self._calls.add(call)
+
+    def heard_at(self, endpoint: str) -> float:
+        """Return when the latest frame from `endpoint` arrived."""
+        return self._route.links[endpoint].heard_at
+
     def cancel(self, call: Call) -> None:
         """Drop a call without running its callback. It is not sent again, but may still take effect."""
         if not call.done and not self._cleanup.adopt(call):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
@@ -20,7 +21,7 @@ from zraft.client.core.requests import Request
 from zraft.client.core.route import Route
 from zraft.errors import ZraftError
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.wire.clients import WHY_NO_LEADER
+from zraft.protocol.wire.clients import WHY_NO_LEADER, unpack_term_report
 
 ASK_EVERY_SECONDS = 10.0
 RESPONSE_SECONDS = 1.0
@@ -90,9 +91,28 @@ class Discovery:
             self._route.add_known(endpoints)
 
 
-ASK_CAUSE = Request(
-    "cause", RequestKind.PING, lambda result: result[1][:MAX_CAUSE_BYTES].decode(errors="replace"), WHY_NO_LEADER
-)
+def _to_cause(result: tuple[Any, ...]) -> str:
+    text = result[1][:MAX_CAUSE_BYTES].decode(errors="replace")
+    return text and f"has no leader: {text}"
+
+
+def _to_cluster_id(result: tuple[Any, ...]) -> int:
+    term_report = unpack_term_report(result[1])
+    return 0 if term_report is None else term_report.cluster_id
+
+
+def _to_damage(result: tuple[Any, ...]) -> str:
+    status = json.loads(result[1])
+    if not isinstance(status, dict) or status.get("role") != "damaged":
+        return ""
+    reason = f" ({status['repair']['reason']})"[:MAX_CAUSE_BYTES] if "repair" in status else ""
+    return f"has damaged data{reason} and is waiting for repair: use another node, or run `zraft-cli health`"
+
+
+ASK_CLUSTER = Request("cluster", RequestKind.TERM, _to_cluster_id)
+ASK_CAUSE = Request("cause", RequestKind.PING, _to_cause, WHY_NO_LEADER)
+ASK_IF_RUNNING = Request("cause", RequestKind.TERM, _to_cluster_id)
+ASK_DAMAGE = Request("cause", RequestKind.STATUS, _to_damage)
 
 
 class Cause(NamedTuple):
@@ -116,12 +136,26 @@ class Leaderless:
         if now - self._asked_at.get(endpoint, -inf) < ASK_CAUSE_EVERY_SECONDS:
             return
         self._asked_at[endpoint] = now
+        self._submit(ASK_CAUSE, now + ASK_CAUSE_EVERY_SECONDS, partial(self._on_cause, endpoint, now), endpoint)
 
-        def on_done(text: Any, error: ZraftError | None) -> None:
-            if error is None:
-                self._causes[endpoint] = Cause(text, now)
+    def _on_cause(self, endpoint: str, asked_at: float, text: Any, error: ZraftError | None) -> None:
+        # Only its status shows that a node is damaged. That is too expensive to request from every node in an election,
+        # so it is requested only from one that does not even know its cluster.
+        def on_cluster(cluster_id: Any, error: ZraftError | None) -> None:
+            if cluster_id == 0:
+                self._submit(ASK_DAMAGE, deadline, partial(self._record, endpoint, asked_at), endpoint)
+            elif cluster_id:
+                self._causes.pop(endpoint, None)
 
-        self._submit(ASK_CAUSE, now + ASK_CAUSE_EVERY_SECONDS, on_done, endpoint)
+        deadline = asked_at + CAUSE_VALID_SECONDS
+        if text == "":
+            self._submit(ASK_IF_RUNNING, deadline, on_cluster, endpoint)
+        else:
+            self._record(endpoint, asked_at, text, error)
+
+    def _record(self, endpoint: str, asked_at: float, text: Any, error: ZraftError | None) -> None:
+        if error is None:
+            self._causes[endpoint] = Cause(text, asked_at)
 
     def clear(self) -> None:
         """Forget the causes, because some node has a leader."""
@@ -133,4 +167,4 @@ class Leaderless:
         for endpoint, cause in self._causes.items():
             if cause.text and now - cause.asked_at <= CAUSE_VALID_SECONDS:
                 endpoints.setdefault(cause.text, endpoint)
-        return "; ".join(f"{endpoint} has no leader: {text}" for text, endpoint in endpoints.items())
+        return "; ".join(f"{endpoint} {text}" for text, endpoint in endpoints.items())

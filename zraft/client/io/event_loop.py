@@ -6,12 +6,12 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from math import inf
 from typing import Any
 
 import zmq
 
 from zraft.client.core.core import CLOSE_SECONDS, ClientCore
-from zraft.client.core.leases import KeptLease
 from zraft.client.io.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.requests import Request
 from zraft.client.survey import StatusSurvey
@@ -58,13 +58,13 @@ class Waiters:
             if not future.done():
                 future.set_result(None)
 
-    def wait(self, loop: asyncio.AbstractEventLoop, deadline: float | None) -> Awaitable[None]:
+    def wait(self, loop: asyncio.AbstractEventLoop, deadline: float) -> Awaitable[None]:
         """Wait for `wake` or the loop time `deadline`. Other tasks always get a turn."""
         future = loop.create_future()
         if self._futures:  # an earlier wait has timed out or was canceled, or another task is waiting
             self._futures = [each for each in self._futures if not each.done()]
         self._futures.append(future)
-        return future if deadline is None else _until(future, loop.call_at(deadline, _wake, future))
+        return future if deadline == inf else _until(future, loop.call_at(deadline, _wake, future))
 
 
 async def _until(future: asyncio.Future[None], timer: asyncio.TimerHandle) -> None:
@@ -138,10 +138,6 @@ class EventLoopRunner:
     def act(self, action: Callable[[ClientCore], object]) -> None:
         """Call `action(core)`, and send the requests that it makes."""
         action(self._core)
-        self._pump_soon()
-
-    def keep(self, lease: KeptLease) -> None:
-        self._core.leases.add(lease)
         self._pump_soon()
 
     async def survey(self, deadline: float, all_members: bool) -> list[dict[str, Any]]:

@@ -59,6 +59,7 @@ class Rotation:
         if (key := self._successful_key(endpoint)) is not None:
             dealer = self._trials.pop((endpoint, key)).dealer
         else:
+            self._file.on_connecting()
             key = self._file.accepted
             dealer = self._connect(endpoint, key.security)
         self._keys[endpoint] = key
