@@ -7,8 +7,8 @@ from zraft.local.cluster import eventually
 
 FAULTY_APPLY = """
 from zraft.statemachine.machine import StateMachine
-apply = StateMachine.apply
-StateMachine.apply = lambda self, index, time_ms, data: apply(self, index, time_ms, data.replace(b"right", b"wrong"))
+apply_all = StateMachine.apply_all
+StateMachine.apply_all = lambda self, ms, batch: apply_all(self, ms, [c.replace(b"right", b"wrong") for c in batch])
 """
 
 

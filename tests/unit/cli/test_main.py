@@ -338,8 +338,8 @@ def test_tables_are_aligned_on_a_terminal(client, terminal):
     assert max(map(len, table)) <= 80 and "\\n... 20,000 bytes" in table[2] and "k" * 30 in table[2]
     assert max(map(len, run("watch", "k" * 30).stdout.splitlines())) <= 80
     terminal("client_commands.status")
-    client.reports.append(silent(2))
-    assert [line.split()[0] for line in run("status").stdout.splitlines()] == ["NODE", "n1", "n2", "n2"]
+    client.reports[1] = silent(2)
+    assert [line.split()[0] for line in run("status").stdout.splitlines()] == ["NODE", "n1", "n2"]
     assert max(map(len, run("status").stdout.splitlines())) <= 80
     assert run("members", "list").stdout.splitlines()[0].split() == ["ID", "ROLE", "PEER", "CLIENT", "MATCH"]
 

@@ -124,7 +124,8 @@ def _check_health(session: CliSession) -> None:
     is_healthy = health.verdict == "healthy"
     messages = [str(problem) for problem in health.problems if str(problem) != health.outage]
     well = ", ".join(report["node"] for report in cluster.responding if report["node"] not in troubled)
-    lines = [f"no problems on {well}" if troubled else f"all is well: {well}"] if is_healthy else messages
+    only_out_of_reach = all(name in cluster.missing and cluster.leader_hears(name) for name in troubled & others)
+    lines = [f"all is well: {well}" if only_out_of_reach else f"no problems on {well}"] if is_healthy else messages
     survivors = survivors_of_lost_quorum(cluster)
     result = {
         "serves": not health.outage,
