@@ -73,7 +73,7 @@ CHECK_LEADER_SECONDS = 1.0
 """The timeout of a leader check, and how long its success is cached. A normal election is shorter, so nothing fails."""
 
 RECONNECT_SECONDS = 8.0
-"""How much longer a leader check waits behind a load balancer, while the client reconnects to another node."""
+"""How much longer leader checks and status wait behind a load balancer, while the client reconnects to another node."""
 
 RETRY_SECONDS = 0.05
 
