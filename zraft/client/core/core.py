@@ -58,6 +58,9 @@ CLOSE_SECONDS = 0.2  # the timeout for closing it, which is short because an unc
 _PERMANENT_REJECTIONS = frozenset((ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN))
 _REJECTIONS = _PERMANENT_REJECTIONS | {ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER}
 
+# Looking up an enum member for each response would be slow.
+_STATUS_OK, _RESULT_OK, _READ_HERE = ResponseStatus.OK, ResultCode.OK, RequestKind.READ_HERE
+
 _MALFORMED = (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError)
 
 
@@ -286,7 +289,8 @@ class ClientCore:
         oldest_id = next(iter(link.pending), 0)
         for wire_id, status, body in items:
             request_id, count = split_request_id(wire_id)
-            link.reached_id = max(link.reached_id, request_id)
+            if request_id > link.reached_id:
+                link.reached_id = request_id
             if request_id == oldest_id:
                 link.advanced_at = now
             if count == 1:
@@ -313,13 +317,13 @@ class ClientCore:
             return self._on_response_without_call(link, request_id, status, body, now)
         if current is not None:
             call.link = None
-        if status in _REJECTIONS:
-            call.on_rejected(request_id)
         if request_id == call.in_term_id:
             self._on_response_in_term(call, link, status, body, current is not None, now)
-        elif status == ResponseStatus.OK:
+        elif status == _STATUS_OK:
             self._on_ok(call, link, request_id, body, current is not None, now)
         else:
+            if status in _REJECTIONS:
+                call.on_rejected(request_id)
             self._on_rejection(call, link, status, body, current is not None, now)
 
     def _on_partial(self, link: Link, request_id: int, body: bytes, now: float) -> None:
@@ -389,9 +393,9 @@ class ClientCore:
         try:
             if kind.uses_keys:
                 result = decode_result(body)
-                if kind != RequestKind.READ_HERE and self._route.settled(link):
+                if kind != _READ_HERE and self._route.settled(link):
                     self._on_leader_found(link, now)
-                if result[0] not in (ResultCode.OK, call.request.accepted_code):
+                if result[0] != _RESULT_OK and result[0] != call.request.accepted_code:
                     self._on_result(call, link, request_id, result, current, now)
                     return
                 value = call.request.convert(result)
