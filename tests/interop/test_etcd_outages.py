@@ -83,6 +83,20 @@ def test_a_frozen_node_behind_a_load_balancer_is_not_an_outage(tmp_path):
         asyncio.run(asyncio.wait_for(scenario(balancer), 50))
 
 
+def test_a_total_outage_is_reported_long_before_the_timeout(caplog):
+    async def scenario(cluster, client, api):
+        stream = await watching(api, needs_leader=True)
+        for name in cluster.nodes:
+            cluster.kill_node(name)
+        with pytest.raises(EtcdError, match="etcdserver: no leader"):
+            await stream.next()
+        with pytest.raises(EtcdError, match="request timed out"):
+            await call(api_of(client), "kv/put", key=b"a")
+        assert any(record.name == "zraft.etcd" for record in caplog.records), "a new gateway logs the cause"
+
+    run(scenario, timeout=600)
+
+
 def test_what_works_without_a_quorum():
     async def scenario(cluster, client, api):
         await call(api, "kv/put", needs_leader=True, key=b"k", value=b"v")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from time import monotonic
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -14,7 +13,7 @@ from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.rpc_pb2 import Member
-from zraft.etcd.store import RECONNECT_SECONDS, RETRY_SECONDS, GatewayStore, cluster_id_in, member_id_of
+from zraft.etcd.store import GatewayStore, cluster_id_in, member_id_of
 
 VERSION = "3.5.30"
 """The etcd version that the gateway reports. Clients parse it to choose which requests to send: from 3.5.13 on,
@@ -73,17 +72,13 @@ class Maintenance:
 
     async def _report(self) -> Mapping[str, Any]:
         """Return the status of the leader, or else of the most up-to-date node. A stalled actor's fields are absent."""
-        store = self._store
-        # A survey waits only a second, which is too short to reconnect if the node behind a load balancer is frozen.
-        deadline = monotonic() + (RECONNECT_SECONDS if store.leader.is_indirect else 0)
-        while (report := most_authoritative(await store.ask_any_node(store.client.status, all_members=True))) is None:
-            if monotonic() >= deadline:
-                raise errors.timed_out()
-            await asyncio.sleep(RETRY_SECONDS)
+        report = most_authoritative(await self._store.ask_any_node(self._store.client.status, all_members=True))
+        if report is None:
+            raise errors.timed_out()
         if "cluster_id" in report and not cluster_id_in(report):  # a new or restored cluster before its first election
             raise errors.no_leader()
         if report["role"] == "leader" and report.get("revision") == 0:  # `ask` makes the revision nonzero
-            return {**report, "revision": await store.ask(store.client.revision)}
+            return {**report, "revision": await self._store.ask(self._store.client.revision)}
         return report
 
     def _header(self, report: Mapping[str, Any]) -> pb.ResponseHeader:

@@ -41,7 +41,8 @@ log = logging.getLogger("zraft.etcd")
 LOG_SECONDS = 60.0
 
 IDENTIFY_SECONDS = 3.0
-"""How long the first status request is retried. Its own timeout is too short when all clients connect at once."""
+IDENTIFY_ATTEMPT_SECONDS = 1.0
+"""The first status request is retried with a short timeout, so that its error is logged before the caller gives up."""
 
 CHECK_CLUSTER_SECONDS = 0.5
 """A cached response waits this long at most for the check of the cluster id."""
@@ -73,7 +74,7 @@ CHECK_LEADER_SECONDS = 1.0
 """The timeout of a leader check, and how long its success is cached. A normal election is shorter, so nothing fails."""
 
 RECONNECT_SECONDS = 8.0
-"""How much longer leader checks and status wait behind a load balancer, while the client reconnects to another node."""
+"""How much longer a leader check waits behind a load balancer, while the client reconnects to another node."""
 
 RETRY_SECONDS = 0.05
 
@@ -163,7 +164,8 @@ class LeaderCheck:
         return True
 
     async def _is_leader_reported(self) -> bool:
-        return any(report.get("role") == "leader" for report in await self._client.status(all_members=True))
+        reports = await self._client.status(all_members=True, timeout=CHECK_LEADER_SECONDS)
+        return any(report.get("role") == "leader" for report in reports)
 
 
 class GatewayStore:
@@ -237,7 +239,7 @@ class GatewayStore:
             return
         deadline = monotonic() + IDENTIFY_SECONDS
         while not self._is_identified:
-            reports = await self.client.status()
+            reports = await self.client.status(timeout=IDENTIFY_ATTEMPT_SECONDS)
             if known := next(filter(cluster_id_in, reports), None):
                 self._cluster_id = self._cluster_id or cluster_id_in(known)
                 self._member_id = self._member_id or member_id_of(known["node"])

@@ -35,17 +35,3 @@ async def test_an_outage_is_reported(client, api, endpoint, recovery_seconds):
     await lose_node(client, api, endpoint, recovery_seconds)
     with pytest.raises(EtcdError, match="no leader"):
         await call(api, "kv/range", needs_leader=True, key=b"k")
-
-
-@with_api
-async def test_status_is_requested_again_behind_a_load_balancer(client, api, monkeypatch):
-    await client.set("k", "")
-    healthy = await client.status()
-    await lose_node(client, api, BALANCER, recovery_seconds=6)
-    client.status.side_effect = [client.status.return_value, healthy]
-    assert (await call(api, "maintenance/status")).leader
-
-    monkeypatch.setattr("zraft.etcd.maintenance.RECONNECT_SECONDS", 0.01)
-    client.status.side_effect = None
-    with pytest.raises(EtcdError, match="timed out"):
-        await call(api, "maintenance/status")
