@@ -9,6 +9,7 @@ from zraft.client import requests
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
 from zraft.errors import OutcomeUnknown
+from zraft.protocol.kinds import RequestKind
 
 DETECTION_SECONDS = 0.4  # until a ping has timed out
 
@@ -52,8 +53,8 @@ def test_a_write_stays_in_doubt_after_a_reconnection():
     script = frozen(A)
     outcome = script.set()
     seconds_until_reconnected(script)
-    for attempt in script.retries:
-        script.response(attempt, NOT_LEADER)
+    (again,) = [each for each in script.retries if each.kind == RequestKind.WRITE]
+    script.response(again, NOT_LEADER)
     reject_for(script, 2)
     assert type(outcome.error) is OutcomeUnknown
 
@@ -81,7 +82,7 @@ def test_a_call_gets_twice_the_time_after_each_interruption():
     script = frozen(A)
     script.get(timeout=100)
     for factor in (1, 2, 4, 8):
-        assert seconds_until_reconnected(script) > factor * TRANSFER_SECONDS
+        assert 0 < seconds_until_reconnected(script) - factor * TRANSFER_SECONDS < factor + DETECTION_SECONDS
         script.sign_of_life(A)  # a small response overtakes the large one
 
 
