@@ -342,7 +342,9 @@ def volume_too_small(node: Report, cluster: ClusterView) -> Finding:
             f"has a volume that now has room for a quota of only {own:,} bytes, and the store uses {used:,}",
             "enlarge the volume, or lower its `quota_bytes`",
         )
-    when = "once it votes" if node.get("role") in ("learner", "joining") else "after `finalize-upgrade`"
+    when = "shortly" if node.get("feature_level", 0) >= LEVEL_4 else "after `finalize-upgrade`"
+    if node.get("role") in ("learner", "joining"):
+        when = "once it votes"
     return (
         f"has a volume that will lower the quota to {own:,} bytes {when}, and the store uses {used:,}",
         "enlarge the volume, or set its `quota_bytes`",

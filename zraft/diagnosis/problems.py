@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 
 from zraft.diagnosis.checks import CHECKS, Check
 from zraft.diagnosis.view import ClusterView, FailedReport, Report
+from zraft.errors import is_safety_stop
 from zraft.protocol.status import NodeStatus
 
 
@@ -41,7 +42,7 @@ def assess(cluster: ClusterView, read_error: str) -> Health:
     """Return the cluster's health. `read_error` says why it serves no linearizable reads, or is "" if it does."""
     problems = diagnose(cluster)
     write_error = next((str(problem) for problem in problems if problem.name == "read_only"), "")
-    return Health(read_error or write_error, problems, _damage_notices(cluster) + _founder_notices(cluster))
+    return Health(read_error or write_error, problems, _damage_notices(cluster) + _membership_notices(cluster))
 
 
 def diagnose(cluster: ClusterView) -> list[Problem]:
@@ -76,6 +77,8 @@ def _damage_notices(cluster: ClusterView) -> list[str]:
     """Describe the damage that nodes have already repaired. It is not a problem, but their disks may be failing."""
     found = []
     for report in cluster.responding:
+        if is_safety_stop(report.get("last_damage", "")):
+            continue
         if repairs := report.get("recent_repairs"):
             times = "once" if repairs == 1 else f"{repairs} times"
             what = f"was repaired from its peers {times} in the last 24 hours ({report['last_damage']})"
@@ -87,14 +90,22 @@ def _damage_notices(cluster: ClusterView) -> list[str]:
     return found
 
 
-def _founder_notices(cluster: ClusterView) -> list[str]:
-    """Name the members of a grown cluster that still have the configuration with which they founded it."""
-    return [
-        f"{report['node']} would found a second cluster if it started without its data: set `join: true` in its "
-        "configuration"
-        for report in cluster.responding_members
-        if report.get("founds_alone") and len(report.get("members", ())) > 1
-    ]
+def _membership_notices(cluster: ClusterView) -> list[str]:
+    """Describe what an operator has yet to do after a change of members."""
+    found = []
+    for report in cluster.responding_members:
+        name = report["node"]
+        if report.get("founds_alone") and len(report.get("members", ())) > 1:
+            found.append(f"{name} would found a second cluster if it started without its data: set `join: true` for it")
+        if report.get("has_returned"):
+            found.append(
+                f"{name} is configured with a former address: correct its file or, if it has returned there, run "
+                "`zraft-cli members move`"
+            )
+    if (change := cluster.leader.get("change")) and not change["joint"]:
+        waiting = ", ".join(name for name in change["target"] if name not in cluster.voters)
+        found += [f"{waiting} cannot vote until a membership change completes"] if waiting else []
+    return found
 
 
 def why_not_stop(node: str, cluster: ClusterView, problems: Sequence[Problem]) -> str:

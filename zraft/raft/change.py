@@ -18,7 +18,7 @@ from zraft.raft.membership import Address, Addresses, Membership
 
 MAX_BASE_REVISION = 1 << 52  # leaves half of the integers that JSON parsers keep exact
 MIN_VOTERS_FOR_REPAIR = 3
-SET_ASIDE = "stop it, run `zraft-cli set-aside` on its machine, and start it again"
+SET_ASIDE = "stop it, run `zraft-cli -c CONFIG set-aside`, and start it again"
 FIELDS = {
     "add": {"id", "peer", "client", "learner"},
     "remove": {"id"},
@@ -278,7 +278,7 @@ def next_step(members: Membership, caught_up: Collection[str]) -> Membership | N
         return None
     addresses = members.members
     voters = {node: addresses[node] for node in members.target}
-    learners = {node: at for node, at in members.learners.items() if node not in voters}
+    learners = {node: at for node, at in members.learners.items() if node not in (*voters, *members.returning)}
     return members._replace(voters=voters, learners=learners, outgoing=members.voters, returning=())
 
 

@@ -19,11 +19,12 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
+from zraft.raft.change import SET_ASIDE
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 
 FROM_LEADERS = (AppendEntries, Heartbeat, InstallSnapshot)
-FOUNDING_MS = 60_000
+FOUNDING_US = 60_000_000
 """How long a node that has founded a cluster alone gives way to an existing one. After that it is more likely that the
 other cluster has come back by mistake."""
 
@@ -83,7 +84,7 @@ def on_other_store(node: RaftState, sender: str, meant_for: int) -> None:
         node.noted_peers.add(sender)
         node.note(
             f"{sender} expects a different data directory for {node.id}, so this node is not a member. If its data "
-            f"was lost, stop it, run `zraft-cli set-aside`, start it, and run `zraft-cli members replace {node.id}`"
+            f"was lost, {SET_ASIDE}. Then run `zraft-cli members replace {node.id}`"
         )
 
 
@@ -94,11 +95,12 @@ def on_claimed(node: RaftState, sender: str) -> None:
     therefore raises SafetyStop (wiped-disk-does-not-vote).
     """
     if node.membership.members.keys() == {node.id}:
-        if node.started_fresh and node.now_ms - node.first_tick_ms < FOUNDING_MS:
+        # The epoch is the time of the bootstrap. A restored or recovered cluster begins with a snapshot.
+        is_new = not node.log.last_index or abs(node.unix_us - node.membership.epoch) < FOUNDING_US
+        if is_new and not node.snapshot.index:
             raise SafetyStop(
                 f"the data directory was empty, but {sender} belongs to a cluster that includes {node.id}, so this "
-                "node does not serve as a new one. If the volume is not mounted or the addresses are wrong, correct "
-                "that; and set `join: true`"
+                "node does not serve as a new one. Its volume may not be mounted"
             )
     elif node.fresh and node.id in node.membership.voters:
         wait_as_wiped(node, sender)
@@ -138,7 +140,7 @@ def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
         raise DataLost(f"{what}: its data directory was replaced by an older copy, or the disk lost synced writes")
     if leader not in node.noted_peers:
         node.noted_peers.add(leader)
-        remedy = f"stop it, run `zraft-cli set-aside`, start it, and run `zraft-cli members replace {node.id}`"
+        remedy = f"{SET_ASIDE}. Then run `zraft-cli members replace {node.id}`"
         node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 

@@ -36,7 +36,6 @@ class RaftState:
         self.rng = rng
         self.annotator = annotator or Annotator()
         self.now_ms = 0  # The time of the last tick, or 0 before the first.
-        self.first_tick_ms = 0
         self.unix_us = 0  # The wall clock at the last tick. Only cluster bootstrap uses it.
         self.output = Output()  # Accumulates until the caller takes it.
 
@@ -49,7 +48,6 @@ class RaftState:
         self.successor_id = durable.successor_id
         self.store_id = durable.store_id  # The random id of this node's data directory, or 0 if unknown.
         self.fresh = durable.fresh  # Whether this data directory has never held a term or a vote.
-        self.started_fresh = durable.fresh
 
         # Volatile state.
         self.role = RaftRole.FOLLOWER

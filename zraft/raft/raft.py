@@ -101,7 +101,6 @@ class Raft(RaftState):
         """
         before, self.now_ms = self.now_ms, now_ms
         if not before:
-            self.first_tick_ms = now_ms
             self.arm_election()
         else:
             # A busy leader must not mistake a late tick for a pause, or it would keep leading without a quorum.

@@ -64,6 +64,7 @@ class Repairs:
         self._unix_seconds = unix_seconds
         self._per_day = per_day
         self._lock: int | None = None
+        self._new_store_id = 0
 
     def begin(self, reason: str, is_lost: bool, step: Callable[[], None]) -> DamagedStore:
         """Record durably that the store is damaged. The log must be closed. `step` is called between segments."""
@@ -80,10 +81,12 @@ class Repairs:
             if old is not None and old.stage in (Stage.SUSPECTED, Stage.LOST) and meta.store_id in (old.store_id, 0):
                 # The cluster may have committed this id already.
                 marker = old if old.stage is Stage.LOST else marker._replace(store_id=old.store_id)
-                marker = marker._replace(new_store_id=old.new_store_id)
+                self._new_store_id = old.new_store_id or self._new_store_id or self._new_id()
             else:
-                marker = marker._replace(new_store_id=self._new_id())
-            save_marker(disk, directory, marker)
+                self._new_store_id = self._new_id()
+            marker = marker._replace(new_store_id=self._new_store_id)
+            # 0.4.0 knows no safety stops, and would repair the node. Without an id, it cannot contact its peers.
+            save_marker(disk, directory, marker._replace(new_store_id=0) if is_safety_stop(marker.reason) else marker)
             return DamagedStore(marker, meta.cluster_id, self._last_marked(meta, step), self._why_manual(marker))
         except OSError as error:
             raise StorageError(f"{reason}; cannot record that in {directory}: {error}: check the disk") from error

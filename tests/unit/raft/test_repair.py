@@ -119,6 +119,11 @@ def test_canceling_the_change_does_not_demote_the_repaired_voter(target, cancel)
     assert (set(members.voters), members.is_changing, members.returning) == (set(THREE.voters), False, ())
 
 
+def test_a_change_that_drops_the_repaired_voter_removes_it_even_before_it_has_caught_up():
+    members = settled(repairing(["n1", "n2", "n4"]), {"n4"})
+    assert set(members.members) == set(members.stores) | {"n1", "n2", "n4"} == {"n1", "n2", "n4"}
+
+
 def test_a_repair_is_canceled_only_by_removing_the_node():
     members = first_step(THREE, replacement(THREE, "n3"), {"n3": NEW})
     with pytest.raises(ChangeRejected, match="only the repair of n3"):

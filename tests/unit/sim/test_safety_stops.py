@@ -113,15 +113,18 @@ def test_health_points_out_a_founder_without_changing_its_verdict():
     assert not Scene().health().notices
 
 
-@pytest.mark.parametrize("unreachable_us", [0, 2 * SECOND_US], ids=["at once", "after its election"])
-def test_a_founder_without_its_data_does_not_serve_even_after_a_restart(unreachable_us):
+@pytest.mark.parametrize("when", ["at once", "after its election", "after a restart"])
+def test_a_founder_without_its_data_does_not_serve_even_after_a_restart(when):
     scene = Scene(founders=1)
     scene.lose_volume("n1")
     for peer in ALL[1:]:
         scene.network.cut_link(peer, "n1", hold=False)
     scene.start("n1")
-    scene.advance(unreachable_us)
-    assert ("n1" in scene.leaders()) == bool(unreachable_us)
+    if when != "at once":
+        scene.wait("n1 founds a cluster", lambda: scene.cluster_id("n1"))
+    if when == "after a restart":
+        scene.machines["n1"].crash(power=False)
+        scene.start("n1")
     scene.network.heal()
     scene.advance(SECOND_US)
     assert scene.stopped() == ["n1"]
@@ -129,23 +132,25 @@ def test_a_founder_without_its_data_does_not_serve_even_after_a_restart(unreacha
         scene.machines[name].crash(power=True)
     scene.start("n1")
     scene.advance(5 * SECOND_US)
-    assert scene.stopped() == ["n1"] and mentions(scene.status("n1")["repair"]["reason"], "was empty ... not mounted")
+    assert scene.stopped() == ["n1"] and mentions(
+        scene.status("n1")["repair"]["reason"], "was empty ... not be mounted"
+    )
     scene.start("n2", "n3")
     scene.replace("n1")
     assert scene.cluster_id("n1") == scene.cluster_id("n2") and scene.ask(requests.get_value("k")) == b"v"
 
 
-@pytest.mark.parametrize("why", ["restarted", "old"])
+@pytest.mark.parametrize("why", ["recovered", "old"])
 def test_an_established_single_node_ignores_a_former_cluster_that_comes_back(why, monkeypatch):
-    monkeypatch.setattr(identity, "FOUNDING_MS", 3_000)
+    monkeypatch.setattr(identity, "FOUNDING_US", 3 * SECOND_US)
     scene = Scene(founders=1)
     for name in ALL:
         scene.machines[name].crash(power=False)
     scene.lose_volume("n1")
     scene.start("n1")
     scene.write("new")
-    if why == "restarted":
-        scene.machines["n1"].crash(power=False)
+    if why == "recovered":
+        scene.force_new_cluster("n1")
         scene.start("n1")
     else:
         scene.advance(3 * SECOND_US)
@@ -166,6 +171,29 @@ def test_an_empty_initial_member_waits_for_members_that_it_does_not_know():
 
 
 # --- earlier addresses
+
+
+def test_an_outdated_own_address_is_reported_and_not_used():
+    scene = Scene()
+    shared, old = scene.shared, scene.shared.addresses["n2"]
+    new = old._replace(peer="tcp://127.0.0.2:7202")
+    home = shared.addresses
+    scene.relocate(home | {"n2": new})
+    scene.start(*ALL)
+    scene.ask(requests.move_member("n2", new.peer, new.client))
+    scene.advance(SECOND_US)
+    reachable = shared.peer_at
+    scene.relocate(home)
+    shared.peer_at = reachable
+    scene.start("n2")
+    scene.advance(2 * SECOND_US)
+    scene.start("n3")
+    scene.advance(2 * SECOND_US)
+    scene.write("n2 is needed for this")
+    scene.start("n1")
+    scene.advance(SECOND_US)
+    [notice] = scene.health().notices
+    assert mentions(notice, "n2 ... former address ... members move")
 
 
 @pytest.mark.parametrize("returning", [ALL, ALL[:2]], ids=["all", "two"])

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from zraft.bus.actor import Context
-from zraft.messages import Endpoints, Identity, LeaderChanged, MoveNotice, Peer, SaveClusterId
+from zraft.messages import Endpoints, FindNode, Identity, LeaderChanged, MoveNotice, NodeFound, Peer, SaveClusterId
 from zraft.protocol.levels import LEVEL_4
 from zraft.raft import Address, Membership, Raft
 
@@ -18,40 +18,52 @@ log = logging.getLogger(__name__)
 
 
 class Move(NamedTuple):
-    """Where a member says it is. That holds as long as this node's log has the same `record` of the member."""
+    """Where a member is, unlike this node's log says. That holds as long as the log has the same `record` of it."""
 
     address: Address
     former: set[str]
-    record: tuple[Address, set[str], int | None]
+    record: tuple[Address, set[str]]
 
 
 class AddressBook:
     """Resolves member addresses.
 
     `overrides` come from the configuration file, and take precedence over the log to support proxies and NAT. One that
-    names a member's former address is merely outdated, and is ignored. But if this `node` is itself back at a former
-    address, its file is newer than the log, and the others have probably returned too.
+    names a member's former address is merely outdated, and is ignored.
+
+    If this `node` has a former address itself, either its file is outdated or the cluster has returned there. So a
+    former address is used only once the member has responded at it.
     """
 
     def __init__(self, overrides: Mapping[str, Address], node: str = "") -> None:
         self.node = node
         self.overrides = overrides
         self.compared: set[tuple[str, Address]] = set()
-        self.moves: dict[str, Move] = {}  # those that this node's log does not have yet
-        self.next_notice_ms = 0
+        self.moves: dict[str, Move] = {}
+        self.returns: dict[str, Move] = {}  # former addresses that members have announced since the last probes
 
     def of(self, membership: Membership, node: str) -> Address:
         """Return the address that this node uses to reach a member."""
-        logged, former, _ = record = _record_of(membership, node)
+        logged, former = record = _record_of(membership, node)
         if node in self.moves and self.moves[node].record == record:
             logged, former, _ = self.moves[node]
-        elif self.has_returned(membership):
-            former = set()
         pairs = zip(self.overrides.get(node, logged), logged, strict=True)
         return Address._make(current if override in former else override for override, current in pairs)
 
     def has_returned(self, membership: Membership) -> bool:
-        return not membership.former_addresses(self.node).isdisjoint(self.overrides.get(self.node, ()))
+        own = self.overrides.get(self.node)
+        return own is not None and own.peer in membership.former_addresses(self.node)
+
+    def take_candidates(self, membership: Membership) -> dict[str, Move]:
+        """Return the former addresses at which members may be again, and which are not in use yet."""
+        candidates, self.returns = self.returns, {}
+        if self.has_returned(membership):
+            for node in membership.members.keys() & self.overrides.keys() - {self.node}:
+                (logged, former), listed = _record_of(membership, node), self.overrides[node]
+                if listed.peer in former:
+                    candidates.setdefault(node, Move(listed, {*former, *logged}.difference(listed), (logged, former)))
+        members = [node for node in sorted(candidates) if node in membership.members]
+        return {node: candidates[node] for node in members if candidates[node].address != self.of(membership, node)}
 
     def compare(self, membership: Membership) -> None:
         """Log each override that differs from the log, once."""
@@ -75,9 +87,6 @@ class AddressBook:
         Only a leader knows which those are. If the node has returned to a former address, no log has that yet.
         """
         membership, leader = raft.membership, raft.leader
-        if not membership.former or raft.now_ms < self.next_notice_ms or raft.id not in membership.members:
-            return
-        self.next_notice_ms = raft.now_ms + NOTICE_INTERVAL_MS
         own = self.overrides.get(raft.id) or membership.members[raft.id]  # where it listens, whatever the log says
         former, has_returned = membership.former_addresses(raft.id), self.has_returned(membership)
         if has_returned:
@@ -94,12 +103,15 @@ class AddressBook:
         """Record where a member says it is, and return whether that changes its address."""
         if peer not in membership.members or not membership.is_store(peer, store_id):
             return False
-        before, former = self.of(membership, peer), set(notice.former.splitlines())
-        address = Address(notice.client, notice.peer)
-        if address == membership.members[peer] or not former.isdisjoint(membership.members[peer]):
-            self.moves[peer] = Move(address, former, _record_of(membership, peer))
-        else:
+        before = self.of(membership, peer)
+        logged, former = record = _record_of(membership, peer)
+        move = Move(Address(notice.client, notice.peer), set(notice.former.splitlines()), record)
+        if move.former.isdisjoint(logged):
             self.moves.pop(peer, None)
+        elif notice.peer in former:
+            self.returns[peer] = move
+        else:
+            self.moves[peer] = move
         return self.of(membership, peer) != before
 
     def of_leader(self, raft: Raft) -> str:
@@ -118,8 +130,8 @@ class AddressBook:
         }
 
 
-def _record_of(membership: Membership, node: str) -> tuple[Address, set[str], int | None]:
-    return membership.members[node], membership.former_addresses(node), membership.stores.get(node)
+def _record_of(membership: Membership, node: str) -> tuple[Address, set[str]]:
+    return membership.members[node], membership.former_addresses(node)
 
 
 class Announcer:
@@ -138,6 +150,8 @@ class Announcer:
         self.identity: Identity | None = None  # last sent to transport
         self.membership: Membership | None = None  # last sent to the frontend
         self.leader = NO_LEADER  # last sent to the frontend
+        self.next_notice_ms = 0
+        self.probed: dict[str, Move] = {}
         self.leader_id: str | None = None  # as of the last `announce_leader`
         # The latest configuration, once it is committed and the cluster ID is final. It needs no more announcements.
         self.settled_config: tuple[int, Membership] | None = None
@@ -176,6 +190,25 @@ class Announcer:
 
     def on_move_notice(self, raft: Raft, peer: str, store_id: int, notice: MoveNotice) -> None:
         if self.addresses.on_notice(raft.membership, peer, store_id, notice):
+            self.update_frontend(raft.membership)
+            self.announce(raft)
+
+    def on_tick(self, raft: Raft) -> None:
+        """Tell the peers if this node has moved, and look for those that may have returned to a former address."""
+        membership = raft.membership
+        if not membership.former or raft.now_ms < self.next_notice_ms or raft.id not in membership.members:
+            return
+        self.next_notice_ms = raft.now_ms + NOTICE_INTERVAL_MS
+        self.addresses.send_notices(raft)
+        candidates = self.addresses.take_candidates(membership)
+        self.probed |= candidates
+        for move in candidates.values() if self.context.has_credit("transport") else ():
+            self.context.send("transport", FindNode(move.address.peer))
+
+    def on_found(self, raft: Raft, found: NodeFound) -> None:
+        move = self.probed.get(found.node)
+        if move and move.address.peer == found.address and raft.membership.is_store(found.node, found.store_id):
+            self.addresses.moves[found.node] = self.probed.pop(found.node)
             self.update_frontend(raft.membership)
             self.announce(raft)
 

@@ -32,7 +32,7 @@ from zraft.protocol.status import ConsensusStatus
 from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 from zraft.protocol.wire.values import WireError
 from zraft.raft import Membership, SavedSnapshot
-from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
+from zraft.raft.change import MIN_VOTERS_FOR_REPAIR, SET_ASIDE
 from zraft.raft.identity import FROM_LEADERS
 
 MIN_PATIENCE_MS = 2_000
@@ -147,7 +147,7 @@ class Repair(Inactive):
         replace = f"run `zraft-cli members replace {self.node}`"
         if self.is_safety_stop:
             return (
-                f"it keeps its files until you decide. To keep its data, stop it, and save that with `zraft-cli "
+                "it keeps its files until you decide. To keep its data, stop it, and save that with `zraft-cli "
                 f"salvage`. To give the data up, {replace}. See 'Resolve a safety stop' in docs/guides/recovery.md"
             )
         if self.has_timed_out:
@@ -160,7 +160,7 @@ class Repair(Inactive):
         if not self.understands(self.leader):
             return (
                 f"the leader {self.leader} runs an older version, which cannot repair it: run `zraft-cli members "
-                f"remove {self.node}`, stop it, run `zraft-cli set-aside`, start it, and add it again"
+                f"remove {self.node}`, {SET_ASIDE}. Then add it again"
             )
         if self.damaged.why_manual:
             return f"{self.damaged.why_manual}; {replace}"

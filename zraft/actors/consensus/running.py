@@ -243,6 +243,7 @@ class Running:
     def on_node_found(self, sender: str, message: NodeFound) -> None:
         self.changes.on_found(self.raft, self.announcer.cluster_id, message)
         self.restore_guard.on_found(self.raft, message)
+        self.announcer.on_found(self.raft, message)
 
     # --- from the timer
 
@@ -390,7 +391,7 @@ class Running:
             self.reachability.check(raft)
         self.restore_guard.on_tick(raft)
         self.catch_up.on_tick(raft)
-        self.addresses.send_notices(raft)
+        self.announcer.on_tick(raft)
         self.round_trips.begin(raft, self.cache)
 
     def send_output(self, output: Output) -> None:
@@ -446,6 +447,7 @@ class Running:
     def status(self) -> ConsensusStatus:
         own: ConsensusStatus = {
             "founds_alone": self.founds_alone,
+            "has_returned": self.addresses.has_returned(self.raft.membership),
             "own_quota_bytes": self.quotas.own_with_volume(self.raft.membership),
             "peer_undecodable": self.undecodable,
             "leader_changes": self.reachability.leader_changes,

@@ -12,6 +12,7 @@ from zraft.cli.shared.files import buffered_stdout, name_of, new_file, progress_
 from zraft.cli.shared.output import counted, echo, print_json
 from zraft.cli.shared.program import FILE, ExitStatus, Failure, note
 from zraft.cli.shared.session import CliSession, SessionCommand
+from zraft.errors import is_safety_stop
 from zraft.system.platforms import require_unix
 
 if TYPE_CHECKING:
@@ -118,6 +119,8 @@ def _directory(directory: Path) -> Summary:
     found, result, is_running = _read_directory(directory)
     members, (condition, reason) = newest_members(found, result.state), found.verdict
     status, verdict = CONDITIONS[condition.value]
+    if is_safety_stop(reason):
+        verdict = "readable; the node waits for an operator's decision"
     meta, marker, (last_index, last_term) = found.meta, found.marker, found.last_entry
     # Without `meta`, the membership tells which node has this store.
     owners = [name for name, store_id in members.stores.items() if meta and store_id == meta.store_id]
@@ -156,6 +159,8 @@ def _directory(directory: Path) -> Summary:
 
 def _describe_repair(found: Inspection) -> list[str]:
     lines = [] if found.marker is None else [f"repair: {found.marker.stage.value}; cause: {found.marker.reason}"]
+    if is_safety_stop(found.recorded_stop):
+        lines = [found.recorded_stop]
     if copy := _files_before_repair(found.directory):
         lines.append(f"files from before the repair: {copy}")
     return lines

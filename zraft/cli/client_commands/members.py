@@ -170,6 +170,7 @@ def replace_command(session: CliSession, node: str, peer: str | None, client: st
         lambda roles: node in roles,
         f"{node} has been replaced",
         {node: peer} if peer else {},
+        returning=node,
     )
 
 
@@ -255,6 +256,7 @@ def _change(
     is_reached: Callable[[Roles], bool],
     message: str,
     peers: Mapping[str, str] | None = None,
+    returning: str = "",
 ) -> None:
     """Start a membership change, wait for it, and print `message`. `peers` has the peer addresses of the new nodes."""
     state = "may have begun"
@@ -262,7 +264,7 @@ def _change(
         with session.connect() as client:
             index = begin(client)
             state = "continues in the cluster"
-            best = _watch(client, index, is_reached, peers or {}, session.timeout)
+            best = _watch(client, index, is_reached, peers or {}, session.timeout, returning)
     except KeyboardInterrupt:
         text = f"interrupted; the change {state}: see `zraft-cli members list`"
         raise Failure(text, ExitStatus.INTERRUPTED) from None
@@ -270,12 +272,17 @@ def _change(
 
 
 def _watch(
-    client: Client, index: int, is_reached: Callable[[Roles], bool], peers: Mapping[str, str], timeout: float
+    client: Client,
+    index: int,
+    is_reached: Callable[[Roles], bool],
+    peers: Mapping[str, str],
+    timeout: float,
+    returning: str,
 ) -> Report:
     """Show the progress of a change until it is complete, and return the leader's status.
 
     `index` is the change's first log entry. Raises Failure if there is no progress for `timeout` seconds, or if another
-    request overrides the change.
+    request overrides the change. The replacement of `returning` is complete once it votes, even during another change.
     """
     seen: object = None
     deadline = 0.0
@@ -284,7 +291,7 @@ def _watch(
         while True:
             cluster = _survey(client)
             if (leader := cluster.leader) and leader["commit_index"] >= index:
-                if not (change := leader.get("change")):
+                if returning in cluster.voters or not (change := leader.get("change")):
                     if is_reached({name: member["role"] for name, member in cluster.members.items()}):
                         return leader
                     members = ", ".join(f"{name} ({member['role']})" for name, member in cluster.members.items())

@@ -44,3 +44,5 @@ def set_aside_command(session: CliSession, abandon: str | None) -> None:
     )
     if not session.as_json:
         echo(f"next, start {node} and run `zraft-cli members add`, or `members replace` if it is a member", err=True)
+        if old:
+            echo(f"if this was the wrong node, set its `data_dir` to {old} instead", err=True)

@@ -104,7 +104,7 @@ def _explain(survivor: Survivor, findings: Findings) -> None:
         "It is about to become the only member of a new cluster that starts from exactly this state.",
         f"- Writes that were acknowledged, but that {node} does not hold, are lost.",
         f"- Writes that {node} holds, but that were never acknowledged, take effect.",
-        "- The other members cannot rejoin with their existing data: run `zraft-cli set-aside`, and add them again.",
+        "- The other members cannot rejoin with their data: run `zraft-cli -c CONFIG set-aside`, and add them again.",
     ]
     if findings.silent:
         lines.append(f"- {', '.join(findings.silent)} did not respond and could hold more.")

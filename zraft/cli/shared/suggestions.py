@@ -17,7 +17,7 @@ from zraft.system import commands
 _COMMAND = re.compile(r"((?:`|\| )zraft-(?:cli|chaos))(?= ([a-z-]+)[^`\n]*`)(?! -)")
 _OPTION = re.compile(r"(--endpoint|--config|--credentials|--key)(?:=(.*))?|(-e|-c)(.+)?", re.DOTALL)
 
-_OFFLINE = ("auth", "completion", "inspect", "recover", "restore", "salvage")
+_OFFLINE = ("auth", "completion", "inspect", "recover", "restore", "salvage", "set-aside")
 """The commands that work on local files. For `recover` and `restore`, -c selects the node whose data is replaced, so it
 must not be carried over from another command."""
 

@@ -116,9 +116,12 @@ def _check(found: Inspection, node: str, abandon: str) -> None:
     cluster_id = f"{members.cluster_id:016x}"
     is_voter = node in members.electorate and (meta is None or members.is_store(node, meta.store_id))
     if is_voter and not members.is_quorum(set(members.electorate) - {node}) and abandon != cluster_id:
+        advice = "keep this node if you have recovered it, or give up the cluster"
+        if len(members.electorate) > 1:
+            advice = "if another node was recovered or the cluster is no longer needed, give it up"
         raise StorageError(
-            f"{data_dir}: its cluster needs {node} for a quorum (voters: {', '.join(members.electorate)}), as after a "
-            f"recovery; nothing was changed: keep this node, or give up the cluster with --abandon {cluster_id}"
+            f"{data_dir}: its cluster needs {node} for a quorum (voters: {', '.join(members.electorate)}); nothing was "
+            f"changed: {advice} with --abandon {cluster_id}"
         )
 
 

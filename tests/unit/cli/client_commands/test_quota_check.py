@@ -34,7 +34,14 @@ def given(client, monkeypatch):
     def given(role, quota=1000, level=3, **fields):
         members = [member(1), *([{**member(3), "role": role}] if role else [])]
         leader = report(
-            "n1", 1, role="leader", members=members, store_bytes=500, quota_bytes=quota, feature_level=level
+            "n1",
+            1,
+            role="leader",
+            own_quota_bytes=1000,
+            members=members,
+            store_bytes=500,
+            quota_bytes=quota,
+            feature_level=level,
         )
         client.reports[:] = [leader, report("n3", 3, members=[], **fields) if fields else silent(3)]
 
@@ -68,8 +75,9 @@ def test_a_quota_that_will_not_count_needs_no_option(given, command, role):
     assert run(*command).stderr == SENT
 
 
+@pytest.mark.parametrize("fields", [{}, {"volume_quota_bytes": None}], ids=["silent", "0.4.0"])
 @pytest.mark.parametrize(("command", "role"), COMMANDS.values(), ids=COMMANDS)
-def test_a_node_that_cannot_be_checked_is_named(given, command, role):
-    given(role)
+def test_a_node_that_cannot_be_checked_is_named(given, command, role, fields):
+    given(role, **fields)
     warning, rest = run(*command).stderr.splitlines(keepends=True)
     assert mentions(warning, "warning: cannot check the quota of n3") and rest == SENT
