@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import zraft
-from tests.cluster.test_forwarding import Hidden
+from tests.cluster.hidden import Hidden
 from tests.prerequisites import missing
 from zraft.local.cluster import eventually
 from zraft.local.ports import HOST, PortReservation

@@ -6,6 +6,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from tests.cluster.hidden import Hidden
 from tests.unit.recipes.journal import Journal
 from tests.wording import mentions
 from zraft.cli import main
@@ -81,18 +82,6 @@ MEMBERSHIP = [
     ("members replace", "{new}", 1, "{new} ... nothing to replace"),
     ("members remove", "{new}", 0, "{new} is no longer a member"),
 ]
-
-
-class Hidden(Cluster):
-    """The first three nodes listen on other client addresses than they advertise, as seen through a tunnel."""
-
-    def make_node(self, config):
-        if config.get("join"):
-            return super().make_node(config)
-        bind = {"client": self._address(), "peer": config["cluster"][config["node"]]["peer"]}
-        node = super().make_node({**config, "bind": bind})
-        node.endpoint = bind["client"]
-        return node
 
 
 @pytest.fixture(scope="module")

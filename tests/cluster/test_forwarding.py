@@ -4,20 +4,7 @@ import subprocess
 import sys
 
 import zraft
-from zraft.testing import Cluster
-
-
-class Hidden(Cluster):
-    """Each node listens on another client address than it advertises, as seen from the far end of an SSH tunnel."""
-
-    def make_node(self, config):
-        own = config["cluster"][config["node"]]
-        return super().make_node({**config, "bind": {"client": self._address(), "peer": own["peer"]}})
-
-    def start_hidden(self):
-        for node in self.nodes.values():
-            node.start()
-        return {name: node.config["bind"]["client"] for name, node in self.nodes.items()}
+from tests.cluster.hidden import Hidden
 
 
 def test_one_address_serves_large_values_watches_and_a_transfer(tmp_path):

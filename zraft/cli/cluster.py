@@ -17,6 +17,7 @@ from zraft.cli.shared.output import align, echo, escape_lines, shown
 from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, version_option
 from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
+from zraft.client.survey import STATUS_SECONDS
 from zraft.diagnosis import ClusterView, Report
 from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
@@ -210,7 +211,7 @@ class ClusterRunner:
     def _watch(self, client: Client) -> ExitStatus:
         """Poll and display the nodes. Return DONE when stopped, or FAILED if all exit before a leader is elected."""
         while self._signals.stops == 0 and not self._screen.is_lost:
-            self._status = ClusterView(client.status()).responses
+            self._status = ClusterView(client.status(timeout=STATUS_SECONDS)).responses
             self._report_exits()
             leader = ClusterView([status for status in self._status.values() if self._is_own(status)]).leader
             if leader and not leader.get("change"):

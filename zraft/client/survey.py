@@ -128,9 +128,10 @@ class StatusSurvey:
             endpoint = str(member.get("client"))
             if report["endpoint"] in self._core.given_endpoints:
                 self._told_by.setdefault(endpoint, report)
+            if endpoint not in self._core.given_endpoints:
+                self._node_at[endpoint] = member.get("id")
             if endpoint not in self._reports and is_endpoint(endpoint):
                 self._reports[endpoint] = {}
-                self._node_at[endpoint] = member.get("id")
                 self._missing += 1
                 self._ask(endpoint)
 

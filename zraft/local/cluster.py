@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from zraft.auth.directory import ADMIN, create, credentials_path
+from zraft.client.survey import STATUS_SECONDS
 from zraft.client.sync import Client
 from zraft.diagnosis import most_authoritative
 from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
@@ -416,7 +417,7 @@ class Cluster:
             The status (see `Client.status`) of each node that responded, by name.
         """
         wanted = {node.name for node in (self.nodes.values() if nodes is None else nodes)}
-        reports = self._own_client().status()
+        reports = self._own_client().status(timeout=STATUS_SECONDS)
         return {report["node"]: report for report in reports if not report.get("error") and report["node"] in wanted}
 
     def leader(self, seconds: float = START_SECONDS) -> Node:

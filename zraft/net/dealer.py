@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import _socket
-import struct
-import sys
 import time
 from contextlib import suppress
 from typing import Any
@@ -23,8 +20,8 @@ LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
 REOPEN_SECONDS = 60.0  # reconnect after this downtime; libzmq stops retrying after a protocol error
 AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, which a node accepts once it has a new access list
 RECEIVING_MS = 3_000  # a transfer on a lossy link can pause for about this long
-
-_IDLE_MS = struct.Struct("=52xI")  # `tcpi_last_data_recv` in Linux's `struct tcp_info`
+CLIENT_RECONNECT_MS = 250
+"""libzmq resets its backoff whenever TCP connects, and a load balancer without backends accepts and then closes."""
 
 _send = zmq.backend.Socket.send
 _NOBLOCK = int(zmq.NOBLOCK)
@@ -69,6 +66,8 @@ class Dealer:
         try:
             set_options(self.socket, send_queue, security)
             self.socket.setsockopt(zmq.IMMEDIATE, 1)
+            if is_client:
+                self.socket.setsockopt(zmq.RECONNECT_IVL, CLIENT_RECONNECT_MS)
             self.maintain()
         except zmq.ZMQError:
             self.close()
@@ -97,18 +96,7 @@ class Dealer:
 
     def is_receiving(self) -> bool:
         """Return whether bytes have arrived recently, as ZeroMQ shows only whole frames. False except on Linux."""
-        if sys.platform != "linux" or self._descriptor < 0:
-            return False
-        host, port = split_endpoint(self._address)
-        with suppress(OSError, struct.error):  # the descriptor may have been closed, or reused for anything else
-            connection = _socket.socket(type=_socket.SOCK_STREAM | _socket.SOCK_NONBLOCK, fileno=self._descriptor)
-            try:
-                info = connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _IDLE_MS.size)
-                is_ours = connection.getpeername()[:2] == (host, int(port))
-                return bool(is_ours and _IDLE_MS.unpack(info)[0] < RECEIVING_MS)
-            finally:
-                connection.detach()
-        return False
+        return self._connections is not None and self._connections.has_received(self._descriptor, RECEIVING_MS)
 
     def maintain(self) -> bool:
         """Reconnect if the address has changed or the connection is stuck. Cheap enough to call often.

@@ -27,6 +27,7 @@ _IS_SUPPORTED = hasattr(_socket, "TCP_INFO") and hasattr(_socket, "SOCK_NONBLOCK
 Address = tuple[str, int]
 
 _INFO = struct.Struct("=2xB53xI60xQ72xQQ")
+_IDLE_MS = struct.Struct("=52xI")  # `tcpi_last_data_recv`
 
 
 class _Info(NamedTuple):
@@ -48,6 +49,14 @@ class Connections:
     def find(self) -> None:
         """Request a scan of the descriptors, because there is a new connection."""
         _table.is_outdated = _IS_SUPPORTED
+
+    def has_received(self, descriptor: int, within_ms: int) -> bool:
+        """Return whether bytes have recently arrived on a connection. Its descriptor may have been closed or reused."""
+        if _IS_SUPPORTED and descriptor >= 0:
+            with suppress(OSError, struct.error), _borrow(descriptor) as connection:
+                info = connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _IDLE_MS.size)
+                return bool(connection.getpeername()[:2] == self._address and _IDLE_MS.unpack(info)[0] < within_ms)
+        return False
 
     def are_black_holed(self) -> bool:
         """Return whether the network silently drops all packets on one of the connections.

@@ -185,3 +185,18 @@ def test_an_endpoint_is_retried_after_a_protocol_error(context, monkeypatch):
     router, _ = listen(context, "127.0.0.1", port)
     eventually(lambda: dealer.send(b"x"))
     assert router.recv_multipart()[1] == b"x"
+
+
+@pytest.mark.slow
+def test_a_client_paces_its_connections_to_a_balancer_without_backends():
+    """Such a balancer accepts each connection and closes it. A busy machine only makes the pauses longer."""
+    with socket.create_server(("127.0.0.1", 0)) as balancer, zmq.Context() as context:
+        balancer.settimeout(20)
+        dealer = Dealer(context, f"tcp://127.0.0.1:{balancer.getsockname()[1]}", 10)
+        try:
+            began = time.monotonic()
+            for _ in range(4):
+                balancer.accept()[0].close()
+            assert time.monotonic() - began > 0.6
+        finally:
+            dealer.close()

@@ -249,8 +249,9 @@ def test_on_a_terminal_the_progress_is_one_line(client, terminal):
 def test_replace_ends_once_the_node_votes_although_another_change_is_waiting(client, monkeypatch):
     monkeypatch.setattr(client, "replace_member", lambda *_arguments: 20, raising=False)
     waiting = {"target": TARGET}
-    client.script[:] = [view(one(1), one(2, role), one(4, "learner"), **waiting) for role in ("voter", "learner")]
-    client.reports[:] = view(*TWO, one(4, "learner"), **waiting)
+    client.script[:] = [
+        view(one(1), one(2, role), one(4, "learner"), **waiting) for role in ("voter", "learner", "voter")
+    ]
     assert (run("members", "replace", "n2").stdout, client.script) == ("n2 has been replaced\n", [])
 
 
