@@ -65,7 +65,9 @@ RULES = {
         ("zraft/statemachine/",),
         (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol", "zraft.flow.costs"),
     ),
-    "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol")),
+    "the diagnosis is pure": Allowed(
+        ("zraft/diagnosis/",), (*PURE, "zraft.diagnosis", "zraft.protocol", "zraft.errors")
+    ),
     "the client core is pure, and self-contained": Allowed(
         ("zraft/client/core/",),
         # Logging is write-only, so the protocol stays deterministic.
