@@ -144,7 +144,7 @@ class Running:
         self.polls = 0
         running = self
 
-        def status(_self):
+        def status(_self, timeout):
             running.polls += 1
             on_poll(running.polls)
             if running.polls == polls:

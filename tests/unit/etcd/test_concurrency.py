@@ -81,7 +81,7 @@ def test_requests_during_initialization_fail_concurrently():
         client = MemoryClient()
         barrier = Barrier(3)
 
-        async def status():
+        async def status(timeout):
             await barrier.wait()
             raise Unavailable("no node answers")
 

@@ -177,6 +177,7 @@ def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
 def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):
     """Failed handshakes are not counted while the client is idle."""
     monkeypatch.setattr(module, "AUTH_REOPEN_SECONDS", 0.3)
+    monkeypatch.setattr(module, "CLIENT_RECONNECT_MS", 25)
     first = make(Server, LISTENING)
     dealer = make(Dealer, first.endpoint, 10, True, KNOWN)
     assert exchange(first, dealer)[1] == b"hello"

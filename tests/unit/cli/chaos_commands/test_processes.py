@@ -106,7 +106,7 @@ def test_an_interrupted_pause_resumes_the_node(client, sleepers, number):
 
     def interrupted(seconds):
         assert state(process) == "T"
-        os.kill(os.getpid(), number)
+        signal.raise_signal(number)  # `os.kill` may pick another thread, which would not end the sleep
         slept(seconds)
 
     with pytest.MonkeyPatch.context() as patch:
