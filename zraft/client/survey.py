@@ -43,7 +43,8 @@ class StatusSurvey:
 
     `on_done` receives one dict per node, in endpoint order, with the node's status and its `endpoint`. If a node does
     not respond, its status fields are None and `error` gives the reason. A client whose requests are forwarded gets the
-    leader's status in the same way, marked as `forwarded`.
+    leader's status in the same way, marked as `forwarded`. The first response shortens the wait for the others,
+    unless `waits_for_all` is set.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class StatusSurvey:
         deadline: float,
         all_members: bool,
         on_done: Callable[[list[dict[str, Any]]], None],
+        waits_for_all: bool = False,
     ) -> None:
         self._core = core
         self._deadline = deadline
@@ -64,7 +66,7 @@ class StatusSurvey:
         self._told_by: dict[str, Mapping[str, Any]] = {}  # the status of a configured node that lists each endpoint
         self._leader: dict[str, Any] = {}
         self._calls: dict[str, Call] = {}  # by endpoint, and "" for the leader
-        self._has_response = False
+        self._may_limit_wait = not waits_for_all
         if all_members and core.is_forwarding:
             self._missing += 1
             request = requests.status()._replace(body=LEADER_ONLY)
@@ -78,7 +80,7 @@ class StatusSurvey:
 
     def _limit_wait(self, endpoint: str) -> None:
         """Bring the deadline forward, now that the first response has shown how far away the cluster is."""
-        self._has_response, now = True, self._core.heard_at(endpoint)
+        self._may_limit_wait, now = False, self._core.heard_at(endpoint)
         round_trip = now - self._calls[endpoint].sent_at
         self._deadline = min(self._deadline, now + max(STATUS_SECONDS, STATUS_ROUND_TRIPS * round_trip))
         for call in self._calls.values():
@@ -86,7 +88,7 @@ class StatusSurvey:
 
     def _on_response(self, endpoint: str, report: Any, error: ZraftError | None) -> None:
         if error is None:
-            if not self._has_response:
+            if self._may_limit_wait:
                 self._limit_wait(endpoint)
             self._reports[endpoint] = {**report, "endpoint": endpoint}
             if self._all_members and not self._is_foreign(endpoint):

@@ -45,3 +45,13 @@ def test_a_survey_ends_at_its_timeout(responds):
         respond(script, attempt)
     script.sent(after=0.52)
     assert reports[-1]["error"].endswith("does not respond")
+
+
+def test_a_survey_can_wait_for_all_nodes():
+    script, reports = Script(A), []
+    StatusSurvey(script.core, script.now + 5, True, reports.extend, waits_for_all=True)
+    respond(script, script.next_attempt())
+    script.sent(after=4.9)
+    assert reports == []
+    script.sent(after=0.2)
+    assert len(reports) == 2

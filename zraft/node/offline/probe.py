@@ -17,6 +17,7 @@ from zraft.node.offline.new_cluster import Survivor
 from zraft.raft import Address
 
 CONNECT_SECONDS = 1.0
+POLL_SECONDS = 0.1
 
 
 class Findings(NamedTuple):
@@ -63,10 +64,15 @@ def _statuses(config: Config, endpoints: Sequence[str], seconds: float) -> Seque
     security = None if config.auth_dir is None else NodeAuth(config.auth_dir).for_sockets().connecting
     if not endpoints:
         return []
-    # Unlike `Client.status`, this waits longer than a second, because a slow member must not be taken for a dead one.
     thread = ClientThread(list(dict.fromkeys(endpoints)), security)
+    deadline = time.monotonic() + seconds
     try:
-        return thread.survey(time.monotonic() + seconds, all_members=True)
+        while True:
+            # A slow member must not be taken for a dead one, and one that is starting soon tells what it has.
+            statuses = thread.survey(time.monotonic() + seconds, all_members=True, waits_for_all=True)
+            if time.monotonic() >= deadline or all(status.get("role") != "recovering" for status in statuses):
+                return statuses
+            time.sleep(POLL_SECONDS)
     finally:
         thread.request_stop()
         thread.join()
