@@ -21,7 +21,7 @@ TASKS = {
     "zraft-cli": {
         "read and write keys": "set get range delete cas increment txn watch",
         "copy many keys": "export import",
-        "coordinate processes": "lease lock elect locks objects",
+        "coordinate processes": "lease lock elect locks queues objects",
         "check a cluster": "status health top usage",
         "administer a cluster": "members leader auth quota snapshot finalize-upgrade",
         "back up and recover": "backup inspect restore salvage recover set-aside",

@@ -37,6 +37,7 @@ COMMANDS = {
     "locks": "locks:locks_command",
     "members": "members:members_group",
     "objects": "objects:objects_group",
+    "queues": "queues:queues_group",
     "quota": "quotas:quota_group",
     "range": "key_values:range_command",
     "recover": "restore:recover_command",
