@@ -49,7 +49,7 @@ SCOPE = {
     "client/core/streams.py": "client/test_core_streams.py client/test_core_watches.py client/test_client_watches.py",
     "client/namespace.py": "client/test_namespaces.py client/test_client_txn.py client/test_client_watches.py",
     # the etcd gateway
-    "etcd/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
+    "etcd/auth/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
     # queues
     "recipes/queue_line.py": "recipes/test_queue_line.py recipes/test_full_quotas.py",
     # replicated objects

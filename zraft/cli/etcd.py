@@ -172,13 +172,13 @@ def cli(
     node = load_config(session.config).node if session.config else ""
     try:
         from zraft import AsyncClient
-        from zraft.etcd.authentication import AuthPolicy
+        from zraft.etcd.auth.authentication import AuthPolicy
+        from zraft.etcd.auth.identities import CredentialsDirectory
         from zraft.etcd.gateway import Gateway, bind_problem, run
-        from zraft.etcd.identities import CredentialsDirectory
 
         certificates = None
         if security.cert_file and security.private_key_file:
-            from zraft.etcd.certificates import Certificates
+            from zraft.etcd.transport.certificates import Certificates
 
             certificates = Certificates(security.cert_file, security.private_key_file, security.trusted_ca_file)
     except ModuleNotFoundError as error:

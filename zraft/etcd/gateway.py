@@ -26,20 +26,20 @@ from aiohttp.http import HttpProcessingError
 from zraft import AsyncClient
 from zraft.errors import ConfigError
 from zraft.etcd.api import Api
-from zraft.etcd.authentication import Authentication, AuthPolicy, IdentityAuthentication
-from zraft.etcd.front import Factory, Front
-from zraft.etcd.identities import CredentialsDirectory, Identities
+from zraft.etcd.auth.authentication import Authentication, AuthPolicy, IdentityAuthentication
+from zraft.etcd.auth.identities import CredentialsDirectory, Identities
 from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Load
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.probes import HEALTH_METHODS, Probes
-from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
-from zraft.etcd.tls import RejectionLog, TlsConnection
-from zraft.etcd.web import Web
+from zraft.etcd.transport.front import Factory, Front
+from zraft.etcd.transport.rpc import RpcServer
+from zraft.etcd.transport.tls import RejectionLog, TlsConnection
+from zraft.etcd.transport.web import Web
 from zraft.system.hangup import handling_hangups
 
 if TYPE_CHECKING:  # a gateway without TLS starts faster without importing cryptography
-    from zraft.etcd.certificates import Certificates
+    from zraft.etcd.transport.certificates import Certificates
 
 RELOAD_SECONDS = 1.0
 """The interval at which certificates and credentials are checked for changes."""

@@ -16,7 +16,7 @@ from zraft.etcd.errors import Code, EtcdError, invalid
 from zraft.etcd.lists import ListQueue
 
 if TYPE_CHECKING:
-    from zraft.etcd.certificates import Certificates
+    from zraft.etcd.transport.certificates import Certificates
 
 MAX_CONNECTIONS = 16_384
 MAX_PROBE_CONNECTIONS = 256

@@ -3,11 +3,8 @@
 Start with `cluster`, which assembles a run, and `runner`, which executes a seed and checks the result.
 
 - Setup: `options` are derived from the seed, and `shared` holds the state that all components use.
-- Workload: `clients` read, write and watch, helped by `accounts` and `leases`. `coordination` runs the lock and
-  queue recipes in `programs`, on a virtual-time `event_loop`. `replication` does so for a replicated `ledger`.
-  `tenants` are restricted applications with quotas.
-- Fault injection: `faults`, `link_faults` and `member_faults`.
-- Checks: `invariants`, with `configurations`, `availability`, `durable`, `reference` and its `quota_model`.
+- Machines: each `node` has a `disk`, and they share a `network` and a `scheduler`.
+- A run: `workloads` use the cluster, `faults` disturb it, and `checks` verify the invariants at every step.
 - Self-tests: `mutants` are deliberate bugs that the checks must detect. `naive` shows how replication without Raft
   loses a write.
 

@@ -13,22 +13,22 @@ from zraft.actors.assembly import ActorClasses, NodeParts, actor_specs
 from zraft.bus.actor import ActorSpec
 from zraft.messages import ActorDied
 from zraft.raft import Membership
-from zraft.sim.availability import Availability, leader_of, raft_of
-from zraft.sim.clients import SimClient
-from zraft.sim.coordination import Coordination
-from zraft.sim.durable import WatchedLog, WatchedSnapshots, terms_of
-from zraft.sim.faults import SimFaults
-from zraft.sim.leases import LATEST_US, TTL_MS
+from zraft.sim.checks.availability import Availability, leader_of, raft_of
+from zraft.sim.checks.durable import WatchedLog, WatchedSnapshots, terms_of
+from zraft.sim.faults.schedule import SimFaults
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
-from zraft.sim.operators import OPERATORS, SimOperator
 from zraft.sim.options import Options
-from zraft.sim.replication import Replication
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
-from zraft.sim.tenants import TenantFrontend, Tenants
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.clients import SimClient
+from zraft.sim.workloads.coordination import Coordination
+from zraft.sim.workloads.leases import LATEST_US, TTL_MS
+from zraft.sim.workloads.operators import OPERATORS, SimOperator
+from zraft.sim.workloads.replication import Replication
+from zraft.sim.workloads.tenants import TenantFrontend, Tenants
 from zraft.storage.errors import CorruptLog
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.format import HardState

@@ -20,7 +20,7 @@ from zraft.diagnosis.survivors import best_survivor
 from zraft.errors import Compacted
 from zraft.messages import VACANT, EntryKind
 from zraft.node.offline import State
-from zraft.sim.availability import raft_of
+from zraft.sim.checks.availability import raft_of
 from zraft.sim.options import NO_SNAPSHOTS, Options
 from zraft.sim.rollback import revert_majority
 from zraft.sim.shared import Shared

@@ -34,8 +34,8 @@ from zraft.messages import (
     StopHost,
     StopRequest,
 )
+from zraft.sim.checks.read_watch import ReadChecker
 from zraft.sim.disk import SimDisk
-from zraft.sim.read_watch import ReadChecker
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimContext, SimSlot

@@ -113,7 +113,7 @@ SHORT_MS = 20_000
 """Runs longer than this use a lower request rate, because their purpose is to cover more fault combinations."""
 
 NO_SNAPSHOTS = 1_000_000_000
-SMALL_QUOTA_BYTES = 9_100  # two checkpoints of `zraft.sim.ledger` and a few commands
+SMALL_QUOTA_BYTES = 9_100  # two checkpoints of `zraft.sim.workloads.ledger` and a few commands
 
 
 class Options(NamedTuple):

@@ -12,7 +12,7 @@ from random import Random
 from zraft.client import requests
 from zraft.node.offline.inspection import inspect_directory
 from zraft.node.offline.salvage import salvage
-from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.checks.availability import leader_of, raft_of
 from zraft.sim.options import NO_SNAPSHOTS
 from zraft.sim.site import DATA_DIR, Site
 from zraft.sim.violation import Violation

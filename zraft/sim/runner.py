@@ -17,7 +17,6 @@ from zraft.errors import ZraftError
 from zraft.flow import limits
 from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
-from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
 from zraft.sim.mutants import MUTANTS, mutated
 from zraft.sim.options import Options, draw_options, nodes_of, with_replicas
@@ -25,6 +24,7 @@ from zraft.sim.profiles import PROFILES
 from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.event_loop import recipes_in_virtual_time
 from zraft.storage import scrub
 from zraft.system.commands import how_to_run
 
@@ -48,7 +48,7 @@ class SimPlan(NamedTuple):
     steps: int = 0
     mutant: str = ""
     histories: bool = False  # run the scenario of `zraft.sim.histories`
-    replicated: bool = False  # run the workload of `zraft.sim.replication`
+    replicated: bool = False  # run the workload of `zraft.sim.workloads.replication`
     profile: str = ""  # use these options from `PROFILES` instead of drawing them
 
     def options(self) -> Options:

@@ -7,9 +7,9 @@ from random import Random
 
 from zraft.messages import Quota
 from zraft.raft import Address, Membership, Settings
-from zraft.sim.invariants import Invariants
+from zraft.sim.checks.invariants import Invariants
+from zraft.sim.checks.read_watch import ConditionalReadChecker, ForwardedReadChecker
 from zraft.sim.options import Options
-from zraft.sim.read_watch import ConditionalReadChecker, ForwardedReadChecker
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.transcript import Trace
 

@@ -9,7 +9,7 @@ import pytest
 from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.chaos.statistics import is_write
 from zraft.client.core.core import ClientCore
-from zraft.sim.availability import raft_of
+from zraft.sim.checks.availability import raft_of
 from zraft.sim.cluster import SLICE_US, SimCluster
 from zraft.sim.options import Options
 from zraft.sim.runner import judge, small_sizes

@@ -29,7 +29,7 @@ from zraft.messages import (
 from zraft.protocol import codec
 from zraft.protocol.wire import peers
 from zraft.protocol.wire.peers import peek_bodies, peek_peer
-from zraft.sim.availability import raft_of
+from zraft.sim.checks.availability import raft_of
 from zraft.sim.cluster import TinyStepApplier
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import SimNetwork

@@ -11,7 +11,7 @@ from zraft.client import requests
 from zraft.errors import InvalidRequest
 from zraft.node.faults.damage import FILES, KINDS
 from zraft.sim import cluster as sim_cluster
-from zraft.sim.availability import raft_of
+from zraft.sim.checks.availability import raft_of
 from zraft.storage.log.format import DATA_START
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ from zraft.diagnosis import ClusterView, diagnose
 from zraft.errors import QuotaExceeded
 from zraft.messages import Quota, Reconfigure
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
-from zraft.sim.availability import raft_of
+from zraft.sim.checks.availability import raft_of
 from zraft.sim.options import Options
 from zraft.storage.log.wal import SEGMENT_BYTES
 from zraft.storage.volume import MIB, Volume

@@ -6,7 +6,7 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.actors.simulated import ACTORS, OPTIONS, Scene, process_of
-from zraft.sim.availability import raft_of
+from zraft.sim.checks.availability import raft_of
 
 pytestmark = pytest.mark.slow
 

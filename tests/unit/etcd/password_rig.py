@@ -16,11 +16,11 @@ from zraft.auth import directory
 from zraft.auth.files import read_credentials, write_credentials
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
-from zraft.etcd.authentication import AuthPolicy
-from zraft.etcd.certificates import Certificates
+from zraft.etcd.auth.authentication import AuthPolicy
+from zraft.etcd.auth.identities import CredentialsDirectory
 from zraft.etcd.errors import HTTP_STATUS
 from zraft.etcd.gateway import Gateway
-from zraft.etcd.identities import CredentialsDirectory
+from zraft.etcd.transport.certificates import Certificates
 from zraft.net.curve import new_pair
 
 PASSWORD = "correct hörse"
@@ -38,8 +38,8 @@ class Rig:
     def __init__(self, folder, monkeypatch):
         monkeypatch.setattr("zraft.auth.passwords.COST", {"n": 2, "r": 1, "p": 1})
         monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.01)
-        monkeypatch.setattr("zraft.etcd.rpc.GOAWAY_SECONDS", 0)
-        monkeypatch.setattr("zraft.etcd.identities.AsyncClient", self._new_store)
+        monkeypatch.setattr("zraft.etcd.transport.rpc.GOAWAY_SECONDS", 0)
+        monkeypatch.setattr("zraft.etcd.auth.identities.AsyncClient", self._new_store)
         self.folder, self.stores, self.tls = folder, {}, None
         self.exits = AsyncExitStack()
         folder.mkdir()

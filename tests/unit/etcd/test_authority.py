@@ -6,7 +6,7 @@ from h2.connection import H2Connection
 from hyperframe.frame import ContinuationFrame, DataFrame, HeadersFrame
 
 from tests.sampling import sampled
-from zraft.etcd.authority import PREFACE_BYTES, AuthorityRepair, MalformedInput
+from zraft.etcd.transport.authority import PREFACE_BYTES, AuthorityRepair, MalformedInput
 
 TOKENS = [b"short", b"long" * 8_000, b"short"]  # the long one needs CONTINUATION frames, and empties the HPACK table
 

@@ -10,10 +10,10 @@ from tests.unit.etcd.password_rig import with_rig
 from tests.unit.etcd.raw_client import PUT, WATCH, until
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import MAX_REQUEST_BYTES
-from zraft.etcd.authentication import AUTHENTICATE, MAX_PUBLIC_BYTES
+from zraft.etcd.auth.authentication import AUTHENTICATE, MAX_PUBLIC_BYTES
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.load import decompress
-from zraft.etcd.web import MAX_BODY_BYTES
+from zraft.etcd.transport.web import MAX_BODY_BYTES
 
 GZIP = {"grpc-encoding": "gzip"}
 BODY = b'{"key": "aw==", "value": "dg=="}'

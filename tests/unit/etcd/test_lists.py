@@ -9,9 +9,10 @@ from tests.unit.etcd.password_rig import OK, with_rig
 from zraft import Entries
 from zraft.client import pages
 from zraft.errors import Unavailable
-from zraft.etcd import lists, load, reader, web
+from zraft.etcd import lists, load, reader
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.rpc_pb2 import RangeRequest
+from zraft.etcd.transport import web
 
 KEYS, VALUE_BYTES, PAGE_KEYS = 20, 1000, 2
 ENTRY_BYTES = VALUE_BYTES + 300

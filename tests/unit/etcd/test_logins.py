@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.etcd.raw_client import until
 from zraft.auth.passwords import PasswordHash
-from zraft.etcd import authentication
+from zraft.etcd.auth import authentication
 from zraft.etcd.errors import EtcdError
 
 

@@ -13,9 +13,9 @@ from tests.wording import mentions
 from zraft.auth import directory
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
+from zraft.etcd.auth.tokens import user_field
 from zraft.etcd.errors import Code
 from zraft.etcd.probes import HEALTH_METHODS
-from zraft.etcd.tokens import user_field
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def login(name="app", password=PASSWORD):
 def clock(monkeypatch):
     """The clock of tokens, which is `ahead_s` seconds fast."""
     clock = SimpleNamespace(ahead_s=0, time=lambda: time.time() + clock.ahead_s)
-    monkeypatch.setattr("zraft.etcd.tokens.time", clock)
+    monkeypatch.setattr("zraft.etcd.auth.tokens.time", clock)
     return clock
 
 

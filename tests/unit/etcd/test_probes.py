@@ -13,7 +13,7 @@ from tests.pki import EXPIRED, Pki
 from tests.unit.etcd.conftest import serving
 from tests.unit.etcd.http_client import http_request
 from zraft.etcd.api import Api
-from zraft.etcd.certificates import Certificates
+from zraft.etcd.transport.certificates import Certificates
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 

@@ -13,7 +13,7 @@ from tests.unit.etcd.memory_client import MemoryClient
 from zraft.auth import directory
 from zraft.cli.etcd import cli
 from zraft.etcd import gateway
-from zraft.etcd.authentication import AuthPolicy
+from zraft.etcd.auth.authentication import AuthPolicy
 from zraft.etcd.store import GatewayStore, member_id_of
 from zraft.local.configs import write_configs
 

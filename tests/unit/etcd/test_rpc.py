@@ -10,8 +10,9 @@ import pytest
 from grpclib import GRPCError, Status
 from grpclib.client import Channel, StreamStreamMethod, UnaryUnaryMethod
 
-from zraft.etcd import front, rpc_pb2
+from zraft.etcd import rpc_pb2
 from zraft.etcd.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, WatchRequest, WatchResponse
+from zraft.etcd.transport import front
 
 
 def talk(gateway, conversation):

@@ -22,8 +22,8 @@ from tests.unit.etcd.conftest import serving
 from tests.unit.etcd.http_client import http_request
 from zraft.cli.etcd import cli
 from zraft.errors import ConfigError
-from zraft.etcd.certificates import Certificates
 from zraft.etcd.gateway import Gateway
+from zraft.etcd.transport.certificates import Certificates
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 
@@ -96,12 +96,12 @@ def test_plain_text_is_refused(secured, sent):
 
 
 def test_handshakes_count_as_connections_and_time_out(secured, pki, monkeypatch):
-    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr("zraft.etcd.transport.tls.HANDSHAKE_TIMEOUT_SECONDS", 60)
     secured.load.connections.limit = 1
     with socket.create_connection(("127.0.0.1", secured.port), 30) as evicted:
         assert accepts(secured, pki.context(pki.issue("app")))
         assert evicted.recv(1) == b""
-    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr("zraft.etcd.transport.tls.HANDSHAKE_TIMEOUT_SECONDS", 0.01)
     with socket.create_connection(("127.0.0.1", secured.port), 30) as silent:
         assert silent.recv(1) == b""
     eventually("all connections are released", lambda: not secured.load.connections.open)
@@ -211,7 +211,7 @@ def test_resumption_after_the_client_certificate_expired(secured, pki, monkeypat
     was_served, session = livez(secured, context)
     context.load_cert_chain(*pki.issue("app", not_after=datetime(2200, 1, 1)))
     monkeypatch.setattr(
-        "zraft.etcd.tls.time", SimpleNamespace(time=datetime(2150, 1, 1).timestamp, monotonic=lambda: 0)
+        "zraft.etcd.transport.tls.time", SimpleNamespace(time=datetime(2150, 1, 1).timestamp, monotonic=lambda: 0)
     )
     assert (was_served, livez(secured, context, session)[0]) == (True, is_served)
 

@@ -12,10 +12,11 @@ import pytest
 from tests.unit.etcd.http_client import http_request
 from tests.unit.etcd.memory_client import MemoryClient
 from tests.unit.etcd.raw_client import PUT, RANGE, WATCH, RawClient, framed, until
-from zraft.etcd import front, http2, load, rpc, web
+from zraft.etcd import load
 from zraft.etcd.errors import Code
 from zraft.etcd.gateway import Gateway
 from zraft.etcd.rpc_pb2 import PutRequest, PutResponse, RangeRequest, WatchRequest
+from zraft.etcd.transport import front, http2, rpc, web
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from tests.unit.etcd.raw_client import until
 from zraft.auth import directory
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.errors import Code
-from zraft.etcd.websocket import MAX_MESSAGE_BYTES
+from zraft.etcd.transport.websocket import MAX_MESSAGE_BYTES
 
 pytestmark = pytest.mark.slow
 
@@ -132,7 +132,7 @@ async def test_bad_messages_end_the_stream(rig):
 
 @with_rig
 async def test_a_client_that_stops_reading_is_counted_and_disconnected(rig, monkeypatch, caplog):
-    monkeypatch.setattr("zraft.etcd.web.SLOW_READER_SECONDS", 0.02)
+    monkeypatch.setattr("zraft.etcd.transport.web.SLOW_READER_SECONDS", 0.02)
     await rig.start(anonymous="plain")
     load, socket = rig.gateway.load, await connect(rig)
     assert (await ask(socket, CREATE))["created"]

@@ -13,10 +13,10 @@ from zraft import InvalidRequest, LockLost, PermissionDenied, QuotaExceeded, Zra
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
 from zraft.recipes.claims import Claim
 from zraft.sim.cluster import SimCluster
-from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.options import Options
-from zraft.sim.programs import Program
 from zraft.sim.transcript import Trace
+from zraft.sim.workloads.event_loop import recipes_in_virtual_time
+from zraft.sim.workloads.programs import Program
 
 pytestmark = pytest.mark.slow
 

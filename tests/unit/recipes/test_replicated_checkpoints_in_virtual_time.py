@@ -29,7 +29,7 @@ from zraft.recipes import ResultLost
 from zraft.recipes.replicated.machine.records import Manifest
 from zraft.recipes.replicated.runtime import checkpoints, reserve
 from zraft.recipes.replicated.runtime.checkpoints import POLL_SECONDS, RETRY_SECONDS, TAKEOVER_SECONDS
-from zraft.sim.programs import TIMEOUT_SECONDS
+from zraft.sim.workloads.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow
 

@@ -33,7 +33,7 @@ from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
 from zraft.recipes.replicated.runtime import engine, follower, lifecycle
 from zraft.recipes.replicated.runtime.appender import GRACE_SECONDS
 from zraft.recipes.replicated.store import loading
-from zraft.sim.programs import TIMEOUT_SECONDS
+from zraft.sim.workloads.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,9 @@ from tests.unit.client.fake_node import Store
 from zraft.protocol.codec import decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_responses, pack_term_report, unpack_requests
-from zraft.sim.event_loop import recipes_in_virtual_time
-from zraft.sim.programs import Program
 from zraft.sim.scheduler import Scheduler
+from zraft.sim.workloads.event_loop import recipes_in_virtual_time
+from zraft.sim.workloads.programs import Program
 
 ENDPOINT = "tcp://127.0.0.1:1"  # never connected to
 LATENCY_US = 1_000

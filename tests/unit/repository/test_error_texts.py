@@ -19,9 +19,9 @@ PATTERN_TESTS = {"match", "fullmatch", "search", "findall"}
 EXCEPTIONS = {
     ("client/sync.py", "coroutine raised StopIteration"): "Python wraps it in a plain RuntimeError",
     ("diagnosis/view.py", "self.endpoint"): "it only removes the endpoint, and classifies the rest",
-    ("etcd/tls.py", "PEM lib"): "OpenSSL gives this error no reason",
-    ("etcd/tls.py", "WRONG_VERSION_NUMBER"): "OpenSSL's reason codes are strings",
-    ("sim/faults.py", "needs three voters"): "a process that has ended leaves only its status and its message",
+    ("etcd/transport/tls.py", "PEM lib"): "OpenSSL gives this error no reason",
+    ("etcd/transport/tls.py", "WRONG_VERSION_NUMBER"): "OpenSSL's reason codes are strings",
+    ("sim/faults/schedule.py", "needs three voters"): "a process that has ended leaves only its status and its message",
     ("sim/mutants/membership.py", "another change"): "a deliberate bug removes one of the checks that return a text",
 }
 """The places that have no other signal than a text, as a file and a part of the expression, and why."""

@@ -3,7 +3,7 @@
 import pytest
 
 from zraft.raft import RaftRole
-from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.checks.availability import leader_of, raft_of
 from zraft.sim.cluster import SLICE_US, SimCluster
 from zraft.sim.mutants import mutated
 from zraft.sim.options import Options

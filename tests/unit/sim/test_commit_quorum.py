@@ -7,7 +7,7 @@ import pytest
 
 from zraft.messages import Entry, EntryKind
 from zraft.raft import Address, Membership, RaftRole, SavedSnapshot
-from zraft.sim.invariants import CheckedState, Invariants
+from zraft.sim.checks.invariants import CheckedState, Invariants
 from zraft.sim.violation import Violation
 from zraft.storage.log.format import Batch
 

@@ -7,8 +7,8 @@ import pytest
 
 from zraft.messages import Entry, EntryKind
 from zraft.raft import Address, Membership
-from zraft.sim.configurations import Configurations, decide
-from zraft.sim.durable import DiskModel
+from zraft.sim.checks.configurations import Configurations, decide
+from zraft.sim.checks.durable import DiskModel
 from zraft.sim.violation import Violation
 
 STORES = {f"n{number}": 100 + number for number in range(1, 7)}

@@ -7,11 +7,11 @@ import pytest
 from zraft.errors import LockLost
 from zraft.recipes import AsyncLock, AsyncQueue
 from zraft.sim.cluster import SimCluster
-from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.options import Options
-from zraft.sim.programs import Program
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.event_loop import recipes_in_virtual_time
+from zraft.sim.workloads.programs import Program
 
 
 class Scene:

@@ -1,6 +1,6 @@
 """The disk model: which writes are durable or in doubt, and which states recovery may find."""
 
-from zraft.sim.durable import DiskModel
+from zraft.sim.checks.durable import DiskModel
 from zraft.storage.log.format import Batch, HardState
 
 VOTE = HardState(1, "n1")

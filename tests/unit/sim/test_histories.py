@@ -11,7 +11,7 @@ from zraft.errors import Compacted
 from zraft.messages import VACANT
 from zraft.node.offline import backups
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
-from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.checks.availability import leader_of, raft_of
 from zraft.sim.options import Options
 from zraft.sim.runner import SimPlan, run
 from zraft.sim.shared import Shared

@@ -7,10 +7,10 @@ import pytest
 
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus, pack_responses, unpack_requests
-from zraft.sim.operators import GIVE_UP_US, MAX_ATTEMPTS, MemberChange, SimOperator, as_json
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.operators import GIVE_UP_US, MAX_ATTEMPTS, MemberChange, SimOperator, as_json
 
 BODY = as_json(op="remove", id="n2")
 

@@ -8,7 +8,7 @@ import pytest
 from zraft.messages import Entry, EntryKind
 from zraft.raft import Address, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
-from zraft.sim.invariants import Invariants
+from zraft.sim.checks.invariants import Invariants
 from zraft.sim.violation import Violation
 from zraft.storage.log.format import Batch, HardState
 

@@ -8,7 +8,7 @@ from tests.wording import mentions
 from zraft.client import requests
 from zraft.diagnosis import ClusterView, assess
 from zraft.raft import Address, identity
-from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.checks.availability import leader_of, raft_of
 from zraft.sim.node import SimMachine
 from zraft.sim.options import Options
 from zraft.sim.rollback import revert_majority

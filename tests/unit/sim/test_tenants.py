@@ -6,9 +6,9 @@ import pytest
 
 from tests.sampling import sampled
 from zraft.sim.cluster import SimCluster
-from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.profiles import PROFILES
 from zraft.sim.transcript import Trace
+from zraft.sim.workloads.event_loop import recipes_in_virtual_time
 
 
 @pytest.mark.slow

@@ -22,7 +22,7 @@ from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import QUOTA_HEADER, encode_quota_entry
 from zraft.protocol.txn_schema import Delete, Increment, Put, Transaction, fields_of_transaction
 from zraft.raft import Address, Membership
-from zraft.sim.reference import Reference
+from zraft.sim.checks.reference import Reference
 from zraft.statemachine import prefix_quotas, quota
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.statemachine.snapshot_encoder import QUOTAS, SHARES

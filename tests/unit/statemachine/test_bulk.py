@@ -15,7 +15,7 @@ from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batc
 from zraft.protocol.limits import MAX_EXPIRED_SESSIONS, MAX_LARGE_VALUE_BYTES, SESSION_TIMEOUT_MS
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.txn_schema import Delete, Put
-from zraft.sim.reference import Reference
+from zraft.sim.checks.reference import Reference
 from zraft.statemachine import capacity, history, write_set
 
 pytestmark = pytest.mark.slow

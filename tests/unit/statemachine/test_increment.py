@@ -14,7 +14,7 @@ from zraft.protocol.permissions import Permissions
 from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.txn_schema import Comparison, Delete, Field, Increment, Operation, Operator, Put
 from zraft.raft import Address, Membership
-from zraft.sim.reference import Reference
+from zraft.sim.checks.reference import Reference
 
 PUT, DELETE, INCREMENT = map(int, (Operation.PUT, Operation.DELETE, Operation.INCREMENT))
 MALFORMED = [b"", b"x", b" 1", b"1\n", b"+1", b"01", b"-0", b"-", b"1_0", b"1.0", "\u0661".encode(), b"9" * 5000]

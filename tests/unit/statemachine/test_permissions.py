@@ -14,7 +14,7 @@ from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
 from zraft.protocol.permissions import MARKER, Denied, KeySpace, Permissions
-from zraft.sim.reference import Reference
+from zraft.sim.checks.reference import Reference
 from zraft.statemachine import sessions
 from zraft.statemachine.authorization import authorize_command, authorize_query
 

@@ -10,7 +10,7 @@ from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
 from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
 from zraft.raft import Address, Membership
-from zraft.sim.reference import Reference
+from zraft.sim.checks.reference import Reference
 from zraft.statemachine import quota
 
 QUOTA, RESERVE = 10_000, 8_000

@@ -19,14 +19,14 @@ from zraft.errors import Compacted, OutcomeUnknown
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.query_schema import WatchDetails
-from zraft.sim import accounts
-from zraft.sim.accounts import ACCOUNTS
-from zraft.sim.leases import SimLease
+from zraft.sim.checks.reference import KeyChange
 from zraft.sim.network import SimNetwork
-from zraft.sim.reference import KeyChange
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
+from zraft.sim.workloads import accounts
+from zraft.sim.workloads.accounts import ACCOUNTS
+from zraft.sim.workloads.leases import SimLease
 
 ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
 COUNTER_SHARE = 0.15  # the fraction of the others that use the counter, at feature level 4

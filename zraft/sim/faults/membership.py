@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
-from zraft.sim.availability import leader_of, raft_of
-from zraft.sim.link_faults import SEEK_US, LinkFaults, both_ways
+from zraft.sim.checks.availability import leader_of, raft_of
+from zraft.sim.faults.links import SEEK_US, LinkFaults, both_ways
 from zraft.sim.node import SimMachine
-from zraft.sim.operators import OPERATORS, MemberChange, as_json
+from zraft.sim.workloads.operators import OPERATORS, MemberChange, as_json
 
 MAX_VOTERS = 7
 SEEK_FOR_US = 3_000_000

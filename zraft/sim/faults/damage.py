@@ -12,12 +12,12 @@ from zraft.errors import ImpossibleState
 from zraft.node.faults import damage
 from zraft.node.offline.inspection import inspect_directory
 from zraft.node.offline.salvage import salvage
-from zraft.sim.availability import leader_of, raft_of
-from zraft.sim.link_faults import SEEK_US, both_ways
-from zraft.sim.member_faults import SEEK_FOR_US, MemberFaults
+from zraft.sim.checks.availability import leader_of, raft_of
+from zraft.sim.faults.links import SEEK_US, both_ways
+from zraft.sim.faults.membership import SEEK_FOR_US, MemberFaults
 from zraft.sim.node import DISK_OWNERS, SimMachine
-from zraft.sim.operators import MemberChange, as_json
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.operators import MemberChange, as_json
 from zraft.storage.errors import CorruptSnapshot
 from zraft.storage.log.format import BATCH_BODY_BYTES, RECORD_HEADER_BYTES
 from zraft.storage.log.opening import intact_meta

@@ -13,9 +13,9 @@ from zraft.errors import LockLost, OutcomeUnknown, Unavailable, Unsupported
 from zraft.protocol.levels import LEVEL_2
 from zraft.recipes import AsyncLock, AsyncQueue
 from zraft.sim.network import SimNetwork
-from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.programs import Program
 
 TTL_SECONDS = 1.0
 WAIT_SECONDS = 1.0  # timeout for acquiring the lock or taking an item

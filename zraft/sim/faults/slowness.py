@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from zraft.raft.slowness import WINDOW
-from zraft.sim.availability import leader_of
-from zraft.sim.link_faults import LinkFaults
+from zraft.sim.checks.availability import leader_of
+from zraft.sim.faults.links import LinkFaults
 from zraft.sim.node import SimMachine
 from zraft.sim.violation import Violation
 

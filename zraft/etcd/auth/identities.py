@@ -16,10 +16,10 @@ from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_named_credentials
 from zraft.auth.passwords import PASSWORD_SUFFIX, PasswordHash, read_password
 from zraft.errors import ConfigError, ZraftError
 from zraft.etcd.api import Api
+from zraft.etcd.auth.tokens import TokenSigner, user_field
 from zraft.etcd.errors import permission_denied
 from zraft.etcd.load import ConnectionTable
-from zraft.etcd.tls import RejectionLog
-from zraft.etcd.tokens import TokenSigner, user_field
+from zraft.etcd.transport.tls import RejectionLog
 from zraft.net.curve import ClientSecurity
 from zraft.system.paths import exists
 

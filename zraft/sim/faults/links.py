@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from random import Random
 
 from zraft.raft import RaftRole
-from zraft.sim.availability import Availability, leader_of, raft_of
-from zraft.sim.clients import SimClient
+from zraft.sim.checks.availability import Availability, leader_of, raft_of
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine
-from zraft.sim.operators import SimOperator
 from zraft.sim.options import MAX_LAG_US
-from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
+from zraft.sim.workloads.clients import SimClient
+from zraft.sim.workloads.operators import SimOperator
+from zraft.sim.workloads.programs import Program
 
 DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 CUT_WITH_TAIL_US = 3_000_000

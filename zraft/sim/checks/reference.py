@@ -28,7 +28,7 @@ from zraft.protocol.txn_schema import (
     parse_transaction,
 )
 from zraft.raft.membership import epoch_of, level_of, quota_of
-from zraft.sim.quota_model import QuotaModel
+from zraft.sim.checks.quota_model import QuotaModel
 
 Changed = dict[bytes, tuple[bytes, int] | None]
 """Maps each changed key to (new value, lease ID or 0), or to None if it is deleted."""

@@ -15,9 +15,8 @@ from urllib.parse import quote
 from google.protobuf.message import DecodeError, Message
 
 from zraft.etcd.api import MAX_REQUEST_BYTES
-from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
+from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.errors import Code, EtcdError, message_too_large
-from zraft.etcd.http2 import Headers, Http2Connection
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
@@ -27,6 +26,7 @@ from zraft.etcd.load import (
     response_dropped,
     too_many_requests,
 )
+from zraft.etcd.transport.http2 import Headers, Http2Connection
 
 GOAWAY_SECONDS = 0.1
 """The time between the two GOAWAY frames of a shutdown, in which requests in transit can arrive."""
@@ -46,7 +46,7 @@ _HEADERS = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK = ((b"grpc-status", b"0"),)
 _UNESCAPED = string.punctuation.replace("%", " ")
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.etcd.rpc")  # the released name, which log filters may match
 
 
 class RpcServer:

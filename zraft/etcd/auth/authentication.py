@@ -14,11 +14,11 @@ from zraft.auth.passwords import PasswordHash
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS, Api, Method
-from zraft.etcd.identities import CredentialsDirectory, Identities
+from zraft.etcd.auth.identities import CredentialsDirectory, Identities
+from zraft.etcd.auth.tokens import user_field
 from zraft.etcd.load import too_many_requests
 from zraft.etcd.probes import HEALTH_METHODS
-from zraft.etcd.tls import RejectionLog
-from zraft.etcd.tokens import user_field
+from zraft.etcd.transport.tls import RejectionLog
 
 AUTHENTICATE, AUTH_STATUS = HTTP_PATHS["auth/authenticate"], HTTP_PATHS["auth/status"]
 

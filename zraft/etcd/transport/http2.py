@@ -9,8 +9,8 @@ from typing import Protocol, cast
 
 import ngh2
 
-from zraft.etcd.authority import AuthorityRepair, MalformedInput
 from zraft.etcd.load import MAX_STREAMS, SLOW_READER_SECONDS, SMALL_BYTES, Load
+from zraft.etcd.transport.authority import AuthorityRepair, MalformedInput
 
 STREAM_WINDOW_BYTES = 1024 * 1024
 CONNECTION_WINDOW_BYTES = 2**30

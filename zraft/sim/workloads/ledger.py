@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar
 
 from zraft.recipes import command, query
-from zraft.sim.reference import Reference
+from zraft.sim.checks.reference import Reference
 from zraft.sim.violation import Violation
 
 NAME = "ledger"

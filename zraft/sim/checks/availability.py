@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from zraft.raft import Membership, Raft, RaftRole
-from zraft.sim.configurations import decide
+from zraft.sim.checks.configurations import decide
 from zraft.sim.network import LONG_DELAY, SimNetwork
 from zraft.sim.node import SimMachine
 from zraft.sim.options import MAX_LAG_US

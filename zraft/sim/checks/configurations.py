@@ -12,7 +12,7 @@ from collections.abc import Collection
 from zraft.actors.consensus.join_check import JOIN_CHECK_TIMEOUT_MS
 from zraft.messages import VACANT, Entry
 from zraft.raft import Membership, Raft
-from zraft.sim.durable import DiskModel
+from zraft.sim.checks.durable import DiskModel
 from zraft.sim.violation import Violation
 
 MAX_LATE_TERMS = 3

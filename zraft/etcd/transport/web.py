@@ -11,7 +11,7 @@ from aiohttp import web
 from google.protobuf.message import Message
 
 from zraft.etcd.api import HTTP_PATHS, Method
-from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
+from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_all
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
@@ -27,7 +27,7 @@ from zraft.etcd.load import (
     too_many_requests,
 )
 from zraft.etcd.probes import Probes
-from zraft.etcd.websocket import WebSocket, is_websocket, offered_token
+from zraft.etcd.transport.websocket import WebSocket, is_websocket, offered_token
 
 MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_RESPONSE_BYTES = 64 * 1024

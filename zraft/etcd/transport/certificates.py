@@ -13,14 +13,14 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from zraft.errors import ConfigError
-from zraft.etcd.tls import describe_ssl_error
+from zraft.etcd.transport.tls import describe_ssl_error
 
 ALPN = ("http/1.1", "h2")
 """In order of preference. JSON is served only over HTTP/1.1, and its clients offer both. gRPC clients offer only h2."""
 
 _SERVER_USAGES = {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.etcd.certificates")  # the released name, which log filters may match
 
 
 class Validity(NamedTuple):

@@ -13,10 +13,10 @@ from zraft.client.core.core import ClientCore
 from zraft.client.core.outbox import Outgoing
 from zraft.client.io.event_loop import EventLoopRunner
 from zraft.client.io.sockets import Sockets
-from zraft.sim.event_loop import SimLoop
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.event_loop import SimLoop
 
 TIMEOUT_SECONDS = 2.0  # per call
 

@@ -13,10 +13,10 @@ from typing import Any
 
 from zraft.messages import Entry, EntryKind
 from zraft.raft import Membership, Raft, RaftRole
-from zraft.sim.configurations import Configurations, decide
-from zraft.sim.durable import DiskModel
-from zraft.sim.frames import FrameChecker
-from zraft.sim.reference import Reference
+from zraft.sim.checks.configurations import Configurations, decide
+from zraft.sim.checks.durable import DiskModel
+from zraft.sim.checks.frames import FrameChecker
+from zraft.sim.checks.reference import Reference
 from zraft.sim.violation import Violation
 
 

@@ -12,11 +12,11 @@ from random import Random
 
 from zraft.errors import Compacted, OutcomeUnknown, QuotaExceeded, Unavailable
 from zraft.recipes import AsyncReplicated, ReplicaFailed, ResultLost, VersionMismatch
-from zraft.sim.ledger import NAME, Ledger, LedgerV2, SerialReplay
 from zraft.sim.network import SimNetwork
-from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.ledger import NAME, Ledger, LedgerV2, SerialReplay
+from zraft.sim.workloads.programs import Program
 
 CHECKPOINT_EVERY = 5
 CHUNK_BYTES = (16, 100)  # a checkpoint takes several transactions, or one

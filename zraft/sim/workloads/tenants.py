@@ -18,8 +18,8 @@ from zraft.messages import ClientRights
 from zraft.protocol.kinds import Role
 from zraft.recipes import AsyncLock, AsyncQueue
 from zraft.sim.network import SimNetwork
-from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
+from zraft.sim.workloads.programs import Program
 
 APPLICATIONS = ("alice", "bob")
 MAX_NODES = 9
@@ -42,7 +42,7 @@ class TenantFrontend(Frontend):
             clients[name] = ClientRights(name, Role.WRITE, prefixes)
         # Forwarding appends to a connection ID, which extends a key that is as short as these.
         suffixes = ["", *(f" via n{number}" for number in range(1, MAX_NODES + 1))]
-        self.access = Access(logging.getLogger(__name__))
+        self.access = Access(logging.getLogger("zraft.sim.tenants"))
         self.access.set_clients({key + suffix: rights for key, rights in clients.items() for suffix in suffixes})
 
 

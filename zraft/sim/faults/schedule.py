@@ -13,12 +13,12 @@ from typing import Any
 from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import pack_requests
-from zraft.sim.damage_faults import DamageFaults
-from zraft.sim.link_faults import DOWN_US, SEEK_US, both_ways
+from zraft.sim.faults.damage import DamageFaults
+from zraft.sim.faults.links import DOWN_US, SEEK_US, both_ways
+from zraft.sim.faults.slowness import SlowFaults
 from zraft.sim.node import SimMachine, SimProcess
-from zraft.sim.operators import OPERATORS
-from zraft.sim.slow_faults import SlowFaults
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.operators import OPERATORS
 
 MAX_KILL_POINTS = 12
 MINORITY_US = 1_000_000

@@ -1,0 +1,1 @@
+"""Fault injection. Start with `schedule`, which decides when each fault begins and ends."""

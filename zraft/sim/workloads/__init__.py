@@ -1,0 +1,6 @@
+"""The simulated users of a cluster.
+
+`clients` read, write and watch, helped by `accounts` and `leases`. `coordination` runs the lock and queue recipes in
+`programs`, on a virtual-time `event_loop`, and `replication` does so for a replicated `ledger`. `tenants` are
+restricted applications with quotas, and `operators` change the membership.
+"""
