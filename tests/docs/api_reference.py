@@ -10,6 +10,7 @@ import ast
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
 from importlib import import_module
@@ -42,6 +43,9 @@ CONVENTIONS = """\
 Classes whose names start with `Async` are for asyncio, and only their differences are listed. Names from earlier
 releases still work as aliases, but are omitted here."""
 
+COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale")
+"""The most frequent description of each is printed once, in the index, instead of under every method."""
+
 MIN_INDEXED_MEMBERS = 8
 """A class with fewer members is short enough to read without an index."""
 
@@ -68,6 +72,8 @@ class Section(NamedTuple):
     file: str
     heading: str
     level: int
+    is_shared: bool = False
+    """Whether `heading` is that of an identical member of an earlier class, which describes this one too."""
 
     def link(self, text: str, from_file: str) -> str:
         return f"[{text}]({self.file if self.file != from_file else ''}#{anchor(self.heading)})"
@@ -204,15 +210,51 @@ def sections() -> list[Section]:
     placed = []
     for topic in TOPICS:
         anchors = set()
+        first_headings: dict[tuple[str, str], str] = {}
         for name, level in chain.from_iterable(map(family, topic.names.split())):
             entry, module = found[name]
             # Anchors ignore case and dots, so `Cluster` and `cluster` would share one.
             heading = f"{module}.{name}" if anchor(name) in anchors else name
             anchors.add(anchor(heading))
-            placed.append(Section(entry, module, topic.file, heading, level))
+            first = first_headings.setdefault((entry.declaration, entry.doc), heading) if level == 3 else heading
+            placed.append(Section(entry, module, topic.file, first, level, is_shared=first != heading))
     if missing := found.keys() - {section.entry.name for section in placed}:
         raise LookupError(f"add to a topic in tests/docs/api_topics.py: {', '.join(sorted(missing))}")
     return placed
+
+
+def parameter_items(doc: str) -> Iterator[re.Match[str]]:
+    for title, body in SECTION.findall(doc):
+        if title == "Args":
+            yield from ITEM.finditer(textwrap.dedent(body))
+
+
+def common_parameters(everything: list[Section]) -> list[str]:
+    """Return the most frequent description of each common parameter, as it is written in the docstrings."""
+    items = [item for section in everything for item in parameter_items(section.entry.doc)]
+    return [Counter(item[0] for item in items if item[1] == name).most_common(1)[0][0] for name in COMMON_PARAMETERS]
+
+
+def without_parameters(doc: str, omitted: list[str]) -> str:
+    def shorten(section: re.Match[str]) -> str:
+        if section[1] != "Args":
+            return section[0]
+        kept = "\n".join(item[0] for item in parameter_items(section[0]) if item[0] not in omitted)
+        return f"Args:\n{textwrap.indent(kept, '    ')}" if kept else ""
+
+    return re.sub(r"\n{3,}", "\n\n", SECTION.sub(shorten, doc)).strip()
+
+
+def with_shared_constructor(section: Section, own: list[Section]) -> str:
+    """Return a docstring, in which a constructor that is described like an earlier one only refers to that."""
+    doc = section.entry.doc
+    if not section.entry.declaration.startswith("class ") or not section.entry.parameters:
+        return doc
+    first = next(each for each in own if SECTION.findall(each.entry.doc) == SECTION.findall(doc))
+    if first is section:
+        return doc
+    link = first.link(first.entry.name, section.file)
+    return f"{SECTION.sub('', doc).rstrip()}\n\nThe parameters and errors are those of {link}."
 
 
 # ---- rendering
@@ -248,20 +290,25 @@ def render_contents(own: list[Section]) -> str:
 
 
 def render_members(owner: Section, everything: list[Section]) -> str:
-    """List the members of a large class, including those on other pages."""
+    """List the members of a large class, including those on other pages and those described under another class."""
     prefix = f"{owner.entry.name}."
     own = [each for each in everything if each.entry.name.startswith(prefix)]
     links = [each.link(each.entry.name.removeprefix(prefix), owner.file) for each in own]
-    return wrap(f"**Members:** {', '.join(links)}") if len(links) >= MIN_INDEXED_MEMBERS else ""
+    is_needed = len(links) >= MIN_INDEXED_MEMBERS or any(each.is_shared for each in own)
+    return wrap(f"**Members:** {', '.join(links)}") if is_needed else ""
 
 
 def render_topic(topic: Topic, everything: list[Section]) -> str:
-    own = [section for section in everything if section.file == topic.file]
+    own = [section for section in everything if section.file == topic.file and not section.is_shared]
+    common = common_parameters(everything)
+    omits_some = any(item[0] in common for section in own for item in parameter_items(section.entry.doc))
+    see_also = f"the {topic.guide}" + (
+        " and the [common parameters](../api.md#common-parameters)" if omits_some else ""
+    )
     blocks = [
         f"# {topic.title}",
         NOTICE,
-        f"This part of the [API reference](../api.md) covers {topic.summary}.\n"
-        f"For an introduction, see the {topic.guide}.",
+        wrap(f"This page covers {topic.summary}. See also {see_also}."),
         render_contents(own),
         render_doc(docstring(import_module(topic.module))) if topic.module else "",
     ]
@@ -269,20 +316,26 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
         blocks += [
             f"{'#' * section.level} {section.heading}",
             code(section.entry.declaration) if section.entry.declaration else "",
-            render_doc(section.entry.doc),
+            render_doc(without_parameters(with_shared_constructor(section, own), common)),
             render_members(section, everything),
         ]
     return page(blocks)
 
 
-def render_index() -> str:
+def render_index(everything: list[Section]) -> str:
     _summary, scope = docstring(zraft).split("\n\n", 1)
     rows = [f"| [{topic.title}]({DIRECTORY.name}/{topic.file}) | {topic.summary} |" for topic in TOPICS]
     table = "\n".join(["| page | topic |", "| --- | --- |", *rows])
-    return page(["# Python API reference", NOTICE, scope, table, CONVENTIONS])
+    common = [
+        "## Common parameters",
+        "A method describes these only if they mean something else there.",
+        render_section("Args", "\n".join(common_parameters(everything))).removeprefix("**Parameters:**\n\n"),
+    ]
+    return page(["# Python API reference", NOTICE, scope, table, CONVENTIONS, *common])
 
 
 def render() -> dict[Path, str]:
     """Return the text of each page."""
     everything = sections()
-    return {INDEX: render_index(), **{DIRECTORY / topic.file: render_topic(topic, everything) for topic in TOPICS}}
+    topics = {DIRECTORY / topic.file: render_topic(topic, everything) for topic in TOPICS}
+    return {INDEX: render_index(everything), **topics}

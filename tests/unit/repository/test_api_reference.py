@@ -23,9 +23,27 @@ def test_the_pages_are_current():
         assert path.read_text("utf-8").splitlines() == text.splitlines(), f"run: {COMMAND}"
 
 
-def test_every_name_has_exactly_one_section():
+def test_every_name_has_exactly_one_section_or_is_linked_to_an_identical_one():
     written = [re.sub(r"^zraft\.(\w+\.)?", "", title) for path in DIRECTORY.glob("*.md") for title in headings(path)]
-    assert sorted(written) == sorted(entry.name for module in MODULES for entry in entries(module))
+    everything = {entry.name: entry for module in MODULES for entry in entries(module)}
+    shared = [section for section in api_reference.sections() if section.is_shared]
+    assert sorted(written + [section.entry.name for section in shared]) == sorted(everything)
+    for section in shared:
+        owner, _, member = section.entry.name.partition(".")
+        assert everything[section.heading]._replace(name=section.entry.name) == section.entry
+        text = (DIRECTORY / section.file).read_text("utf-8").partition(f"\n## {owner}\n")[2].partition("\n## ")[0]
+        assert f"[{member}](#{anchor(section.heading)})" in text
+
+
+def test_a_common_parameter_is_omitted_only_where_it_has_its_usual_meaning():
+    usual = "timeout: The limit."
+    doc = "Get.\n\nArgs:\n    {}\n\nReturns:\n    The value."
+    assert api_reference.without_parameters(doc.format(usual), [usual]) == "Get.\n\nReturns:\n    The value."
+    assert api_reference.without_parameters(doc.format(f"key: A key.\n    {usual}"), [usual]) == doc.format(
+        "key: A key."
+    )
+    other = doc.format(f"{usual}\n        It applies to each page.")
+    assert api_reference.without_parameters(other, [usual]) == other
 
 
 def test_a_name_without_a_topic_is_an_error(monkeypatch):
