@@ -6,8 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
-GUIDES = ("deployment", "membership", "backups", "recovery", "kubernetes", "quotas", "troubleshooting")
-UPGRADE_RUNBOOKS = ("Rolling upgrade", "Feature levels")
+GUIDES = ("deployment", "membership", "backups", "recovery", "kubernetes", "quotas", "troubleshooting", "upgrades")
 
 _FENCED = re.compile(r"^ *```\w+\n(.*?)^ *```\n", re.DOTALL | re.MULTILINE)
 
@@ -19,8 +18,6 @@ def _sections_of(guide):
 
 def _read_sections():
     sections = [section for guide in GUIDES for section in _sections_of(guide)]
-    upgrades = dict(_sections_of("upgrades"))
-    sections += [(title, upgrades[title]) for title in UPGRADE_RUNBOOKS]
     assert len(dict(sections)) == len(sections), "a repeated title would hide a section from the tests"
     return dict(sections)
 
