@@ -13,6 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from zraft.flow import limits
+from zraft.flow.windows import RecentBytes
 from zraft.protocol.levels import LEVEL_2
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
@@ -48,7 +49,7 @@ class PartSender:
         # The byte sequence numbers last sent and last acknowledged. They start at a random value, so that parts from an
         # earlier incarnation do not match.
         self._number = self._acknowledged = rng.getrandbits(62)
-        self._recent: deque[tuple[int, int]] = deque()  # (when, bytes) of each acknowledgement in the last PERIOD_MS
+        self._recent = RecentBytes(PERIOD_MS)
         self._heard_ms = 0  # the time of the last acknowledgment or probe, or when sending started
         self.is_done = True  # whether everything was sent and acknowledged
 
@@ -68,9 +69,7 @@ class PartSender:
             # Acknowledgments are cumulative, so this also frees the window of parts lost with a connection.
             self._heard_ms = now_ms
             yield Part(self._number, 0, 0, b"")
-        while self._recent and self._recent[0][0] <= now_ms - PERIOD_MS:
-            self._recent.popleft()
-        window_bytes = limits.MIN_PART_WINDOW + sum(size for _, size in self._recent)
+        window_bytes = limits.MIN_PART_WINDOW + self._recent.total(now_ms)
         while self._waiting and self._number - self._acknowledged < window_bytes:
             body, offset = self._waiting[0], self._offset
             data = body[offset : offset + window_bytes // 4]
@@ -84,7 +83,7 @@ class PartSender:
     def acknowledged(self, number: int, now_ms: int) -> None:
         """Record that the peer has acknowledged the parts up to `number`."""
         if self._acknowledged < number <= self._number:
-            self._recent.append((now_ms, number - self._acknowledged))
+            self._recent.add(number - self._acknowledged, now_ms)
             self._acknowledged = number
             self._heard_ms = now_ms
             self.is_done = not self._waiting and number == self._number

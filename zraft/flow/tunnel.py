@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 
 from zraft.flow import limits
+from zraft.flow.windows import RecentBytes
 from zraft.messages import TunnelPacket
 from zraft.protocol.enums import direct_members
 from zraft.protocol.wire.peers import TunnelItem, pack_tunnel_items, unpack_tunnel_items
@@ -55,8 +56,7 @@ class Tunnel:
         self._queues: OrderedDict[bytes, deque[tuple[int, memoryview]]] = OrderedDict()
         self._in_flight: deque[bytes] = deque()
         self._acknowledged = 0  # the number of the first packet in flight
-        self._recent: deque[tuple[int, int]] = deque()  # (when, bytes) of the acknowledgments in the last WINDOW_MS
-        self._recent_bytes = 0
+        self._recent = RecentBytes(WINDOW_MS)
         self._must_resend = False
         self._resend_at_ms = 0
         # Receiving
@@ -90,9 +90,7 @@ class Tunnel:
         if self._must_resend and self._in_flight:
             self._must_resend, self._resend_at_ms = False, now_ms + RESEND_MS
             yield self._packet(self._acknowledged, self._in_flight[0], now_ms)
-        while self._recent and self._recent[0][0] <= now_ms - WINDOW_MS:
-            self._recent_bytes -= self._recent.popleft()[1]
-        window_bytes = min(limits.MIN_TUNNEL_WINDOW + self._recent_bytes, limits.MAX_TUNNEL_WINDOW)
+        window_bytes = min(limits.MIN_TUNNEL_WINDOW + self._recent.total(now_ms), limits.MAX_TUNNEL_WINDOW)
         while self._queues and self.acceptor_id and self._has_room(window_bytes):
             data = pack_tunnel_items(self._take_items(window_bytes // 4))
             self._in_flight.append(data)
@@ -153,10 +151,8 @@ class Tunnel:
 
     def _on_acknowledgment(self, packet: TunnelPacket, now_ms: int) -> None:
         while self._in_flight and self._acknowledged < packet.received:
-            size = len(self._in_flight.popleft())
+            self._recent.add(len(self._in_flight.popleft()), now_ms)
             self._acknowledged += 1
-            self._recent.append((now_ms, size))
-            self._recent_bytes += size
             self._must_resend, self._resend_at_ms = False, 0
         # Only a reported gap causes a retransmission. A timeout would repeat what a slow link is still carrying.
         if packet.has_gap and packet.received == self._acknowledged and now_ms >= self._resend_at_ms:

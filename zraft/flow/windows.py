@@ -37,6 +37,26 @@ class BaseLatency:
         return is_new
 
 
+class RecentBytes:
+    """The bytes that a link has acknowledged in the last period. About as many in flight keep its queue that short."""
+
+    __slots__ = ("_acknowledgments", "_bytes", "_period_ms")
+
+    def __init__(self, period_ms: int) -> None:
+        self._period_ms = period_ms
+        self._acknowledgments: deque[tuple[int, int]] = deque()  # (when, bytes)
+        self._bytes = 0
+
+    def add(self, size_bytes: int, now_ms: int) -> None:
+        self._acknowledgments.append((now_ms, size_bytes))
+        self._bytes += size_bytes
+
+    def total(self, now_ms: int) -> int:
+        while self._acknowledgments and self._acknowledgments[0][0] <= now_ms - self._period_ms:
+            self._bytes -= self._acknowledgments.popleft()[1]
+        return self._bytes
+
+
 class ByteWindow:
     """A client's large calls in flight to one node. `pending` is the live collection of their request ids.
 
