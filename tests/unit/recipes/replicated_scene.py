@@ -115,7 +115,7 @@ def logged(caplog, level):
 
 async def crash(replica):
     """Stop a replica as a killed process would, without a checksum or a checkpoint."""
-    await replica._running().follower.stop(zraft.Closed("killed"))
+    await replica._running().reader.stop(zraft.Closed("killed"))
 
 
 def store_no_checksums(replica):
@@ -151,17 +151,18 @@ def freeze(replica):
     def stash(changes):
         return handle(changes) if is_awake.is_set() else missed.append(changes)
 
-    follower, missed = engine.follower, []
-    handle, follow = follower._handle, follower.follow
+    log_reader, missed = engine.reader, []
+    handle, follow = log_reader._handle, log_reader.follow
 
     async def follow_later(watch, timeout):
         await is_awake.wait()
-        with follower._updating(follower.phase):
+        with log_reader._updating(log_reader.phase):
             while missed:
                 handle(missed.pop(0))
         return await follow(watch, timeout)
 
-    follower._handle, follower.follow = stash, follow_later  # a `follow` that is already waiting gets one more batch
+    # A `follow` that is already waiting gets one more batch.
+    log_reader._handle, log_reader.follow = stash, follow_later
     hold(engine._checksums, "store_if_quiet")
     hold(engine._checksums, "store_overdue")
     hold(engine.checkpointer, "_step")

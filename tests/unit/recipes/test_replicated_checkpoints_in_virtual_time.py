@@ -312,7 +312,7 @@ async def test_an_exchange_turns_obsolete_keys_into_as_many_chunks_as_they_pay_f
         machine.set_quota(FULL)
         before = machine.store_bytes
         missing = await reserve.Reserve(
-            journal._running()._client, journal._running()._keys, journal._running().follower
+            journal._running()._client, journal._running()._keys, journal._running().reader
         ).allocate(manifest, [b"j/reserve/"])
         chunks = await keys(node, "j/chunks/")
         assert chunks == [b"j/chunks/0/%08d" % number for number in range(50 - missing)]

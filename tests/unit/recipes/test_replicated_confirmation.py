@@ -120,7 +120,7 @@ async def test_an_opening_waits_for_a_slow_replica_that_has_published_an_earlier
 @in_virtual_time
 async def test_a_reader_of_a_large_state_waits_for_the_next_mark(node):
     async with opened(node, shop(10, True)) as old, busy(old.call.visit, 0.08):
-        old._running().follower.checksum_seconds = 0.15
+        old._running().reader.checksum_seconds = 0.15
         await old.call.buy()
         reader = total(node, shop(20, True, lambda: node.block(0.15)), is_read_only=True)
         assert await seconds_to_fail(node, Diverged, reader) > PROOF_SECONDS + 1
@@ -257,8 +257,8 @@ async def test_a_busy_object_records_checksums_at_a_bounded_share_of_its_time(no
     classes = [shop(10, True, lambda: computed.append(node.block(seconds))), *[shop(10, True)] * (callers - 1)]
     replicas = [await opened(node, cls, checkpoint_every=10**6).start() for cls in classes]
     for replica in replicas:
-        replica._running().follower.checksum_seconds = seconds
-        replica._running().follower.checksum = measured(replica._running().follower, seconds)
+        replica._running().reader.checksum_seconds = seconds
+        replica._running().reader.checksum = measured(replica._running().reader, seconds)
     async with busy(lambda: asyncio.gather(*(each.call.visit() for each in replicas)), 0.05):
         computed.clear()
         await asyncio.sleep(4)
@@ -267,13 +267,13 @@ async def test_a_busy_object_records_checksums_at_a_bounded_share_of_its_time(no
         assert replicas[0].position - await marked(node) <= callers * (interval + 0.15) / 0.05
 
 
-def measured(follower, seconds):
+def measured(log_reader, seconds):
     """All replicas share one virtual clock, so only one of them may block it."""
-    checksum = follower.checksum
+    checksum = log_reader.checksum
 
     def compute():
         result = checksum()
-        follower.checksum_seconds = max(seconds, follower.checksum_seconds)
+        log_reader.checksum_seconds = max(seconds, log_reader.checksum_seconds)
         return result
 
     return compute

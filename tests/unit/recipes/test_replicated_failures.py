@@ -86,7 +86,7 @@ async def test_an_error_that_repeats_everywhere_is_the_result_and_has_no_effect(
             assert CALLER_SECONDS < node.now - start < CALLER_SECONDS + 0.3
         async with opened(node, NOWHERE) as late:
             assert late.stale.read() == await other.call.read() == ["before", "after"] * 2
-        assert (caller.error, other.error, caller._running().follower.errors) == (None, None, {})
+        assert (caller.error, other.error, caller._running().reader.errors) == (None, None, {})
     [first, _] = logged(caplog, logging.ERROR)
     assert "Fragile.add at position 1" in first.getMessage()
 
@@ -358,12 +358,12 @@ async def test_what_an_overruled_replica_has_applied_no_longer_counts_as_success
         slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
         failing = asyncio.Task(failure_of(caller.call.add("overflow")))
         await asyncio.sleep(0.1)
-        evidence = slow._running().follower.evidence
-        assert evidence.applied == 2
-        slow._running().follower.load = lambda verify: raising(zraft.Unavailable("down"))()
+        verification = slow._running().reader.verification
+        assert verification.applied == 2
+        slow._running().reader.load = lambda verify: raising(zraft.Unavailable("down"))()
         await failing
         await asyncio.sleep(0.1)
-        assert evidence.applied == 0
+        assert verification.applied == 0
 
 
 @in_virtual_time

@@ -30,7 +30,7 @@ from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
-from zraft.recipes.replicated.runtime import engine, follower, lifecycle
+from zraft.recipes.replicated.runtime import engine, lifecycle, log_reader
 from zraft.recipes.replicated.runtime.appender import GRACE_SECONDS
 from zraft.recipes.replicated.store import loading
 from zraft.sim.workloads.programs import TIMEOUT_SECONDS
@@ -240,7 +240,7 @@ async def test_results_that_nobody_awaits_are_not_kept(node):
         undo()
         await asyncio.sleep(TIMEOUT_SECONDS + GRACE_SECONDS + 0.1)
         await journal.call.add("b")
-        assert journal._running().follower.outcomes == {}
+        assert journal._running().reader.outcomes == {}
 
 
 @pytest.mark.parametrize(("delay", "outcome"), [(1, int), (1.5, ResultLost)])
@@ -407,7 +407,7 @@ async def test_a_slow_command_is_logged(node, caplog, share, warnings):
     class Slow(Journal):
         @command
         def work(self):
-            node.block(share * follower.SLOW_SECONDS)
+            node.block(share * log_reader.SLOW_SECONDS)
 
     async with opened(node, Slow) as journal:
         await asyncio.sleep(3)

@@ -45,11 +45,11 @@ async def test_a_query_does_not_read_a_replica_whose_reload_has_stalled_earlier(
     async with opened(node, failing_on(failing)) as reader, opened(node, failing_on([])) as writer:
         undo_blocking = before_writes_to(node, "j/claim", raising(zraft.Unavailable("down")))
         await writer.call.add("a")
-        follower = reader._running().follower
-        catch_up = follower.catch_up
+        log_reader = reader._running().reader
+        catch_up = log_reader.catch_up
 
         async def catch_up_and_fail():
-            follower.catch_up, head = catch_up, await catch_up()
+            log_reader.catch_up, head = catch_up, await catch_up()
             failing.extend("ab")
             await writer.call.add("b")
             await asyncio.sleep(0.2)
@@ -57,7 +57,7 @@ async def test_a_query_does_not_read_a_replica_whose_reload_has_stalled_earlier(
             undo_blocking()
             return head
 
-        follower.catch_up = catch_up_and_fail
+        log_reader.catch_up = catch_up_and_fail
         assert await reader.call.read() == ["a", "b"]
 
 

@@ -81,7 +81,7 @@ async def test_a_recovery_that_a_replica_has_seen_does_not_count_for_a_later_div
         await old.call.visit(), await canary.call.buy()
         await canary.close()
         await asyncio.sleep(3)
-        assert (await node.client.get("j/live/diverged"), old._running().follower.restores) == (b"1", 0)
+        assert (await node.client.get("j/live/diverged"), old._running().reader.restores) == (b"1", 0)
 
 
 @in_virtual_time
@@ -90,7 +90,7 @@ async def test_a_replica_that_finds_another_divergence_waits_for_the_next_recove
     await recover(node)
     await node.client.set("j/live/diverged", "1")
     await asyncio.sleep(5)
-    assert (type(old.error), old._running().follower.restores) == (Diverged, 1)
+    assert (type(old.error), old._running().reader.restores) == (Diverged, 1)
 
 
 @in_virtual_time

@@ -67,16 +67,16 @@ def test_a_signal_handler_can_close_the_replica_during_a_query(client, monkeypat
 def test_a_stale_query_waits_for_a_short_reload(client, monkeypatch):
     monkeypatch.setattr(api, "RELOAD_SECONDS", 60)
     with Replicated(client, "j", Journal) as journal:
-        follower, is_reloading = journal._running().follower, threading.Event()
-        load = follower.load
+        log_reader, is_reloading = journal._running().reader, threading.Event()
+        load = log_reader.load
 
         async def slow_load(**options):
             is_reloading.set()
-            eventually(lambda: follower.changed._waiters)
+            eventually(lambda: log_reader.changed._waiters)
             await load(**options)
 
-        follower.load = slow_load
-        follower._handle = lambda _: delattr(follower, "_handle") or 1 / 0
+        log_reader.load = slow_load
+        log_reader._handle = lambda _: delattr(log_reader, "_handle") or 1 / 0
         client.set("j/live/other", "")
         assert is_reloading.wait(60) and journal.stale.read() == []
 

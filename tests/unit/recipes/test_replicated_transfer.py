@@ -78,7 +78,7 @@ async def test_running_replicas_stop_before_they_apply_overwritten_keys(node, pa
         await node.client.txn([], [*(put(*each) for each in old), *head])
         await asyncio.sleep(0.1)
         assert type(journal.error) is ReplicaFailed
-        assert journal._running().follower.replica.state.items == [0, "b"]
+        assert journal._running().reader.replica.state.items == [0, "b"]
     if head or part == "j/":
         await seconds_to_fail(node, ReplicaFailed, loaded(node))
 

@@ -2,7 +2,7 @@
 
 - `machine` runs the user's class, without the store. Its `replica` applies log entries to a `model` of the class.
 - `store` has the keys: `layout` defines them, `loading` reads them, and `transfer` dumps and loads a whole object.
-- `runtime` is a running replica, which the `engine` ties together. The `follower` applies the log, the `appender`
+- `runtime` is a running replica, which the `engine` ties together. The `log_reader` applies the log, the `appender`
   writes it, `checksums` records its effect, and `checkpoints` trims it. `lifecycle` opens and reloads the replica,
   `confirmation` decides whether it may serve, and `failures` what becomes of a call that could not be applied.
 

@@ -101,24 +101,24 @@ class _Replicated(Generic[T]):
     @property
     def position(self) -> int:
         """The number of log entries that this replica includes. Concurrent commands can share an entry."""
-        return self._running().follower.replica.position
+        return self._running().reader.replica.position
 
     @property
     def lag(self) -> int:
         """The number of entries that this replica has yet to apply, as of its last linearizable query or load."""
-        return max(0, self._running().follower.head - self.position)
+        return max(0, self._running().reader.head - self.position)
 
     @property
     def version(self) -> int:
         """The version of the class that this replica is running."""
-        return self._running().follower.replica.model.version
+        return self._running().reader.replica.model.version
 
     @property
     def error(self) -> Exception | None:
         """Why updates or checkpoints are failing, or None."""
         engine = self._running()
-        follower = engine.follower
-        return follower.failure or follower.outage or follower.replica.checkpoint_error or engine.checkpointer.error
+        reader = engine.reader
+        return reader.failure or reader.outage or reader.replica.checkpoint_error or engine.checkpointer.error
 
 
 class Replicated(_Replicated[T]):
@@ -179,7 +179,7 @@ class Replicated(_Replicated[T]):
 
     @staticmethod
     def _open_in_thread(engine: Engine, threads: Threads, recover: bool) -> None:
-        """Replay in the follower's thread, to see the same thread-local state as the entries that follow."""
+        """Replay in the log reader's thread, to see the same thread-local state as the entries that follow."""
         opened, errors = THREADS.signal(), list[BaseException]()
 
         async def follow() -> None:
@@ -196,7 +196,7 @@ class Replicated(_Replicated[T]):
         try:
             finish(opened.wait(inf))
         except BaseException:
-            finish(engine.follower.stop(Closed("it is closed")))
+            finish(engine.reader.stop(Closed("it is closed")))
             raise
         if errors:
             threads.join()
@@ -222,9 +222,9 @@ class Replicated(_Replicated[T]):
 
     def _query(self, name: str, /, *args: object, **kwargs: object) -> Any:
         engine = self._running()
-        follower = engine.follower
-        if not follower.is_valid and not engine.is_interrupted():
-            finish(follower.wait(lambda: follower.is_valid, follower.waiting.now() + RELOAD_SECONDS))
+        reader = engine.reader
+        if not reader.is_valid and not engine.is_interrupted():
+            finish(reader.wait(lambda: reader.is_valid, reader.waiting.now() + RELOAD_SECONDS))
         return engine.query(name, args, kwargs).unwrap()
 
     def changes(self) -> Iterator[int]:

@@ -6,7 +6,7 @@ from typing import Any
 
 from zraft.recipes.replicated.runtime.appender import Appender
 from zraft.recipes.replicated.runtime.checkpoints import Checkpointer
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.store import loading
 from zraft.sim.mutants.mutant import instead_of, mutant
 
@@ -27,7 +27,7 @@ def _loads_across_revisions(patch: Any) -> None:
 
 
 @mutant("queries-without-the-head", "replicas-follow-the-log", scenario="replicated")
-@instead_of(Follower, "read_head")
+@instead_of(LogReader, "read_head")
 async def _queries_without_the_head(original: Any, self: Any) -> int:
     """Runs a query on whatever the replica has applied so far."""
     return 0
@@ -36,5 +36,5 @@ async def _queries_without_the_head(original: Any, self: Any) -> int:
 @mutant("applies-own-command-early", "replicas-follow-the-log", scenario="replicated")
 def _applies_own_command_early(patch: Any) -> None:
     """Applies a command when it is acknowledged, ahead of earlier commands that the watch has yet to deliver."""
-    patch(Appender, "_committed", lambda self, key, entry, revision: self._follower.apply(key, entry, revision))
-    patch(Follower, "_is_append", lambda *_arguments: True)  # which would notice that the position is ahead
+    patch(Appender, "_committed", lambda self, key, entry, revision: self._reader.apply(key, entry, revision))
+    patch(LogReader, "_is_append", lambda *_arguments: True)  # which would notice that the position is ahead

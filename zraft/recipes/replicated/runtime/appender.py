@@ -17,13 +17,13 @@ from zraft.recipes.replicated.machine.outcome import Outcome
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.machine.values import is_extended
 from zraft.recipes.replicated.runtime.checksums import Checksums, probe_interval
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import placeholder
 from zraft.recipes.replicated.store.layout import Layout, head_value
 from zraft.recipes.replicated.store.loading import read_status
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.recipes.replicated.appender")  # the released name, which log filters may match
 
 MAX_CALL_BYTES = 1_000_000
 BATCH_BYTES = 64 * 1024
@@ -57,11 +57,11 @@ class CallBatch:
 
 class Appender:
     def __init__(
-        self, client: RecipeClient, keys: Layout, follower: Follower, checksums: Checksums, on_full: Callable[[], None]
+        self, client: RecipeClient, keys: Layout, reader: LogReader, checksums: Checksums, on_full: Callable[[], None]
     ) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
+        self._reader = reader
         self._checksums = checksums
         self._on_full = on_full
         self.lock = threading.RLock()
@@ -87,10 +87,10 @@ class Appender:
             batch.size += len(call)
             batch.is_extended |= is_extended(call)
         if not index:
-            self._follower.changed.notify()
+            self._reader.changed.notify()
         await self._wait(batch)
         if not batch.outcomes:
-            reason = self._follower.failure or "this replica fell behind"
+            reason = self._reader.failure or "this replica fell behind"
             raise ResultLost(f"{self._keys.title}: the command was committed, but has no result: {reason}")
         return batch.outcomes[index]
 
@@ -105,40 +105,40 @@ class Appender:
         """Append an entry without calls, at which replicas take a checkpoint after the upgrade, if any."""
         with self.lock:
             self._queue.append(batch := CallBatch(version, deadline, upgrade_to, extend))
-        self._follower.changed.notify()
+        self._reader.changed.notify()
         await self._wait(batch)
 
     async def _wait(self, batch: CallBatch) -> None:
         """Wait for the outcomes. Raises unless the entry is known to be committed."""
-        follower = self._follower
+        reader = self._reader
 
         def is_settled() -> object:
             if batch.outcomes or batch.error:
                 return True
             if batch.revision:
-                return follower.failure or (follower.is_valid and follower.replica.revision >= batch.revision)
-            return follower.failure and not batch.key
+                return reader.failure or (reader.is_valid and reader.replica.revision >= batch.revision)
+            return reader.failure and not batch.key
 
-        await follower.changed.wait(is_settled, batch.deadline + GRACE_SECONDS)
+        await reader.changed.wait(is_settled, batch.deadline + GRACE_SECONDS)
         if batch.outcomes or batch.revision:
             return
         with self.lock:
             if not batch.key:
                 # First, so that a replica that resumes does not send what was reported as not applied.
                 batch.error = batch.error or Unavailable(f"{self._keys.title}: timed out before sending the command")
-                follower.check()
+                reader.check()
         raise copy(batch.error) or OutcomeUnknown(f"{self._keys.title}: timed out; the command may be applied")
 
     async def drain(self, deadline: float) -> None:
         """Reject unsent commands, and wait for the outcomes of the others, so that a last checksum covers them all."""
-        follower = self._follower
+        reader = self._reader
         with self.lock:
             self._is_closing, last = True, self._unchecked
             for batch in self._queue:
                 batch.error = batch.error or self._closed()
-        follower.changed.notify()
+        reader.changed.notify()
         if last is not None:
-            await follower.changed.wait(lambda: last.is_finished or follower.failure or follower.outage, deadline)
+            await reader.changed.wait(lambda: last.is_finished or reader.failure or reader.outage, deadline)
 
     def _closed(self) -> Closed:
         return Closed(f"{self._keys.title}: it is closed")
@@ -147,12 +147,12 @@ class Appender:
         return bool(self._queue or self._unchecked)
 
     async def step(self) -> None:
-        follower, sent = self._follower, self._sent
+        reader, sent = self._reader, self._sent
         if not self._queue:
             await self._check_when_quiet()
             return
         # A stalled replica would only lengthen the log, which must stand still for a decision to be appended.
-        await follower.wait(lambda: follower.phase is Phase.FOLLOWING, self._queue[0].deadline)
+        await reader.wait(lambda: reader.phase is Phase.FOLLOWING, self._queue[0].deadline)
         with self.lock:
             batch = self._unchecked = self._queue.popleft()
         try:
@@ -162,54 +162,54 @@ class Appender:
             batch.error = Unavailable(f"{self._keys.title}: no response from the cluster") if is_unsent else error
             if isinstance(error, QuotaExceeded):
                 self._on_full()
-        follower.changed.notify()
+        reader.changed.notify()
         sent.append(batch)
-        while sent and (sent[0].outcomes or sent[0].deadline + GRACE_SECONDS < follower.waiting.now()):
-            follower.outcomes.pop(sent.popleft().key, None)
+        while sent and (sent[0].outcomes or sent[0].deadline + GRACE_SECONDS < reader.waiting.now()):
+            reader.outcomes.pop(sent.popleft().key, None)
 
     async def _check_when_quiet(self) -> None:
-        follower, batch = self._follower, self._unchecked
-        quiet = follower.waiting.now() + self._checksums.quiet_seconds()
-        if await follower.wait(lambda: self._queue, quiet) or batch is None:
+        reader, batch = self._reader, self._unchecked
+        quiet = reader.waiting.now() + self._checksums.quiet_seconds()
+        if await reader.wait(lambda: self._queue, quiet) or batch is None:
             return
-        await follower.wait(lambda: self._queue or batch.is_finished, batch.deadline)
+        await reader.wait(lambda: self._queue or batch.is_finished, batch.deadline)
         # A later caller goes first. A request has no caller, and its checkpoint may fail.
-        if follower.evidence.acknowledged == follower.replica.position or follower.last_key == self._keys.request:
+        if reader.verification.acknowledged == reader.replica.position or reader.last_key == self._keys.request:
             await self._checksums.store_if_quiet()
-        overdue = follower.waiting.now() + 2 * probe_interval(follower)
-        if not await follower.wait(lambda: self._queue or follower.evidence.is_recorded, overdue):
+        overdue = reader.waiting.now() + 2 * probe_interval(reader)
+        if not await reader.wait(lambda: self._queue or reader.verification.is_recorded, overdue):
             await self._checksums.store_overdue()  # that caller may have died, or record nothing while it is busy
         elif not self._queue:
             self._unchecked = None
 
     async def _send(self, batch: CallBatch) -> None:
-        follower, keys = self._follower, self._keys
+        reader, keys = self._reader, self._keys
         if not self._writer:
             result = await self._client.txn(keys.writable(), [put(keys.ids, b"")])
             if not result.succeeded:
                 raise await self._rejection(batch)
             self._writer = result.revision
-        with follower.lock:
-            if not follower.is_valid:  # an entry that failed halfway may have left a hash that belongs to no position
-                if follower.waiting.now() < batch.deadline:
+        with reader.lock:
+            if not reader.is_valid:  # an entry that failed halfway may have left a hash that belongs to no position
+                if reader.waiting.now() < batch.deadline:
                     raise Superseded
                 raise Unavailable(f"{keys.title} is reloading: retry later")
-            replica, in_history = follower.replica, follower.in_history()
-            model = follower.models[batch.upgrade_to] if batch.upgrade_to else replica.model
+            replica, in_history = reader.replica, reader.in_history()
+            model = reader.models[batch.upgrade_to] if batch.upgrade_to else replica.model
             extend = not replica.is_extended and (batch.is_extended or replica.needs_extension)
             entry = CommandEntry(replica.position, replica.running_hash, batch.calls, batch.upgrade_to, extend).encode()
             attachments = self._checksums.attachments() if batch.calls else []
         with self.lock:
-            follower.check()
-            timeout = batch.deadline - follower.waiting.now()
+            reader.check()
+            timeout = batch.deadline - reader.waiting.now()
             if batch.error or timeout <= 0:
                 return
             self._sequence += 1
             batch.key = keys.entry(self._writer, self._sequence, model.code)
-        follower.outcomes[batch.key] = batch.outcomes
+        reader.outcomes[batch.key] = batch.outcomes
         conditions = [*keys.writable(), in_history, key(keys.head).value == head_value(batch.version)]
         if batch.calls:  # other entries lead to a checkpoint, so a full log accepts them
-            conditions.append(key(keys.head).version < follower.manifest.max_position)
+            conditions.append(key(keys.head).version < reader.manifest.max_position)
         writes = [
             put(batch.key, entry),
             put(keys.placeholder_of(batch.key), placeholder(entry)),
@@ -220,7 +220,7 @@ class Appender:
             writes.append(keys.record(model.version, model.schema))
         result = await self._client.txn(conditions, writes, timeout=timeout)
         if not result.succeeded:
-            follower.outcomes.pop(batch.key, None)
+            reader.outcomes.pop(batch.key, None)
             batch.key = b""
             raise await self._rejection(batch)
         self._committed(batch.key, entry, result.revision)
@@ -231,12 +231,12 @@ class Appender:
         log.debug("%r (%d bytes) was committed at revision %d", key, len(entry), revision)
 
     async def _rejection(self, batch: CallBatch) -> ZraftError:
-        follower = self._follower
-        await follower.catch_up()
+        reader = self._reader
+        await reader.catch_up()
         status = await read_status(self._client, self._keys)  # raises if the object has diverged
         is_full = batch.calls and status.position + 1 >= status.manifest.max_position
-        if is_full and follower.replica.model.version == batch.version:
-            reason = follower.replica.checkpoint_error or "retry later"
+        if is_full and reader.replica.model.version == batch.version:
+            reason = reader.replica.checkpoint_error or "retry later"
             return Unavailable(f"{self._keys.title}: the log is full until a checkpoint succeeds: {reason}")
-        await follower.wait(lambda: follower.manifest.position >= status.manifest.position, batch.deadline)
+        await reader.wait(lambda: reader.manifest.position >= status.manifest.position, batch.deadline)
         return Superseded()

@@ -16,13 +16,13 @@ from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
 from zraft.recipes.replicated.machine.replica import PendingCheckpoint
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import Reserve
 from zraft.recipes.replicated.store.layout import NO, YES, Layout
 from zraft.recipes.replicated.store.loading import read_status, request_checkpoint
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.recipes.replicated.checkpoints")  # the released name, which log filters may match
 
 TAKEOVER_SECONDS = 2.0
 """A claim that makes no progress for this long is taken over. Safety does not depend on it."""
@@ -41,11 +41,11 @@ class ClaimLost(Unavailable):
 
 
 class Checkpointer:
-    def __init__(self, client: RecipeClient, keys: Layout, follower: Follower) -> None:
+    def __init__(self, client: RecipeClient, keys: Layout, reader: LogReader) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
-        self._reserve = Reserve(client, keys, follower)
+        self._reader = reader
+        self._reserve = Reserve(client, keys, reader)
         self._claim = 0
         self._observed_claim, self._observed_at = 0, 0.0  # the revision of another replica's claim, first seen then
         self._patience = TAKEOVER_SECONDS
@@ -54,96 +54,96 @@ class Checkpointer:
     @property
     def error(self) -> ZraftError | None:
         """Why the last step failed. The replica keeps it, because a reload discards the checkpoint and its retries."""
-        return self._follower.replica.publish_error
+        return self._reader.replica.publish_error
 
     def free_space(self) -> None:
         """Trim the whole log soon. In a full store it cannot grow to the next regular checkpoint."""
         self._needs_space = True
 
     def has_work(self) -> bool:
-        follower = self._follower
-        if follower.phase is not Phase.FOLLOWING:
+        reader = self._reader
+        if reader.phase is not Phase.FOLLOWING:
             return False
-        replica = follower.replica
+        replica = reader.replica
         is_due = replica.checkpoint is not None or (replica.needs_extension and not self._is_read_only)
-        return self._needs_space or (is_due and (follower.evidence.may_publish or self._is_obsolete()))
+        return self._needs_space or (is_due and (reader.verification.may_publish or self._is_obsolete()))
 
     def _is_obsolete(self) -> bool:
-        checkpoint = self._follower.replica.checkpoint
-        return checkpoint is not None and checkpoint.manifest.position <= self._follower.manifest.position
+        checkpoint = self._reader.replica.checkpoint
+        return checkpoint is not None and checkpoint.manifest.position <= self._reader.manifest.position
 
     def _is_no_longer_witness(self) -> bool:
-        return self._is_obsolete() or not self._follower.evidence.is_witness
+        return self._is_obsolete() or not self._reader.verification.is_witness
 
     async def step(self) -> None:
-        follower, replica = self._follower, self._follower.replica
+        reader, replica = self._reader, self._reader.replica
         try:
             await self._step()
             replica.publish_error = None
         except ClaimLost:
-            await follower.sleep(POLL_SECONDS)
+            await reader.sleep(POLL_SECONDS)
         except (Closed, ReplicaFailed):
             raise
         except PermissionDenied:  # a read-only replica leaves checkpoints to the writers
-            follower.replica.checkpoint = None
+            reader.replica.checkpoint = None
             self._needs_space, self._is_read_only = False, True
         except ZraftError as error:
             if type(error) is not type(replica.publish_error):
                 log.warning("%s: checkpoint failed, and will be retried: %s", self._keys.title, error)
             replica.publish_error = error
-            await follower.sleep(RETRY_SECONDS)
-        follower.changed.notify()
+            await reader.sleep(RETRY_SECONDS)
+        reader.changed.notify()
 
     async def _step(self) -> None:
-        follower = self._follower
+        reader = self._reader
         if self._needs_space or self._is_trim_due:
             await self.trim((await read_status(self._client, self._keys)).manifest)
             self._is_trim_due = False
         if self._needs_space:
             await request_checkpoint(self._client, self._keys)
             self._needs_space = False
-        if follower.replica.needs_extension and follower.evidence.may_publish:
+        if reader.replica.needs_extension and reader.verification.may_publish:
             await self._extend()
-        if (checkpoint := follower.replica.checkpoint) is not None:
-            if follower.evidence.is_witness:
-                await follower.wait(self._is_no_longer_witness, follower.waiting.now() + WITNESS_SECONDS)
+        if (checkpoint := reader.replica.checkpoint) is not None:
+            if reader.verification.is_witness:
+                await reader.wait(self._is_no_longer_witness, reader.waiting.now() + WITNESS_SECONDS)
             if not self._is_obsolete():
-                if not follower.evidence.may_publish:
+                if not reader.verification.may_publish:
                     return
                 await self._write(checkpoint)
             self._patience = TAKEOVER_SECONDS
-            with follower.lock:
-                if follower.replica.checkpoint is checkpoint:
-                    follower.replica.checkpoint = None
+            with reader.lock:
+                if reader.replica.checkpoint is checkpoint:
+                    reader.replica.checkpoint = None
 
     async def _extend(self) -> None:
         """Switch the object to the extended format. Commands do that too, so a busy log needs no more attempts."""
-        follower = self._follower
-        with follower.lock:
-            replica = follower.replica
+        reader = self._reader
+        with reader.lock:
+            replica = reader.replica
             position, schema = replica.position, self._keys.record(replica.model.version, replica.model.schema)
             entry = CommandEntry(position, replica.running_hash, [], is_extended=True)
             conditions, writes = self._keys.append_after(position, replica.revision, entry)
-            if not follower.is_valid or not replica.needs_extension:
+            if not reader.is_valid or not replica.needs_extension:
                 return
-            conditions.append(follower.in_history())
+            conditions.append(reader.in_history())
         await self._client.txn(conditions, [schema, *writes])
-        await follower.wait(lambda: follower.replica.position != position, follower.waiting.now() + RETRY_SECONDS)
+        await reader.wait(lambda: reader.replica.position != position, reader.waiting.now() + RETRY_SECONDS)
 
     async def _write(self, checkpoint: PendingCheckpoint) -> None:
-        follower, replica = self._follower, self._follower.replica
+        reader, replica = self._reader, self._reader.replica
         status = await read_status(self._client, self._keys)
         if status.manifest.position >= checkpoint.manifest.position:
             return
         # An interrupted writer may have spent the placeholders of a later checkpoint on this slot.
         # A reload ends the wait, because a restored object may never reach that position.
-        await follower.wait(
-            lambda: follower.is_valid and (follower.replica is not replica or replica.position >= status.position)
+        await reader.wait(
+            lambda: reader.is_valid and (reader.replica is not replica or replica.position >= status.position)
         )
-        with follower.lock:
-            if not follower.is_valid or follower.replica is not replica or replica.checkpoint is None:
+        with reader.lock:
+            if not reader.is_valid or reader.replica is not replica or replica.checkpoint is None:
                 return  # the log has skipped a call that the checkpoint includes, or was restored
-            checkpoint, in_history = replica.checkpoint, follower.in_history()
+            checkpoint, in_history = replica.checkpoint, reader.in_history()
         await self._acquire(status.claim.mod_revision, status.claim.value == YES, in_history)
         await self.trim(status.manifest)
         manifest = checkpoint.manifest._replace(slot=status.manifest.spare.slot)
@@ -159,7 +159,7 @@ class Checkpointer:
 
     async def _acquire(self, claim: int, is_held: bool, in_history: Comparison) -> None:
         if is_held and claim != self._claim:
-            now = self._follower.waiting.now()
+            now = self._reader.waiting.now()
             if self._observed_claim != claim:
                 self._observed_claim, self._observed_at = claim, now
             if now - self._observed_at < self._patience:
@@ -169,7 +169,7 @@ class Checkpointer:
         await self._fenced([], also=[in_history])
 
     async def _fenced(self, operations: list[Operation], claimed: bytes = YES, also: Sequence[Comparison] = ()) -> None:
-        self._follower.check()
+        self._reader.check()
         conditions = [*self._keys.writable(), key(self._keys.claim).mod_revision == self._claim, *also]
         result = await self._client.txn(conditions, [*operations, put(self._keys.claim, claimed)])
         if not result.succeeded:
@@ -226,7 +226,7 @@ class Checkpointer:
         conditions = [*self._keys.writable(), key(self._keys.manifest).value == published.encode()]
         count = DELETE_KEYS
         while covered:
-            self._follower.check()
+            self._reader.check()
             try:
                 await self._client.txn(conditions, [delete(each.key) for each in covered[:count]])
                 del covered[:count]

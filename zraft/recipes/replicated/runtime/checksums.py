@@ -12,7 +12,7 @@ from contextlib import suppress
 from zraft.client.txn import Operation, key, put, txn
 from zraft.errors import ZraftError
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.store.layout import Layout
 
@@ -23,28 +23,28 @@ PROBE_SECONDS = 0.25
 BUSY_PER_CHECKSUM_SECONDS = 100
 
 
-def probe_interval(follower: Follower) -> float:
-    return max(PROBE_SECONDS, follower.checksum_seconds * BUSY_PER_CHECKSUM_SECONDS)
+def probe_interval(reader: LogReader) -> float:
+    return max(PROBE_SECONDS, reader.checksum_seconds * BUSY_PER_CHECKSUM_SECONDS)
 
 
 class Checksums:
-    def __init__(self, client: RecipeClient, keys: Layout, follower: Follower) -> None:
+    def __init__(self, client: RecipeClient, keys: Layout, reader: LogReader) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
+        self._reader = reader
 
     def quiet_seconds(self) -> float:
         """Return how long the log must stand still to count as quiet."""
-        return max(QUIET_SECONDS, self._follower.checksum_seconds * QUIET_PER_CHECKSUM_SECONDS)
+        return max(QUIET_SECONDS, self._reader.checksum_seconds * QUIET_PER_CHECKSUM_SECONDS)
 
     def attachments(self) -> list[Operation]:
         """Return the writes to send with the next commands."""
-        follower, probe = self._follower, self._follower.probe
-        if follower.evidence.is_recorded:
+        reader, probe = self._reader, self._reader.probe
+        if reader.verification.is_recorded:
             return []
-        if probe.checksum is not None and probe.checksum.position > follower.evidence.verified:
+        if probe.checksum is not None and probe.checksum.position > reader.verification.verified:
             return [self._unless_probed(probe.revision, put(self._keys.mark, probe.checksum.encode_mark()))]
-        if follower.waiting.now() >= follower.checksum_time + probe_interval(follower):
+        if reader.waiting.now() >= reader.checksum_time + probe_interval(reader):
             return [self._unless_probed(probe.revision, put(self._keys.probe, b""))]
         return []
 
@@ -57,25 +57,25 @@ class Checksums:
             await self._store(self._client.timeout)
 
     async def store_overdue(self) -> None:
-        if self._follower.phase is Phase.FOLLOWING:
+        if self._reader.phase is Phase.FOLLOWING:
             await self.store_last(self._client.timeout)
 
     async def store_last(self, timeout: float) -> None:
         """Record the effect of all commands that were acknowledged here, even if other callers keep the log busy."""
-        follower, keys, deadline = self._follower, self._keys, self._follower.waiting.now() + timeout
+        reader, keys, deadline = self._reader, self._keys, self._reader.waiting.now() + timeout
         with suppress(ZraftError):
             is_stored = await self._store(timeout)
-            while not is_stored and (remaining := deadline - follower.waiting.now()) > 0:
+            while not is_stored and (remaining := deadline - reader.waiting.now()) > 0:
                 probed = await self._client.txn(keys.writable(), [put(keys.probe, b"")], timeout=remaining)
                 is_stored = not probed.succeeded or await self._store_mark(probed.revision, deadline, timeout)
 
     async def _store_mark(self, revision: int, deadline: float, timeout: float) -> bool:
         """Answer the probe with this revision, or a later one. Return False if yet another has replaced that."""
-        follower, keys = self._follower, self._keys
-        await follower.wait(lambda: follower.probe.revision >= revision, deadline)
-        probe = follower.probe
-        if follower.evidence.is_recorded or probe.revision < revision or probe.checksum is None:
-            return follower.evidence.is_recorded
+        reader, keys = self._reader, self._keys
+        await reader.wait(lambda: reader.probe.revision >= revision, deadline)
+        probe = reader.probe
+        if reader.verification.is_recorded or probe.revision < revision or probe.checksum is None:
+            return reader.verification.is_recorded
         conditions = [*keys.writable(), key(keys.probe).mod_revision == probe.revision]
         mark = put(keys.mark, probe.checksum.encode_mark())
         return (await self._client.txn(conditions, [mark], timeout=timeout)).succeeded
@@ -87,14 +87,14 @@ class Checksums:
 
     async def _store(self, timeout: float, is_needed: bool = False) -> bool:
         """Store the checksum of the current position if it is needed. Return False if the log has moved on."""
-        follower, keys = self._follower, self._keys
-        with follower.lock:
-            if not follower.is_valid or (follower.evidence.is_recorded and not is_needed):
+        reader, keys = self._reader, self._keys
+        with reader.lock:
+            if not reader.is_valid or (reader.verification.is_recorded and not is_needed):
                 return True
-            revision, checksum = follower.replica.revision, follower.checksum()
+            revision, checksum = reader.replica.revision, reader.checksum()
         conditions = [*keys.writable(), key(keys.head).mod_revision == revision]
         writes = [put(keys.checksum, checksum.encode()), put(keys.mark, checksum.encode_mark())]
         try:
             return (await self._client.txn(conditions, writes, timeout=timeout)).succeeded
         finally:
-            follower.changed.notify()  # the checksum may have shown that the state needs the extended format
+            reader.changed.notify()  # the checksum may have shown that the state needs the extended format

@@ -15,7 +15,7 @@ from zraft.recipes.replicated.errors import VersionMismatch
 from zraft.recipes.replicated.machine.code import is_comparable, is_same_code
 from zraft.recipes.replicated.machine.records import Votes
 from zraft.recipes.replicated.runtime.checksums import Checksums, probe_interval
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import YES, Layout
 
@@ -33,33 +33,33 @@ class Confirmation:
     """`advance` applies the changes that arrive within a timeout."""
 
     def __init__(
-        self, client: RecipeClient, keys: Layout, follower: Follower, advance: Callable[[float], Awaitable[bool]]
+        self, client: RecipeClient, keys: Layout, reader: LogReader, advance: Callable[[float], Awaitable[bool]]
     ) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
+        self._reader = reader
         self._advance = advance
-        self._target = follower.evidence.changed
+        self._target = reader.verification.changed
         self._is_read_only = False
 
     async def run(self, load_seconds: float) -> None:
         """Return once the replica may serve. A running one needs about `load_seconds` to start a checkpoint."""
-        follower, started = self._follower, self._follower.waiting.now()
+        reader, started = self._reader, self._reader.waiting.now()
         if self._is_proven():
             return
-        published = follower.manifest
+        published = reader.manifest
         if await self._wait_for_proof(started + SILENCE_SECONDS + 2 * load_seconds):
             return
         status = await loading.read_status(self._client, self._keys)
         is_silent = not self._is_busy() and status.claim.value != YES and status.manifest == published
         if is_silent and await self._is_vouched_for():
             await self._accept(
-                "no replica is running", logging.WARNING if follower.evidence.other_code else logging.INFO
+                "no replica is running", logging.WARNING if reader.verification.other_code else logging.INFO
             )
             return
-        follower.checksum()  # how long that takes tells how often callers probe
-        patience = PROOF_SECONDS + follower.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
-        if await self._wait_for_proof(started + patience + probe_interval(follower)):
+        reader.checksum()  # how long that takes tells how often callers probe
+        patience = PROOF_SECONDS + reader.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
+        if await self._wait_for_proof(started + patience + probe_interval(reader)):
             return
         if await self._is_vouched_for():
             await self._accept("no replica has confirmed them", logging.WARNING)
@@ -72,16 +72,16 @@ class Confirmation:
             )
 
     def _is_proven(self) -> bool:
-        return self._follower.evidence.verified >= self._target
+        return self._reader.verification.verified >= self._target
 
     def _is_busy(self) -> bool:
-        return self._follower.evidence.changed > self._target
+        return self._reader.verification.changed > self._target
 
     def _unverified(self) -> str:
-        return f"the entries after position {self._follower.evidence.verified}"
+        return f"the entries after position {self._reader.verification.verified}"
 
     async def _wait_for_proof(self, deadline: float) -> bool:
-        follower, now = self._follower, self._follower.waiting.now
+        reader, now = self._reader, self._reader.waiting.now
         request_at = now() + REQUEST_SECONDS
         while not self._is_proven() and now() < deadline:
             if now() >= request_at and not self._is_read_only:
@@ -91,9 +91,9 @@ class Confirmation:
                 except PermissionDenied:
                     self._is_read_only = True
             await self._advance(max(0, min(REQUEST_SECONDS, deadline - now())))
-            while follower.watch is None:  # it is reloading, perhaps another history
+            while reader.watch is None:  # it is reloading, perhaps another history
                 await self._advance(0)
-                self._target = follower.evidence.changed
+                self._target = reader.verification.changed
         return self._is_proven()
 
     async def _is_vouched_for(self) -> bool:
@@ -101,11 +101,11 @@ class Confirmation:
 
         A release that is refused leaves its vote, so that two that crashed together do not wait for each other.
         """
-        follower = self._follower
-        others = list(filter(is_comparable, follower.evidence.other_code))
+        reader = self._reader
+        others = list(filter(is_comparable, reader.verification.other_code))
         if not others:
             return True
-        own = Votes(follower.checksum().encode(), [model.code for model in follower.models.values()])
+        own = Votes(reader.checksum().encode(), [model.code for model in reader.models.values()])
         votes = await self._vote(own)
         return all(any(is_same_code(code, voter) for voter in votes.codes) for code in others)
 
@@ -122,9 +122,9 @@ class Confirmation:
                 return votes
 
     async def _accept(self, reason: str, level: int) -> None:
-        evidence = self._follower.evidence
-        if not all(map(is_comparable, evidence.other_code)):
+        verification = self._reader.verification
+        if not all(map(is_comparable, verification.other_code)):
             reason = "they were written by another version of Python"
         log.log(level, "%s: %s are accepted unverified, because %s", self._keys.title, self._unverified(), reason)
-        evidence.verify(self._target)
-        await Checksums(self._client, self._keys, self._follower).store_accepted()
+        verification.verify(self._target)
+        await Checksums(self._client, self._keys, self._reader).store_accepted()

@@ -18,13 +18,13 @@ from zraft.recipes.replicated.runtime.appender import Appender, Superseded
 from zraft.recipes.replicated.runtime.checkpoints import RETRY_SECONDS, TAKEOVER_SECONDS, Checkpointer
 from zraft.recipes.replicated.runtime.checksums import Checksums
 from zraft.recipes.replicated.runtime.confirmation import MIN_CHECKPOINT_BYTES_PER_SECOND
-from zraft.recipes.replicated.runtime.follower import Follower
 from zraft.recipes.replicated.runtime.lifecycle import Lifecycle
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.runtime.workers import Runner, Worker
 from zraft.recipes.replicated.store.layout import Layout
 from zraft.recipes.replicated.store.loading import request_checkpoint
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.recipes.replicated.engine")  # the released name, which log filters may match
 
 CHECKSUM_SECONDS = 2.0
 """How long closing waits for the commands in flight, and then for the cluster to take a checksum."""
@@ -45,164 +45,164 @@ class Engine:
     ) -> None:
         self._client, self._keys = client, (keys := Layout(name))
         self._title = keys.title
-        self.follower = follower = Follower(client, keys, models)
-        self.checkpointer = Checkpointer(client, keys, follower)
-        self._checksums = Checksums(client, keys, follower)
-        self._lifecycle = Lifecycle(client, keys, follower, checkpoint_every, chunk_bytes)
-        self._appender = Appender(client, keys, follower, self._checksums, self.checkpointer.free_space)
+        self.reader = reader = LogReader(client, keys, models)
+        self.checkpointer = Checkpointer(client, keys, reader)
+        self._checksums = Checksums(client, keys, reader)
+        self._lifecycle = Lifecycle(client, keys, reader, checkpoint_every, chunk_bytes)
+        self._appender = Appender(client, keys, reader, self._checksums, self.checkpointer.free_space)
 
     async def open(self, recover: bool, runner: Runner) -> None:
         """Load the replica. `follow` must run next."""
         try:
             await self._lifecycle.open(recover)
         except BaseException:
-            await self.follower.unwatch()
+            await self.reader.unwatch()
             raise
         for each in (self._appender, self.checkpointer):
             worker = Worker(runner, partial(self._is_due, each.has_work), partial(self._supervise, each.step))
-            self.follower.changed.listeners.append(worker.wake)
-        self.follower.changed.notify()
+            self.reader.changed.listeners.append(worker.wake)
+        self.reader.changed.notify()
 
     async def follow(self) -> None:
         await self._supervise(self._lifecycle.run)
 
     def _is_due(self, has_work: Callable[[], bool]) -> bool:
-        return self.follower.failure is None and has_work()
+        return self.reader.failure is None and has_work()
 
     async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
-        except Diverged:  # the follower learns of it from the log, and may resume
-            await self.follower.sleep(RETRY_SECONDS)
+        except Diverged:  # the log reader learns of it from the log, and may resume
+            await self.reader.sleep(RETRY_SECONDS)
         except ZraftError as error:
-            if self.follower.failure is None and not isinstance(error, Closed):
+            if self.reader.failure is None and not isinstance(error, Closed):
                 log.error("%s has stopped: %s", self._title, error)
-            await self.follower.stop(error)
+            await self.reader.stop(error)
         except BaseException:
-            await self.follower.stop(ReplicaFailed("a background worker was interrupted: open the object again"))
+            await self.reader.stop(ReplicaFailed("a background worker was interrupted: open the object again"))
             raise
 
     def is_interrupted(self) -> bool:
         """Return whether this thread is inside the replica, as in a signal handler. It must not wait for a worker."""
-        return any(lock._is_owned() for lock in (self.follower.lock, self._appender.lock))  # type: ignore[attr-defined]
+        return any(lock._is_owned() for lock in (self.reader.lock, self._appender.lock))  # type: ignore[attr-defined]
 
     async def store_checksum(self) -> None:
-        if not self.follower.outage:
+        if not self.reader.outage:
             await self._checksums.store_last(CHECKSUM_SECONDS)
 
     async def close(self) -> None:
-        follower = self.follower
+        reader = self.reader
 
         def is_finished() -> object:
-            is_busy = self.checkpointer.has_work() and follower.replica.checkpoint
-            return follower.failure or follower.outage or self.checkpointer.error or not is_busy
+            is_busy = self.checkpointer.has_work() and reader.replica.checkpoint
+            return reader.failure or reader.outage or self.checkpointer.error or not is_busy
 
         try:
             if not self.is_interrupted():
-                await self._appender.drain(follower.waiting.now() + CHECKSUM_SECONDS)
+                await self._appender.drain(reader.waiting.now() + CHECKSUM_SECONDS)
                 await self.store_checksum()
                 # Otherwise an object that only short-lived processes use would never be trimmed.
-                await follower.changed.wait(is_finished, self._checkpoint_deadline())
+                await reader.changed.wait(is_finished, self._checkpoint_deadline())
         finally:
-            await follower.stop(Closed("it is closed"))
+            await reader.stop(Closed("it is closed"))
 
     def _checkpoint_deadline(self) -> float:
-        pending = self.follower.replica.checkpoint
+        pending = self.reader.replica.checkpoint
         size = len(pending.data) if pending else 0
-        return self.follower.deadline() + TAKEOVER_SECONDS + size / MIN_CHECKPOINT_BYTES_PER_SECOND
+        return self.reader.deadline() + TAKEOVER_SECONDS + size / MIN_CHECKPOINT_BYTES_PER_SECOND
 
     async def call(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
-        follower = self.follower
-        deadline, newest = follower.deadline(), follower.models[max(follower.models)]
+        reader = self.reader
+        deadline, newest = reader.deadline(), reader.models[max(reader.models)]
         while True:
-            follower.check()
-            model, head = follower.replica.model, 0
+            reader.check()
+            model, head = reader.replica.model, 0
             if name not in model.commands:
-                head = await follower.catch_up()  # may also reach an upgrade that adds the command
-                model = follower.replica.model
+                head = await reader.catch_up()  # may also reach an upgrade that adds the command
+                model = reader.replica.model
             if name in model.commands:
                 with suppress(Superseded):
                     return await self._appender.call(model.version, model.encode_call(name, args, kwargs), deadline)
             elif model.schema.successor == newest.version and name in newest.methods - model.methods:
                 await self.upgrade()  # 0.3.0 created an object at the newest version, so programs may rely on that
             else:
-                with follower.lock:  # a reload since `catch_up` may have stalled at an earlier position
-                    if follower.is_valid and follower.replica.position >= head:
+                with reader.lock:  # a reload since `catch_up` may have stalled at an earlier position
+                    if reader.is_valid and reader.replica.position >= head:
                         return self.query(name, args, kwargs)
-                if follower.waiting.now() >= deadline:
+                if reader.waiting.now() >= deadline:
                     raise Unavailable(f"{self._title} is reloading: retry later")
 
     def query(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
-        with self.follower.lock:
+        with self.reader.lock:
             replica = self._readable()
             if name in replica.model.commands:
                 raise TypeError(f"{replica.model.name}.{name} is a command: use `call`, not `stale`")
             return replica.model.query(replica.state, replica.model.encode_call(name, args, kwargs))
 
     def _readable(self) -> Replica:
-        self.follower.check()
-        if not self.follower.is_valid:
+        self.reader.check()
+        if not self.reader.is_valid:
             raise Unavailable(f"{self._title} is reloading: retry later")
-        return self.follower.replica
+        return self.reader.replica
 
     async def next_change(self, seen: Progress) -> Progress | None:
         """Wait until the replica is beyond `seen`. Return None once the object is closed."""
-        follower = self.follower
+        reader = self.reader
         try:
-            await follower.wait(lambda: follower.is_valid and (follower.restores, follower.replica.position) > seen)
+            await reader.wait(lambda: reader.is_valid and (reader.restores, reader.replica.position) > seen)
         except Closed:
             return None
-        return Progress(follower.restores, follower.replica.position)
+        return Progress(reader.restores, reader.replica.position)
 
     async def upgrade(self) -> None:
-        follower = self.follower
-        new = follower.models[max(follower.models)]
-        deadline = follower.deadline()
+        reader = self.reader
+        new = reader.models[max(reader.models)]
+        deadline = reader.deadline()
         while True:
-            await follower.catch_up()
-            with follower.lock:
+            await reader.catch_up()
+            with reader.lock:
                 replica = self._readable()
                 if (version := replica.model.version) == new.version:
                     break
-                started = follower.waiting.now()
+                started = reader.waiting.now()
                 extend = new.try_migration(replica.state)  # a committed migration that fails stops every replica
-                deadline += follower.waiting.now() - started
+                deadline += reader.waiting.now() - started
             with suppress(Superseded):
                 await self._appender.checkpoint(version, deadline, new.version, extend)
-        await self._wait_for_checkpoint(lambda: follower.manifest.version == new.version)
+        await self._wait_for_checkpoint(lambda: reader.manifest.version == new.version)
 
     async def checkpoint(self) -> None:
-        follower = self.follower
-        await follower.catch_up()
-        position = follower.replica.position
-        while follower.manifest.position < position:  # a pending request may cover less
+        reader = self.reader
+        await reader.catch_up()
+        position = reader.replica.position
+        while reader.manifest.position < position:  # a pending request may cover less
             await self._request_checkpoint()
-        await self.checkpointer.trim(follower.manifest)
+        await self.checkpointer.trim(reader.manifest)
 
     async def finish_recovery(self) -> None:
         await self.checkpoint()
         await self._lifecycle.announce_recovery()
 
     async def _request_checkpoint(self) -> None:
-        follower = self.follower
-        if follower.replica.checkpoint_error is not None or isinstance(self.checkpointer.error, QuotaExceeded):
+        reader = self.reader
+        if reader.replica.checkpoint_error is not None or isinstance(self.checkpointer.error, QuotaExceeded):
             # The request key may hold the failed attempt. An entry without calls makes another.
-            version = follower.replica.model.version
+            version = reader.replica.model.version
             with suppress(Superseded, QuotaExceeded):
-                await self._appender.checkpoint(version, follower.deadline())
+                await self._appender.checkpoint(version, reader.deadline())
         revision = await request_checkpoint(self._client, self._keys)
-        await self._wait_for_checkpoint(lambda: follower.manifest.revision >= revision)
+        await self._wait_for_checkpoint(lambda: reader.manifest.revision >= revision)
 
     async def _wait_for_checkpoint(self, is_published: Callable[[], bool]) -> None:
-        follower = self.follower
-        await follower.catch_up()
+        reader = self.reader
+        await reader.catch_up()
         deadline = self._checkpoint_deadline()
         # The replicas whose code wrote the log go first. If they are gone, the caller's request decides.
-        takeover = follower.waiting.now() + TAKEOVER_SECONDS
-        if not await follower.wait(lambda: is_published() or follower.evidence.may_publish, takeover):
-            follower.evidence.verify(follower.replica.position)
-            follower.changed.notify()
-        if not await follower.wait(lambda: is_published() or follower.replica.checkpoint_error, deadline):
+        takeover = reader.waiting.now() + TAKEOVER_SECONDS
+        if not await reader.wait(lambda: is_published() or reader.verification.may_publish, takeover):
+            reader.verification.verify(reader.replica.position)
+            reader.changed.notify()
+        if not await reader.wait(lambda: is_published() or reader.replica.checkpoint_error, deadline):
             raise OutcomeUnknown(f"{self._title}: the checkpoint is pending: {self.checkpointer.error or 'timed out'}")
-        if (error := follower.replica.checkpoint_error) is not None and not is_published():
+        if (error := reader.replica.checkpoint_error) is not None and not is_published():
             raise error

@@ -24,12 +24,12 @@ from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.machine.code import is_same_code
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.machine.replica import CallFailure, Place, TrialReplica
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import NO, YES, Layout, code_of
 from zraft.recipes.replicated.store.loading import skips_in
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.recipes.replicated.failures")  # the released name, which log filters may match
 
 POLL_SECONDS = 0.05
 CALLER_SECONDS = 0.5
@@ -41,38 +41,38 @@ _ARGUMENT_ERRNOS = {None, errno.EDOM, errno.EILSEQ, errno.EINVAL, errno.EOVERFLO
 
 
 class Resolution:
-    """Resolves one failure. The follower is invalid at the start, and can be loaded again at the end."""
+    """Resolves one failure. The log reader is invalid at the start, and can be loaded again at the end."""
 
     def __init__(
-        self, client: RecipeClient, keys: Layout, follower: Follower, failure: CallFailure, recover: bool
+        self, client: RecipeClient, keys: Layout, reader: LogReader, failure: CallFailure, recover: bool
     ) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
+        self._reader = reader
         self._failure = failure
         self._position = failure.place.position
         self._recover = recover
 
     async def run(self) -> None:
         """Return once the call is skipped or behind a checkpoint. Raises `ReplicaFailed` if neither happens."""
-        follower, now = self._follower, self._follower.waiting.now
+        reader, now = self._reader, self._reader.waiting.now
         await self._request_checkpoint()  # first, because it may be one of the failures
-        started, loaded = now(), await follower.read()
+        started, loaded = now(), await reader.read()
         if loaded.status.manifest.position >= self._position:
             return
         # The failures after the first may be its consequences, so each of them has to repeat as well.
         first = self._probe(loaded)
         errors = {place: error for place, error in self._probe(loaded).items() if place in first}
         errors[self._failure.place] = self._failure.error
-        follower.errors |= errors
-        follower.stall(loaded, not self._recover, self._position)
+        reader.errors |= errors
+        reader.stall(loaded, not self._recover, self._position)
         margin = now() - started  # a healthy replica needs about as long for its checkpoint
         claim, quiet_since = None, 0.0
         while True:
-            follower.check()
-            status, data, entries = await follower.read()
+            reader.check()
+            status, data, entries = await reader.read()
             if data is not None or status.manifest.position >= self._position:
-                follower.discard()
+                reader.discard()
                 return
             if self._failure.place in skips_in(entries, self._position - 1):
                 return
@@ -86,7 +86,7 @@ class Resolution:
             if waited > GIVE_UP_SECONDS:
                 advice = "fix the class or its environment, or open it once with recover=True to skip the command"
                 raise ReplicaFailed(f"{self._failure}: {advice}") from self._failure.error
-            await follower.sleep(POLL_SECONDS)
+            await reader.sleep(POLL_SECONDS)
 
     async def _request_checkpoint(self) -> None:
         with suppress(PermissionDenied):
@@ -94,7 +94,7 @@ class Resolution:
 
     def _probe(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
         status = loaded.status
-        probe = TrialReplica(self._follower.models, status.manifest, loaded.data or b"", status.schemas)
+        probe = TrialReplica(self._reader.models, status.manifest, loaded.data or b"", status.schemas)
         probe.failures, probe.skips = {}, skips_in(loaded.entries, probe.position)
         with suppress(Exception):  # for example a later upgrade, which the replica will report when it gets there
             for each in loaded.entries:
@@ -105,11 +105,11 @@ class Resolution:
         self, errors: Mapping[Place, BaseException], status: loading.Status, entries: list[KeyValue], waited: float
     ) -> list[Place]:
         """Return the calls that this process may skip now. The entries start with the first failure."""
-        follower = self._follower
+        reader = self._reader
         seen = [CommandEntry.decode(each.value).position for each in entries]
-        if max(follower.evidence.applied, status.checksum.position, *seen) >= self._position:
+        if max(reader.verification.applied, status.checksum.position, *seen) >= self._position:
             return []  # it has succeeded somewhere
-        is_callers = entries[0].key in follower.outcomes and status.claim.value != YES
+        is_callers = entries[0].key in reader.outcomes and status.claim.value != YES
         if waited < (CALLER_SECONDS if is_callers else WITNESS_SECONDS):
             return []
         return [
@@ -117,12 +117,12 @@ class Resolution:
         ]
 
     def _may_skip(self, log_key: bytes, error: BaseException) -> bool:
-        follower = self._follower
-        if log_key in follower.outcomes or log_key == self._keys.request:
+        reader = self._reader
+        if log_key in reader.outcomes or log_key == self._keys.request:
             return True
         if self._recover:
             return not isinstance(error, ImportError)
-        is_own_code = is_same_code(code_of(log_key), follower.replica.model.code)
+        is_own_code = is_same_code(code_of(log_key), reader.replica.model.code)
         if isinstance(error, OSError):
             return is_own_code and error.errno in _ARGUMENT_ERRNOS
         return is_own_code and isinstance(error, RecursionError | ValueError)  # the latter if it cannot be decoded

@@ -18,12 +18,12 @@ from zraft.recipes.replicated.machine.replica import CallFailure, LocalFailure, 
 from zraft.recipes.replicated.machine.values import is_extended
 from zraft.recipes.replicated.runtime.confirmation import Confirmation
 from zraft.recipes.replicated.runtime.failures import Resolution
-from zraft.recipes.replicated.runtime.follower import Follower, Overruled, Restored
+from zraft.recipes.replicated.runtime.log_reader import LogReader, Overruled, Restored
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import NO, YES, Layout
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.recipes.replicated.lifecycle")  # the released name, which log filters may match
 
 RETRY_SECONDS = 0.5
 RECOVERY_POLL_SECONDS = 1.0
@@ -31,61 +31,61 @@ RECOVERY_POLL_SECONDS = 1.0
 
 class Lifecycle:
     def __init__(
-        self, client: RecipeClient, keys: Layout, follower: Follower, checkpoint_every: int, chunk_bytes: int
+        self, client: RecipeClient, keys: Layout, reader: LogReader, checkpoint_every: int, chunk_bytes: int
     ) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
+        self._reader = reader
         self._options = (checkpoint_every, chunk_bytes)
         self._failed: set[Place] = set()
         self._is_recovering = False
 
     async def open(self, recover: bool) -> None:
-        follower, now = self._follower, self._follower.waiting.now
+        reader, now = self._reader, self._reader.waiting.now
         await self._find()
         if recover:
             await self._client.cas(self._keys.diverged, YES, NO)
         self._is_recovering, started = recover, now()
         try:
-            while follower.watch is None:
+            while reader.watch is None:
                 await self._advance(0)
             self._is_recovering = False
             if recover:
                 await self._accept()
             else:
-                await Confirmation(self._client, self._keys, follower, self._advance).run(now() - started)
+                await Confirmation(self._client, self._keys, reader, self._advance).run(now() - started)
         except Diverged as error:
-            await follower.diverge(error)
+            await reader.diverge(error)
         except ReplicaFailed as error:
-            await follower.stop(error)
-        follower.check()
+            await reader.stop(error)
+        reader.check()
 
     async def run(self) -> None:
-        follower = self._follower
-        while follower.phase is not Phase.STOPPED:
+        reader = self._reader
+        while reader.phase is not Phase.STOPPED:
             try:
-                if follower.phase is Phase.DIVERGED:
+                if reader.phase is Phase.DIVERGED:
                     await self._resume_if_recovered()
                 elif not await self._advance(SILENCE_SECONDS):
                     raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
-                follower.outage = None
+                reader.outage = None
             except Diverged as error:
-                await follower.diverge(error)
-                log.error("%s has stopped: %s", self._keys.title, follower.failure)
+                await reader.diverge(error)
+                log.error("%s has stopped: %s", self._keys.title, reader.failure)
             except (Closed, InvalidRequest, ReplicaFailed):
                 raise
             except ZraftError as error:
-                follower.outage = error
-                await follower.sleep(RETRY_SECONDS)
+                reader.outage = error
+                await reader.sleep(RETRY_SECONDS)
 
     async def _resume_if_recovered(self) -> None:
-        follower, due = self._follower, self._follower.waiting.now() + RECOVERY_POLL_SECONDS
-        if await follower.changed.wait(lambda: follower.phase is Phase.STOPPED, due):
+        reader, due = self._reader, self._reader.waiting.now() + RECOVERY_POLL_SECONDS
+        if await reader.changed.wait(lambda: reader.phase is Phase.STOPPED, due):
             return
         read = txn.range(txn.key(self._keys.recovered))
         [found] = (await self._client.txn([], [read], timeout=RECOVERY_POLL_SECONDS)).results  # closing waits for it
-        if found and found[0].mod_revision != follower.recovered:
-            follower.recovered = found[0].mod_revision
+        if found and found[0].mod_revision != reader.recovered:
+            reader.recovered = found[0].mod_revision
             await self._start_over("it was recovered")
 
     async def announce_recovery(self) -> None:
@@ -95,7 +95,7 @@ class Lifecycle:
 
     async def _find(self) -> None:
         """Create the object unless it exists. During an upgrade, it gets the version that all processes have."""
-        client, keys, models = self._client, self._keys, self._follower.models
+        client, keys, models = self._client, self._keys, self._reader.models
         problems = [problem for model in models.values() for problem in model.problems()]
         while not await loading.find(client, keys):
             if problems:
@@ -115,52 +115,52 @@ class Lifecycle:
 
     async def _advance(self, timeout: float) -> bool:
         """Load the replica, apply the next changes, or prepare a reload. Return False if nothing arrived in time."""
-        follower = self._follower
-        follower.check()
+        reader = self._reader
+        reader.check()
         try:
-            if follower.watch is not None:
-                return await follower.follow(follower.watch, timeout)
-            if is_restoring := follower.phase is Phase.RESTORING:
+            if reader.watch is not None:
+                return await reader.follow(reader.watch, timeout)
+            if is_restoring := reader.phase is Phase.RESTORING:
                 await self._find()
-            await follower.load(verify=not self._is_recovering)
+            await reader.load(verify=not self._is_recovering)
             if is_restoring:
-                log.warning("%s continues from position %d", self._keys.title, follower.replica.position)
+                log.warning("%s continues from position %d", self._keys.title, reader.replica.position)
         except Compacted as error:
-            await (self._start_over("the cluster was replaced") if error.cluster else follower.unwatch())
+            await (self._start_over("the cluster was replaced") if error.cluster else reader.unwatch())
         except Restored as error:
             await self._start_over(str(error))
         except Overruled as error:
             log.warning("%s is reloading: %s", self._keys.title, error)
-            await follower.unwatch()
+            await reader.unwatch()
         except LocalFailure as failure:
-            await follower.unwatch()
+            await reader.unwatch()
             await self._handle(failure)
         return True
 
     async def _start_over(self, reason: str) -> None:
         log.warning("%s is reloading, and may lose its latest commands: %s", self._keys.title, reason)
         self._failed = set()
-        await self._follower.start_over()
+        await self._reader.start_over()
 
     async def _handle(self, failure: LocalFailure) -> None:
         """Reload after a failure, unless it has occurred before."""
-        follower = self._follower
-        place = failure.place if isinstance(failure, CallFailure) else Place(follower.evidence.applied + 1, -1)
+        reader = self._reader
+        place = failure.place if isinstance(failure, CallFailure) else Place(reader.verification.applied + 1, -1)
         if place not in self._failed:
-            self._failed = {each for each in self._failed if each.position > follower.evidence.verified} | {place}
+            self._failed = {each for each in self._failed if each.position > reader.verification.verified} | {place}
             log.warning("%s is reloading: %s", self._keys.title, failure)
         elif isinstance(failure, CallFailure):
             with suppress(CallFailure):  # an earlier call, which the next load meets as well
-                await Resolution(self._client, self._keys, follower, failure, self._is_recovering).run()
+                await Resolution(self._client, self._keys, reader, failure, self._is_recovering).run()
         else:
             raise ReplicaFailed(f"{failure}: fix the class or its environment") from failure.__cause__
 
     async def _accept(self) -> None:
         """Make this process's replay and commands the official ones."""
-        follower = self._follower
-        follower.evidence.verify(follower.replica.position)
-        model = follower.replica.model
+        reader = self._reader
+        reader.verification.verify(reader.replica.position)
+        model = reader.replica.model
         commands = model.recorded_commands()
-        if model.version in follower.replica.schemas and commands != model.schema.commands:
+        if model.version in reader.replica.schemas and commands != model.schema.commands:
             writes = [put(self._keys.schema(model.version), model.schema._replace(commands=commands).encode())]
             await self._client.txn(self._keys.writable(), writes)

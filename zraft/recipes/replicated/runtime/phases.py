@@ -1,4 +1,4 @@
-"""The phases of a follower, and the transitions between them."""
+"""The phases of a log reader, and the transitions between them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _TRANSITIONS = {
 
 
 class PhaseMachine:
-    """Any thread may stop a follower at any time, so a transition that is no longer possible is ignored.
+    """Any thread may stop a log reader at any time, so a transition that is no longer possible is ignored.
 
     It has its own lock, because stopping must not wait for a replay.
     """
@@ -41,7 +41,7 @@ class PhaseMachine:
     def __init__(self) -> None:
         self.phase = Phase.LOADING
         self.failure: ZraftError | None = None
-        """Why the follower has diverged or stopped, whichever came first."""
+        """Why the log reader has diverged or stopped, whichever came first."""
         self._lock = threading.RLock()
 
     def enter(self, phase: Phase, failure: ZraftError | None = None) -> None:

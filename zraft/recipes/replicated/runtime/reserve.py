@@ -17,7 +17,7 @@ from zraft.client.values import KeyValue
 from zraft.errors import QuotaExceeded
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.machine.records import WRITE_CHUNKS, Manifest
-from zraft.recipes.replicated.runtime.follower import Follower
+from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.store.layout import Layout
 
 KEY_OVERHEAD_BYTES = 256  # what the quota charges for a key
@@ -35,10 +35,10 @@ def placeholder(log_entry: bytes) -> bytes:
 
 
 class Reserve:
-    def __init__(self, client: RecipeClient, keys: Layout, follower: Follower) -> None:
+    def __init__(self, client: RecipeClient, keys: Layout, reader: LogReader) -> None:
         self._client = client
         self._keys = keys
-        self._follower = follower
+        self._reader = reader
 
     async def allocate(self, manifest: Manifest, sources: Sequence[bytes]) -> int:
         """Create the chunks that the manifest's slot lacks, and return how many did not fit.
@@ -52,7 +52,7 @@ class Reserve:
             try:
                 return await self._extend(manifest, missing, sources)
             except _Conflict:
-                await self._follower.sleep(CONFLICT_SECONDS)
+                await self._reader.sleep(CONFLICT_SECONDS)
 
     async def _extend(self, manifest: Manifest, missing: list[bytes], sources: Sequence[bytes]) -> int:
         blank = bytes(manifest.chunk_bytes)
@@ -95,7 +95,7 @@ class Reserve:
     async def _create(
         self, chunks: list[bytes], blank: bytes, conditions: list[Comparison], writes: list[Operation]
     ) -> int:
-        self._follower.check()
+        self._reader.check()
         result = await self._client.txn(
             [*self._keys.writable(), *conditions, *(key(name).version == 0 for name in chunks)],
             [*writes, *(put(name, blank) for name in chunks)],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from zraft.recipes.replicated.machine.code import is_same_code
 
 
-class Evidence:
+class Verification:
     """All attributes are positions in the log.
 
     Attributes:

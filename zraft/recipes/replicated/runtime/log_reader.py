@@ -20,13 +20,13 @@ from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
 from zraft.recipes.replicated.machine.replica import LocalFailure, Place, Replica
-from zraft.recipes.replicated.runtime.evidence import Evidence
 from zraft.recipes.replicated.runtime.phases import Phase, PhaseMachine
+from zraft.recipes.replicated.runtime.verification import Verification
 from zraft.recipes.replicated.runtime.workers import Notifier
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import LOADING, YES, Layout, code_of
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("zraft.recipes.replicated.follower")  # the released name, which log filters may match
 
 SLOW_SECONDS = 1.0
 _READABLE = (Phase.FOLLOWING, Phase.STALLED)
@@ -47,7 +47,7 @@ class Probe(NamedTuple):
     checksum: Checksum | None = None
 
 
-class Follower:
+class LogReader:
     """Owns the replica. `lock` guards it, and is never held across an `await`.
 
     Only the methods under "transitions" change the phase. Each takes the locks that it needs, and notifies `changed`.
@@ -72,7 +72,7 @@ class Follower:
         self.waiting = client.waiting
         self.lock = threading.RLock()
         self.changed = Notifier(self.waiting)
-        self.evidence = Evidence()
+        self.verification = Verification()
         self.probe = Probe()
         self.checksum_time, self.checksum_seconds = self.waiting.now(), 0.0
         self.head = self.restores = self.recovered = 0
@@ -191,7 +191,7 @@ class Follower:
         """Forget a history that a restore or a recovery has replaced."""
         with self.lock:
             self._phases.enter(Phase.RESTORING)
-            self.evidence, self.head, self.errors = Evidence(), 0, {}
+            self.verification, self.head, self.errors = Verification(), 0, {}
             self.restores += 1
         self.changed.notify()
         await self.unwatch()
@@ -213,7 +213,7 @@ class Follower:
 
     async def _report(self, divergence: Diverged) -> Diverged:
         keys = self._keys
-        if self.evidence.is_recorded:
+        if self.verification.is_recorded:
             return Diverged(
                 f"{divergence}, so only this process has stopped: run the code that made the calls, or give the "
                 "changed class a new version; if only Python or a library has changed, run `zraft-cli objects "
@@ -251,7 +251,7 @@ class Follower:
         self.probe, self.recovered = Probe(status.probed), status.recovered
         if loaded.data is not None:
             self.replica, self._checksum = Replica(self.models, status.manifest, loaded.data, status.schemas), None
-            self.evidence.restart(status.manifest.position)
+            self.verification.restart(status.manifest.position)
         for version, schema in status.schemas.items():
             self.replica.add_schema(version, schema)
         self.replica.skips |= loading.skips_in(loaded.entries, self.replica.position)
@@ -269,18 +269,18 @@ class Follower:
             return
         if overruled := replica.overruled_by(entry):
             position = min(overruled).position
-            if self.evidence.acknowledged >= position:
+            if self.verification.acknowledged >= position:
                 raise Diverged(f"a command at position {position} succeeded here, but failed on other replicas")
-            self.evidence.applied = position - 1
+            self.verification.applied = position - 1
             raise Overruled(f"a command at position {position} succeeded here, but failed for its caller")
         started, earlier_error = self.waiting.now(), replica.checkpoint_error
         outcomes = replica.apply(entry, len(data), revision, verify)
         self.last_key = key
-        self.evidence.applied = max(self.evidence.applied, replica.position)
+        self.verification.applied = max(self.verification.applied, replica.position)
         if entry.calls or entry.upgrade_to:
-            self.evidence.record_change(replica.position, code_of(key), replica.model.code)
+            self.verification.record_change(replica.position, code_of(key), replica.model.code)
         if (waiting := self.outcomes.pop(key, None)) is not None:
-            self.evidence.acknowledged = replica.position
+            self.verification.acknowledged = replica.position
             waiting.extend([self._for_caller(each, index) for index, each in enumerate(outcomes)])
         if entry.skips:
             self.errors = {place: error for place, error in self.errors.items() if place not in replica.skips}
@@ -301,8 +301,8 @@ class Follower:
         if own is None or own.position != theirs.position:
             return  # the probe came before this replica was loaded
         if own.value == theirs.value:
-            self.evidence.verify(theirs.position)
-        elif self.replica.model.has_snapshot and not self.evidence.other_code and theirs.may_be_reordered(own):
+            self.verification.verify(theirs.position)
+        elif self.replica.model.has_snapshot and not self.verification.other_code and theirs.may_be_reordered(own):
             # 0.3.0 allowed a lone replica a snapshot whose order varies. This proves nothing, so a checkpoint must.
             advice = "check that the code is the same, and sort what comes from sets"
             log.warning("%s: `snapshot` differs between processes: %s", self._keys.title, advice)
@@ -311,7 +311,7 @@ class Follower:
 
     def _published(self, manifest: Manifest) -> None:
         self.replica.verify(manifest.position, manifest.running_hash)
-        self.evidence.verify(min(manifest.position, self.replica.position))
+        self.verification.verify(min(manifest.position, self.replica.position))
         self.manifest = manifest
 
     async def follow(self, watch: RecipeWatch, timeout: float) -> bool:
