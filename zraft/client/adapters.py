@@ -24,6 +24,7 @@ from zraft.client.txn import FullKeys, Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.waiting import TASKS, THREADS
 from zraft.errors import ZraftError
+from zraft.protocol.query_schema import WatchDetails
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -104,7 +105,9 @@ class AsyncAdapter(_Adapter[AsyncClient]):
     async def send(self, step: Step, timeout: float | None = None) -> Any:
         return await self.run(_single(step), timeout)
 
-    def watch_from(self, selection: Selection, since: int) -> AsyncWatch:
+    def watch_from(self, start: bytes, end: bytes | None, details: WatchDetails, since: int) -> AsyncWatch:
+        """Open a watch that, like one in etcd, outlives a compaction while it keeps up."""
+        selection = Selection(start, end, details, outlives_compaction=True)
         return AsyncWatch(selection, since, self._client._running, self.prefix)
 
 

@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 from zraft import Change
 from zraft.client.aio import AsyncWatch
-from zraft.client.core import position
 from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import ClusterReplaced, Compacted
 from zraft.etcd.load import MANY_KEYS, compute
@@ -197,9 +196,7 @@ class Feeds:
     async def _open(self, feed: _Feed) -> AsyncWatch:
         start, end, previous, puts, deletes = feed.selection
         details = WatchDetails(previous, puts=puts, deletes=deletes, established=feed.starts_established)
-        return self.store.adapter.watch_from(
-            position.Selection(start, end, details, outlives_compaction=True), feed.revision
-        )
+        return self.store.adapter.watch_from(start, end, details, feed.revision)
 
     async def _follow(self, feed: _Feed) -> None:
         ask = self.store.ask_until_available

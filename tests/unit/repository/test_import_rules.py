@@ -84,6 +84,10 @@ RULES = {
     "clients do not import the state machine": Forbidden(
         ("zraft/client/", "zraft/recipes/", "zraft/etcd/", "zraft/web/", "zraft/cli/"), ("zraft.statemachine",)
     ),
+    "the gateway and the console leave the core and its I/O to the client": Forbidden(
+        ("zraft/etcd/", "zraft/web/"), ("zraft.client.core", "zraft.client.io")
+    ),
+    "one module uses the binding of nghttp2": Reserved(("ngh2",), ("zraft/etcd/transport/http2.py",)),
     "storage handles only bytes": Forbidden(
         ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.protocol.wire", "zraft.bus")
     ),
@@ -252,6 +256,13 @@ def test_no_module_imports_from_a_higher_layer():
     inner = {path: file for path, file in SOURCES.items() if path.count("/") > 1 or part_of(path) in LAYER_OF}
     assert {part_of(path) for path in inner} == set(LAYER_OF)
     assert [line for path, file in inner.items() for line in upward_imports(path, file.read_text("utf-8"))] == []
+
+
+def test_the_architecture_page_lists_the_same_layers():
+    page = (ROOT / "docs/design/architecture.md").read_text("utf-8")
+    rows = re.findall(r"^\| (\d+) \| (`[^|]+) \|", page.partition("## Packages")[2], re.MULTILINE)
+    listed = {part: int(layer) - 1 for layer, parts in rows for part in re.findall(r"`(\w+)", parts)}
+    assert listed == LAYER_OF
 
 
 def test_upward_imports_are_found():
