@@ -29,9 +29,9 @@ class LiveView:
     def show(self, now: RunProgress) -> None:
         at, count = self._last
         if time.monotonic() - at >= 1.0:
-            ended = sum(now.outcomes.values())
-            self._rate = (ended - count) / (time.monotonic() - at)
-            self._last = (time.monotonic(), ended)
+            succeeded = now.outcomes.get("ok", 0)  # failures can be frequent while the cluster makes no progress
+            self._rate = (succeeded - count) / (time.monotonic() - at)
+            self._last = (time.monotonic(), succeeded)
         if self._in_place:
             self._redraw(now)
         elif now.at_s - self._printed_seconds >= LINE_SECONDS or now.phase != self._printed_phase:
@@ -44,7 +44,7 @@ class LiveView:
         return [
             f"{min(now.at_s, self._duration_seconds):5.1f}/{self._duration_seconds:g} s {now.phase}",
             leader,
-            f"{self._rate:,.0f} ops/s ({now.outcomes.get('ok', 0):,} ok, {now.outcomes.get('unknown', 0):,} unknown)",
+            f"{self._rate:,.0f} ok/s ({now.outcomes.get('ok', 0):,} ok, {now.outcomes.get('unknown', 0):,} unknown)",
             f"{now.injected} faults so far, active: {faults}",
         ]
 

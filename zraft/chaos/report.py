@@ -8,6 +8,7 @@ from html import escape
 from zraft.chaos import charts, statistics
 from zraft.chaos.page import legend, page, section, tiles
 from zraft.chaos.result import ChaosResult
+from zraft.chaos.summary import fault_totals
 from zraft.chaos.verdict import Holds
 
 CLASSES = {Holds.YES: "holds", Holds.NO: "violated", Holds.UNKNOWN: "open"}
@@ -62,7 +63,7 @@ def _tiles(result: ChaosResult) -> str:
 def _verdict(result: ChaosResult) -> str:
     rows = "".join(
         f'<tr><td>{escape(row.title)}</td><td class="{CLASSES[row.holds]}">{row.holds.value}</td>'
-        f"<td>{escape(row.detail)}</td></tr>"
+        f"<td>{escape(row.text)}</td></tr>"
         for row in result.rows
     )
     return section("verdict", "Verdict", "", f"<table>{rows}</table>")
@@ -89,12 +90,11 @@ def _operations(result: ChaosResult) -> str:
 
 
 def _faults(result: ChaosResult) -> str:
-    rows = []
-    for kind, variants in result.fault_counts.items():
-        listed = ", ".join(f"{what} {count}" for what, count in variants.items())
-        count = f'<td class="number">{sum(variants.values())}</td>'
-        rows.append(f"<tr><td>{kind}</td>{count}<td>{escape(listed)}</td></tr>")
-    return section("faults", "Faults by kind", "", f"<table>{''.join(rows)}</table>")
+    rows = "".join(
+        f'<tr><td>{total.title}</td><td class="number">{total.number}</td><td>{escape(total.variants)}</td></tr>'
+        for total in fault_totals(result.fault_counts)
+    )
+    return section("faults", "Faults by kind", "", f"<table>{rows}</table>")
 
 
 def _rerun_hint(result: ChaosResult) -> str:

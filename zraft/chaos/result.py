@@ -86,8 +86,7 @@ def make_result(
     once = verdict.exactly_once(operations, seen.tallies, seen.counters, seen.revision)
     delivered = delivered_once(seen.changes, seen.finals, seen.accounts, seen.watch_error)
     if not seen.was_read:
-        delivered = CheckResult(delivered.name, Holds.UNKNOWN, "the final read of all keys got no response")
-        once = CheckResult(once.name, Holds.UNKNOWN, "the final read of all keys got no response")
+        once, delivered = map(verdict.without_final_read, (once, delivered))
     kills = []
     if "actors" in plan.kinds and plan.duration_s >= FULL_SECONDS:
         kills = [deaths.get(actor, 0) for deaths in seen.deaths.values() for actor in actors]

@@ -25,16 +25,25 @@ class Holds(Enum):
 
 
 class CheckResult(NamedTuple):
-    """One row of the verdict table: the name, outcome and details of a check."""
+    """One row of the verdict table: the name, outcome and details of a check.
+
+    Scripts read `name` and `detail` in the JSON output, so clearer wording for people goes into `explanation`.
+    """
 
     name: str
     holds: Holds
     detail: str
+    explanation: str = ""
 
     @property
     def title(self) -> str:
         """What tables call the check."""
         return _TITLES.get(self.name, self.name)
+
+    @property
+    def text(self) -> str:
+        """What tables say about the outcome. Without a verdict, this is what was missing and what to do."""
+        return self.explanation or self.detail
 
 
 _TITLES = {"changes told": "watch delivery", "serves again": "recovery", "no bug met": "no crashes"}
@@ -59,7 +68,15 @@ def linearizable(report: Report) -> CheckResult:
     detail = f"{report.operations:,} operations on {report.keys} keys"
     if report.failure is not None:
         detail = f"key {report.failure.operation.key!r}: {report.failure.operation}"
-    return CheckResult("linearizable", holds[report.verdict], report.reason or detail)
+    advice = "run again with a shorter --duration, fewer --clients or more --keys"
+    explanation = report.reason and f"the checker gave up ({report.reason}); {advice}"
+    return CheckResult("linearizable", holds[report.verdict], report.reason or detail, explanation)
+
+
+def without_final_read(check: CheckResult) -> CheckResult:
+    """Withdraw the outcome of a check that needs the final state of the keys."""
+    detail = "the final read of all keys got no response"
+    return CheckResult(check.name, Holds.UNKNOWN, detail, f"{detail}; look for the cause in the node logs")
 
 
 def exactly_once(
@@ -186,11 +203,13 @@ def faults_happened(wanted: Iterable[str], counts: Mapping[str, int], kills: Seq
     `counts` is the number of faults by kind. `kills` has a count for each actor of each node, or is empty if the run is
     not required to kill them all.
     """
-    missing = [kind for kind in wanted if not counts.get(kind)]
-    if missing:
-        return CheckResult("faults took effect", Holds.UNKNOWN, f"never injected: {', '.join(missing)}")
-    detail = ", ".join(f"{kind} {count}" for kind, count in counts.items())
-    if kills:
-        detail += f"; each actor of each node was killed at least {min(kills)} times"
-    enough = min(kills, default=MIN_KILLS) >= MIN_KILLS
-    return CheckResult("faults took effect", Holds.YES if enough else Holds.UNKNOWN, detail)
+    name, advice = "faults took effect", "run again with a longer --duration"
+    if missing := ", ".join(kind for kind in wanted if not counts.get(kind)):
+        explanation = f"the run ended before these faults were injected: {missing}; {advice}"
+        return CheckResult(name, Holds.UNKNOWN, f"never injected: {missing}", explanation)
+    killed = f"; each actor of each node was killed at least {min(kills)} times" if kills else ""
+    detail = ", ".join(f"{kind} {count}" for kind, count in counts.items()) + killed
+    if too_few := sum(count < MIN_KILLS for count in kills):
+        explanation = f"each actor must be killed {MIN_KILLS} times, but {too_few} of {len(kills)} fell short; {advice}"
+        return CheckResult(name, Holds.UNKNOWN, detail, explanation)
+    return CheckResult(name, Holds.YES, detail, f"{sum(counts.values()):,} injected{killed}")

@@ -1,6 +1,7 @@
 """The progress of a run, on a terminal and in a log."""
 
 import sys
+from types import SimpleNamespace
 
 from zraft.chaos.injector import Injected
 from zraft.chaos.live import LiveView
@@ -31,3 +32,12 @@ def test_redirected_output_gets_a_line_every_few_seconds(capsys):
     view.show(NOW._replace(at_s=6.1, phase="healing"))
     lines = capsys.readouterr().err.splitlines()
     assert [line.split()[0] for line in lines] == ["0.0/10", "6.0/10", "6.1/10"]
+
+
+def test_the_rate_counts_only_successes(monkeypatch, capsys):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr("zraft.chaos.live.time", clock)
+    view = LiveView(10.0)
+    clock.monotonic = lambda: 2.0
+    view.show(NOW._replace(outcomes={"ok": 8, "fail": 100, "unknown": 10}))
+    assert "  4 ok/s (8 ok, 10 unknown)" in capsys.readouterr().err

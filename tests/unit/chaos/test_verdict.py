@@ -2,8 +2,10 @@
 
 import pytest
 
+from tests.wording import mentions
 from zraft.chaos import statistics, verdict
 from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import Report, Verdict
 from zraft.chaos.repairs import Repair
 from zraft.chaos.verdict import CheckResult, FinalState, Holds, damage_repaired
 
@@ -86,6 +88,32 @@ def test_longest_gap_counts_only_acknowledged_writes():
 
 def test_damage_must_be_repaired():
     repaired, remaining = Repair("n1", "deleted meta", 1.0, 3.5), Repair("n2", "flipped a bit", 9.0, None, "a learner")
-    assert damage_repaired([repaired], 60.0)[1:] == (Holds.YES, "1 of 1; the longest took 2.5 s")
+    row = damage_repaired([repaired], 60.0)
+    assert (row.holds, row.detail) == (Holds.YES, "1 of 1; the longest took 2.5 s")
     row = damage_repaired([repaired, remaining], 60.0)
     assert row.holds is Holds.NO and all(fact in row.detail for fact in ("n2", "flipped a bit", "a learner"))
+
+
+@pytest.mark.parametrize(
+    ("counts", "detail", "words"),
+    [
+        ({"actors": 0}, "never injected: actors", "ended before ... actors ... longer --duration"),
+        (
+            {"actors": 9},
+            "actors 9; each actor of each node was killed at least 2 times",
+            "must be killed 3 times ... 1 of 3 fell short ... longer --duration",
+        ),
+    ],
+)
+def test_too_few_faults_are_explained_and_scripts_get_the_released_detail(counts, detail, words):
+    row = verdict.faults_happened(["actors"], counts, [2, 3, 4])
+    assert (row.holds, row.detail) == (Holds.UNKNOWN, detail)
+    assert mentions(row.text, words)
+
+
+def test_an_unfinished_check_says_what_to_do():
+    reason = "key 'a': the time limit was reached"
+    row = verdict.linearizable(Report(Verdict.NONE, 5, 1, reason))
+    assert row.detail == reason and mentions(row.text, "gave up ... time limit ... fewer --clients")
+    row = verdict.without_final_read(CheckResult("exactly once", Holds.YES, ""))
+    assert row.holds is Holds.UNKNOWN and mentions(row.text, "no response ... node logs")

@@ -20,6 +20,7 @@ import click
 from zraft.chaos.checker.history import HistoryError, read_lines
 from zraft.chaos.checker.linearizability import Verdict, check, explain
 from zraft.chaos.schedule import KINDS
+from zraft.chaos.summary import fault_totals
 from zraft.chaos.verdict import Holds
 from zraft.cli.chaos_commands.nodes import cli
 from zraft.cli.chaos_commands.processes import process_of
@@ -236,11 +237,11 @@ def _print(result: ChaosResult, as_json: bool) -> None:
         f"{len(result.operations):,} operations: {outcomes['ok']:,} ok, {outcomes['unknown']:,} of unknown outcome, "
         f"{outcomes['fail']:,} not applied"
     )
-    for kind, variants in result.fault_counts.items():
-        echo(f"{kind}: {', '.join(f'{what} {count}' for what, count in variants.items()) or 'none'}")
+    for total in fault_totals(result.fault_counts):
+        echo(str(total))
     echo(f"longest time without a write: {gap.seconds * 1000:.0f} ms, starting at {gap.start_s:.1f} s")
     echo("")
-    for line in align([("CHECK", "VERDICT", ""), *((row.title, row.holds.value, row.detail) for row in result.rows)]):
+    for line in align([("CHECK", "VERDICT", ""), *((row.title, row.holds.value, row.text) for row in result.rows)]):
         echo(line)
     echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}")
 
