@@ -4,6 +4,7 @@ python job_queue.py put alice bob carol
 python job_queue.py work                 # on each worker machine
 """
 
+import argparse
 import logging
 import sys
 import time
@@ -13,10 +14,15 @@ from zraft.recipes import Queue
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(dest="command", required=True)
+    commands.add_parser("put", help="add a job for each name").add_argument("names", nargs="+")
+    commands.add_parser("work", help="process jobs until Ctrl-C")
+    arguments = parser.parse_args()
     with zraft.Client() as client:
         queue = Queue(client, "greetings", ttl=2, max_attempts=5)
-        if sys.argv[1] == "put":
-            for name in sys.argv[2:]:
+        if arguments.command == "put":
+            for name in arguments.names:
                 queue.put(name)
             return
         while True:
@@ -30,4 +36,9 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except zraft.ZraftError as error:
+        sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        pass

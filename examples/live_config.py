@@ -4,6 +4,7 @@ python live_config.py 8000
 zraft-cli set config/greeting "Good morning"
 """
 
+import argparse
 import sys
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
@@ -20,6 +21,9 @@ class Server(ThreadingTCPServer):
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("port", type=int, help="the port to listen on, such as 8000")
+    port = parser.parse_args().port
     with zraft.Client() as client, Mirror(client, "config/") as config:
 
         class Handler(BaseHTTPRequestHandler):
@@ -28,8 +32,18 @@ def main() -> None:
                 self.end_headers()
                 self.wfile.write(config.get("config/greeting", b"Hello") + b"\n")  # from memory: no request to zraft
 
-        Server(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+        try:
+            server = Server(("127.0.0.1", port), Handler)
+        except (OSError, OverflowError) as error:
+            sys.exit(f"error: cannot listen on port {port}: {error}")
+        print(f"serving http://127.0.0.1:{port}/", flush=True)
+        server.serve_forever()
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except zraft.ZraftError as error:
+        sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        pass

@@ -5,6 +5,7 @@
 If that machine crashes, the next one takes over. Once the job is done, the others skip it.
 """
 
+import argparse
 import socket
 import sys
 from datetime import date
@@ -19,7 +20,9 @@ def make_report(day: str) -> None:
 
 
 def main() -> None:
-    day = sys.argv[1] if len(sys.argv) > 1 else date.today().isoformat()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("day", nargs="?", default=date.today().isoformat(), help="default: today")
+    day = parser.parse_args().day
     done = f"reports/{day}"
     with zraft.Client() as client, Lock(client, "nightly-report") as lock:
         if client.get(done) is None:
@@ -28,4 +31,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except zraft.ZraftError as error:
+        sys.exit(f"error: {error}")

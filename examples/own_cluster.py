@@ -49,7 +49,7 @@ def respond(seats: Replicated[Seats], line: str) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("node", choices=NODES)
     parser.add_argument("--ports", type=int, nargs=6, default=range(7501, 7507), help="two for each node")
     arguments = parser.parse_args()

@@ -35,6 +35,14 @@ def start(cluster):
         process.stdout.close()
 
 
+@pytest.mark.parametrize("name", sorted(path.name for path in EXAMPLES.glob("*.py")))
+def test_an_example_runs_or_prints_its_usage_without_arguments_and_with_help(start, name):
+    helped, bare = start(name, "--help"), start(name)
+    assert helped.communicate(timeout=30)[0].startswith(f"usage: {name}") and helped.returncode == 0
+    output = bare.communicate(timeout=30)[0]
+    assert (bare.returncode, output.startswith(f"usage: {name}")) in ((0, False), (2, True)), output
+
+
 def test_one_of_three_does_the_job(start):
     processes = [start("one_of_three.py", "2026-01-02") for _ in range(3)]
     outputs = [process.communicate(timeout=30)[0] for process in processes]
@@ -64,7 +72,7 @@ def port():
 
 
 def test_a_running_server_picks_up_configuration_changes(start, cluster, port):
-    start("live_config.py", str(port))
+    server = start("live_config.py", str(port))
 
     def page():
         try:
@@ -73,7 +81,8 @@ def test_a_running_server_picks_up_configuration_changes(start, cluster, port):
         except OSError:
             return b""
 
-    eventually("it serves", lambda: page() == b"Hello\n")
+    assert server.stdout.readline() == f"serving http://127.0.0.1:{port}/\n"
+    assert page() == b"Hello\n"
     with cluster.client() as client:
         client.set("config/greeting", "Good morning")
     eventually("it has the new greeting", lambda: page() == b"Good morning\n")
