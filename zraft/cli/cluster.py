@@ -217,7 +217,7 @@ class ClusterRunner:
             if leader and not leader.get("change"):
                 self._reconcile_members(leader["members"])
             self._screen.show([self._row(node) for node in self._nodes] + self._rows_of_others())
-            if not self._had_leader and not any(node.is_running for node in self._nodes):
+            if not self._had_leader and not self._is_serving():
                 self._report_exits()  # the last nodes may have exited since the check above
                 self._screen.say(f"{PROGRAM}: no node could start{self._port_conflict()}", err=True)
                 return ExitStatus.FAILED
@@ -226,6 +226,11 @@ class ClusterRunner:
                 self._screen.say(self._next_steps(leader))
             self._signals.wait(_POLL_SECONDS if self._had_leader else _POLL_SECONDS / 5)
         return ExitStatus.DONE
+
+    def _is_serving(self) -> bool:
+        """Return whether this program runs a node, or a console or gateway for nodes that were already running."""
+        services = (*self._gateways, *self._consoles) if self._already_running else ()
+        return any(process.is_running for process in (*self._nodes, *services))
 
     def _port_conflict(self) -> str:
         """Explain why no node could start, if other nodes respond at their addresses.
@@ -334,7 +339,7 @@ class ClusterRunner:
             + (failover if voters >= 3 else "")
             + (f"    etcdctl --endpoints {gateways} get greeting\n" if gateways else "")
             + self._console_address()
-            + "Press Ctrl-C here to stop all nodes.\n"
+            + f"Press Ctrl-C here to stop {'what this command started' if self._already_running else 'all nodes'}.\n"
         )
 
     def _console_address(self) -> str:

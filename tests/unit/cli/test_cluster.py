@@ -295,6 +295,18 @@ def test_a_running_leader_is_shown_and_left_alone(configs, scripts, client, monk
     assert mentions(result.stdout, "n1 (pid 1) ... keeps running")
 
 
+def test_the_console_serves_nodes_that_are_already_running(configs, client, monkeypatch, n1_is_running):
+    console = SLEEPS.replace("up", "http://127.0.0.1:1/")
+    monkeypatch.setattr(processes.ConsoleProcess, "command", lambda _: [sys.executable, "-S", "-c", console])
+    monkeypatch.setattr("zraft.cli.cluster.require_extra", lambda: None)
+    running = Running(client, monkeypatch, polls=3)
+    running.others = [report("n1", 1, role="leader", pid=1, members=running.members)]
+    result = run("--configs", str(configs / "n1.yaml"), "--web")
+    assert (result.exit_code, running.polls, running.started) == (0, 3, []), result.output
+    assert "Web console: http://127.0.0.1:1/\n" in result.stdout
+    assert mentions(result.stdout, "Ctrl-C ... what this command started")
+
+
 def run_until_n1_has_failed(configs, scripts, client, monkeypatch, at_its_port):
     def wait_for_n1(_poll):
         wait_until(lambda: not running.started[0].is_running)
