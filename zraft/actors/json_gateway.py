@@ -39,6 +39,11 @@ FIELDS = {
 }
 """The fields that each operation accepts in addition to `op` and `id`."""
 READS = ("get", "range")
+HTTP_REQUEST = re.compile(rb" HTTP/1\.\d\r?\Z")
+OTHER_PROTOCOL = (
+    "this port accepts only JSON lines, not HTTP or other protocols: send them over plain TCP, for example with nc; "
+    "for HTTP, run the etcd gateway (zraft-etcd, or zraft-cluster --etcd)"
+)
 
 
 class Connection:
@@ -155,7 +160,9 @@ class JsonGateway(Actor):
             self.submit(fields, connection)
         except (ValueError, RecursionError) as error:
             if is_first and is_other_protocol(line):
-                self.drop(connection, "this port accepts only JSON lines, not HTTP or other protocols")
+                self.drop(connection, OTHER_PROTOCOL)
+                if HTTP_REQUEST.search(line):  # the error is the only response so far, and becomes the body
+                    connection.responses = http_error(connection.responses, is_head=line.startswith(b"HEAD "))
                 return
             self.dropped += 1
             connection.respond({"ok": False, "error": f"not JSON: {error}"})
@@ -257,6 +264,12 @@ def is_other_protocol(line: bytes) -> bool:
     connection. That is always an HTTP request line or a binary TLS or STUN message.
     """
     return not line.lstrip().startswith(b"{") and re.search(rb"HTTP/\d|[\x00-\x08\x0e-\x1f]", line) is not None
+
+
+def http_error(body: bytearray, is_head: bool) -> bytearray:
+    """Wrap a JSON error in an HTTP response, because an HTTP client such as curl does not show it otherwise."""
+    headers = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close\r\n"
+    return bytearray(f"HTTP/1.1 400 Bad Request\r\n{headers}\r\n", "ascii") + (b"" if is_head else body)
 
 
 def fields_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -1,10 +1,14 @@
 """The JSON lines gateway responds in order, explains invalid requests and closes connections that exceed a limit."""
 
+import io
 import json
+from http.client import HTTPResponse
+from types import SimpleNamespace
 
 import pytest
 
 from tests.unit.actors.json_scene import HERE, NEW, THERE, Scene
+from tests.wording import mentions
 from zraft.actors import json_gateway as module
 from zraft.actors.json_gateway import MAX_RUNNING_READS, RETRY_MS, TIMEOUT_SECONDS, JsonGateway
 from zraft.client.core.discovery import ASK_EVERY_SECONDS
@@ -130,8 +134,22 @@ def test_cross_protocol_requests_from_browsers_cannot_write(scene, sent, size):
         scene.bytes_in((1, sent[begin : begin + size]))
     scene.serve()
     assert scene.store == {} and scene.cluster.sent == []
-    [answer] = scene.responses()
-    assert "only JSON lines" in answer["error"] and scene.tcp.finished == [1]
+    [(_, response)] = scene.tcp.sent
+    assert response.startswith(b"HTTP/1.1 400 ") is (HEADERS in sent)
+    assert "only JSON lines" in json.loads(response.splitlines()[-1])["error"] and scene.tcp.finished == [1]
+
+
+@pytest.mark.parametrize("method", ["GET", "POST", "HEAD"])
+def test_an_http_request_gets_a_valid_http_error_with_a_hint(scene, method):
+    scene.bytes_in((1, f"{method} / HTTP/1.1\r\n".encode() + HEADERS + SET))
+    scene.serve()
+    [(_, sent)] = scene.tcp.sent
+    response = HTTPResponse(SimpleNamespace(makefile=lambda _mode: io.BytesIO(sent)), method=method)
+    response.begin()
+    assert (response.status, response.will_close) == (400, True)
+    body = response.read()
+    assert sent.endswith(b"\r\n\r\n" + body)
+    assert method == "HEAD" or mentions(json.loads(body)["error"], "JSON lines ... nc ... --etcd")
 
 
 @pytest.mark.parametrize("line", [b"hello", b"[1, 2", b"\xff", b'{"key": "HTTP/1.1"', b"null"])
