@@ -89,6 +89,14 @@ def test_folders_and_pages_are_live(page, console, client):
     expect(button(page, "Next")).to_be_focused()
 
 
+def test_ordinary_text_is_not_escaped_in_a_preview(page, console, client):
+    text = "5\u202f€\u00a0東京\u3000می\u200cخواهم 👩\u200d💻 ❤\ufe0f"
+    client.set("values/a", text + "\u200b")
+    browse(page, console, "values/")
+    expect(page.locator("td.value")).to_contain_text(r"\u{200b}")
+    assert page.locator("td.value").text_content() == text + r"\u{200b}"
+
+
 def test_values_are_previewed_and_each_version_is_read_once(page, console, client):
     values = {"a": '{\n  "dir": "C:\\x"\n}', "b": b"\xff\xfe", "c": "", "d": "x" + "é" * 500_000, "e": "old"}
     client.set_many({f"values/{name}": value for name, value in values.items()})

@@ -80,3 +80,20 @@ def test_columns_account_for_wide_and_combining_characters(client):
         f"e\u0301       {'v':53}  6         2",
         f"日本語  {'語' * 20}... 300 bytes  6         2",
     ]
+
+
+@pytest.mark.parametrize("text", ["5\u202f€\u00a0net", "東京\u3000本社", "می\u200cخواهم", "👩\u200d💻 ❤\ufe0f"])
+def test_spaces_and_joiners_are_escaped_in_keys_but_not_in_values(client, text):
+    client.data.clear()
+    client.data[text.encode()] = text.encode()
+    client.txn = lambda *_: TxnResult(True, [text.encode()], 7)
+    key, value, *_ = run_cli("range").stdout.splitlines()[1].split("  ")
+    assert value == text and key.isprintable()
+    assert run_cli("txn", stdin="{}").stdout.endswith(f"\n{text}\n")
+
+
+def test_spaces_at_the_ends_of_a_key_are_marked(client):
+    client.data.clear()
+    client.data.update(dict.fromkeys((b" k", b"k", b"k ", b"k k"), b"v"))
+    keys = [row.split("  ")[0] for row in run_cli("range").stdout.splitlines()[1:]]
+    assert keys == [r"\x20k", "k", r"k\x20", "k k"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import sys
 import unicodedata
 from collections.abc import Mapping, Sequence
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 ENTRY_FIELDS = ("key", "value", "create_revision", "mod_revision", "version")
 MIN_VALUE_COLUMNS = 20
 """Values are never truncated to fewer terminal columns than this, however long the key is."""
+JOINERS = "\u200c\u200d"
+"""The zero-width non-joiner and joiner, which are part of Persian words and of emoji."""
 
 
 def echo(text: str, err: bool = False) -> None:
@@ -29,8 +32,13 @@ def echo(text: str, err: bool = False) -> None:
 
 
 def print_bytes(data: bytes) -> None:
-    """Print a key or value on its own line: escaped on a terminal, otherwise raw."""
+    """Print a key or name on its own line: escaped on a terminal, otherwise raw."""
     click.echo(printable(data) if sys.stdout.isatty() else data)
+
+
+def print_value(data: bytes) -> None:
+    """Print a value on its own line: escaped on a terminal, otherwise raw."""
+    click.echo(printable_value(data) if sys.stdout.isatty() else data)
 
 
 def print_json(value: object, err: bool = False) -> None:
@@ -80,8 +88,16 @@ def note_wildcard(key: bytes) -> None:
 
 
 def printable(data: bytes) -> str:
-    """Decode a key or value for display, escaping invalid UTF-8 and unprintable characters."""
-    return _escape(data.decode("utf-8", "backslashreplace"))
+    """Decode a key or name for display, escaping invalid UTF-8, unprintable characters and spaces at either end."""
+    return re.sub(r"\A | \Z", r"\\x20", _escape(data.decode("utf-8", "backslashreplace")))
+
+
+def printable_value(data: bytes) -> str:
+    """Decode a value for display. Unlike a key, it is read as text, so Unicode spaces and joiners are not escaped."""
+    text = data.decode("utf-8", "backslashreplace")
+    if text.isprintable():
+        return text
+    return "".join(char if char in JOINERS or unicodedata.category(char) == "Zs" else _escape(char) for char in text)
 
 
 def escape_lines(text: str) -> str:
@@ -94,10 +110,10 @@ def _escape(text: str) -> str:
 
 
 def _width(text: str) -> int:
-    """Return the width of printable text in terminal columns: two per wide character, none per combining mark."""
+    """Return the width of printable text in terminal columns: two per wide character, none per mark or joiner."""
     if text.isascii():
         return len(text)
-    spacing = (char for char in text if unicodedata.category(char) not in ("Mn", "Me"))
+    spacing = (char for char in text if unicodedata.category(char) not in ("Mn", "Me", "Cf"))
     return sum(2 if unicodedata.east_asian_width(char) in ("W", "F") else 1 for char in spacing)
 
 
@@ -116,9 +132,13 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 
 def align(lines: Sequence[Sequence[str]], max_width: int = sys.maxsize) -> list[str]:
     """Escape cells and pad them into columns. A cell wider than `max_width` overflows and shifts only its own row."""
+    return _pad([[_escape(cell) for cell in line] for line in lines], max_width)
+
+
+def _pad(lines: Sequence[Sequence[str]], max_width: int) -> list[str]:
     columns = []
     for column in zip(*lines, strict=True):
-        cells = [(cell, _width(cell)) for cell in map(_escape, column)]
+        cells = [(cell, _width(cell)) for cell in column]
         widest = max((width for _, width in cells if width <= max_width), default=0)
         columns.append([cell + " " * (widest - width) for cell, width in cells])
     return ["  ".join(row).rstrip() for row in zip(*columns, strict=True)]
@@ -137,14 +157,14 @@ def print_entries(entries: Sequence[KeyValue], keys_only: bool = False) -> None:
     for key, entry in zip(keys, entries, strict=True):
         value = [] if keys_only else [_truncate(entry.value, value_room)]
         rows.append((key, *value, str(entry.mod_revision), str(entry.version)))
-    click.echo("\n".join(align(rows, room)))
+    click.echo("\n".join(_pad(rows, room)))
 
 
 def _truncate(value: bytes, columns: int) -> str:
     """Fit a value into `columns` terminal columns. A truncated value ends with its size in bytes."""
     columns = max(columns, MIN_VALUE_COLUMNS)
     head = value[: 4 * columns]  # a UTF-8 character has at most four bytes
-    text = printable(head)
+    text = printable_value(head)
     if head == value and _width(text) <= columns:
         return text
     suffix = f"... {len(value):,} bytes"

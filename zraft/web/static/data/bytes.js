@@ -59,7 +59,9 @@ export function oneLine(bytes, isCut) {
     // Streaming accepts a character that the cut has split.
     const text = new TextDecoder("utf-8", { fatal: true }).decode(bytes, { stream: isCut });
     if (text.includes("\0")) return null;
-    const visible = (character) => (character === "\\" ? character : escaped(ENCODER.encode(character)));
+    // Unlike a key, a value is read as text, and ordinary text has Unicode spaces, joiners and variation selectors.
+    const ordinary = /[\\\p{Zs}\p{Join_Control}\p{Variation_Selector}]/u;
+    const visible = (character) => (ordinary.test(character) ? character : escaped(ENCODER.encode(character)));
     return text.replace(/[ \t\r\n]+/g, " ").replace(AMBIGUOUS, visible) + (isCut ? "…" : "");
   } catch {
     return null;
