@@ -4,7 +4,7 @@ It does not use click's help formatter, whose output differs between click versi
 """
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import click
 
@@ -17,40 +17,20 @@ INTRODUCTION = """\
 Every program and command accepts `-h` or `--help`. The options that select the cluster, credentials, timeout and output
 format may come before or after the command name."""
 
-TASKS = {
-    "zraft-cli": {
-        "read and write keys": "set get range delete cas increment txn watch",
-        "copy many keys": "export import",
-        "coordinate processes": "lease lock elect locks queues objects",
-        "check a cluster": "status health top usage",
-        "administer a cluster": "members leader auth quota snapshot finalize-upgrade",
-        "back up and recover": "backup inspect restore salvage recover set-aside",
-        "set up the shell": "completion",
-    },
-    "zraft-chaos": {
-        "kill or stall processes": "kill-actor kill-node stall-actor pause",
-        "break the network": "isolate partition one-way drop delay",
-        "break a disk": "slow-disk full-disk fail-fsync damage",
-        "list and remove faults": "faults heal",
-        "verify the guarantees": "run check",
-    },
-}
-"""The commands of the large programs, in the order of the page. Other groups keep the order of their source."""
-
 
 def visible_commands(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
     """Yield a command and its subcommands with their full names, skipping hidden aliases."""
     yield path, command
     subcommands = {name: each for name, each in getattr(command, "commands", {}).items() if not each.hidden}
-    names = " ".join(TASKS[path].values()).split() if path in TASKS else list(subcommands)
+    names = " ".join(_sections(command).values()).split() or list(subcommands)
     if sorted(names) != sorted(subcommands):
-        raise LookupError(f"TASKS must list each command of {path} once; check {set(names) ^ set(subcommands)}")
+        raise LookupError(f"SECTIONS must list each command of {path} once; check {set(names) ^ set(subcommands)}")
     for name in names:
         yield from visible_commands(f"{path} {name}", subcommands[name])
 
 
 def render() -> str:
-    index = [line for program in PROGRAMS for line in _index(program.PROGRAM)]
+    index = [line for program in PROGRAMS for line in _index(program.PROGRAM, program.cli)]
     blocks = ["# Command reference", notice("the help texts in zraft/cli/"), INTRODUCTION, "\n".join(index)]
     for program in PROGRAMS:
         for path, command in visible_commands(program.PROGRAM, program.cli):
@@ -58,11 +38,15 @@ def render() -> str:
     return page(blocks)
 
 
-def _index(program: str) -> Iterator[str]:
+def _sections(command: click.Command) -> Mapping[str, str]:
+    return getattr(command, "sections", {})
+
+
+def _index(program: str, command: click.Command) -> Iterator[str]:
     yield f"- [{program}](#{program})"
-    for task, names in TASKS.get(program, {}).items():
+    for task, names in _sections(command).items():
         links = [f"[{name}](#{anchor(f'{program} {name}')})" for name in names.split()]
-        yield wrap(f"- {task}: {', '.join(links)}", indent="  ")
+        yield wrap(f"- {task.lower()}: {', '.join(links)}", indent="  ")
 
 
 def _section(path: str, command: click.Command) -> Iterator[str]:

@@ -54,6 +54,17 @@ COMMANDS = {
 }
 """Maps each command to its `module:attribute` in `zraft.cli.client_commands`."""
 
+SECTIONS = {
+    "Read and write keys": "set get range delete cas increment txn watch",
+    "Coordinate processes": "lock elect locks queues lease objects",
+    "Check a cluster": "status health top usage",
+    "Copy many keys": "export import",
+    "Administer a cluster": "members leader auth quota snapshot finalize-upgrade",
+    "Back up and recover": "backup inspect restore salvage recover set-aside",
+    "Set up the shell": "completion",
+}
+"""The commands as --help and the command reference list them, with the everyday ones first."""
+
 _COMPLETION_LINES = {
     "bash": 'eval "$(_ZRAFT_CLI_COMPLETE=bash_source zraft-cli)"',
     "zsh": 'eval "$(_ZRAFT_CLI_COMPLETE=zsh_source zraft-cli)"',
@@ -62,6 +73,8 @@ _COMPLETION_LINES = {
 
 
 class _Program(SessionGroup):
+    sections = SECTIONS
+
     def advice_for(self, command: Sequence[str], words: Sequence[str]) -> str:
         from zraft.cli.habits import advice_for
 

@@ -4,9 +4,10 @@ import re
 
 import pytest
 
-from tests.docs.command_reference import PAGE, PROGRAMS, TASKS, render, visible_commands
+from tests.docs.command_reference import PAGE, PROGRAMS, render, visible_commands
 from tests.docs.markdown import COMMAND
 from tests.unit.cli.programs import run
+from zraft.cli import chaos, main
 from zraft.system.commands import CHECKOUT
 
 
@@ -18,10 +19,20 @@ def test_every_program_is_documented():
     assert {program.PROGRAM for program in PROGRAMS} == {path.name for path in CHECKOUT.glob("bin/zraft-*")}
 
 
-def test_a_command_without_a_task_is_an_error(monkeypatch):
-    monkeypatch.delitem(TASKS["zraft-cli"], "set up the shell")
+def test_a_command_without_a_section_is_an_error(monkeypatch):
+    monkeypatch.delitem(main.SECTIONS, "Set up the shell")
     with pytest.raises(LookupError, match="completion"):
         render()
+
+
+@pytest.mark.parametrize(("program", "first"), [(main, ["set", "get"]), (chaos, ["kill-actor", "kill-node"])])
+def test_the_help_groups_the_commands_in_the_order_of_the_page(program, first):
+    _, *sections = run(program, "--help").stdout.split("\nOptions:\n")[1].split("\n\n")
+    assert [section.splitlines()[0] for section in sections] == [f"{heading}:" for heading in program.cli.sections]
+    rows = [row for section in sections for row in section.splitlines()[1:]]
+    documented = [path.split()[1] for path, _ in visible_commands(program.PROGRAM, program.cli) if path.count(" ") == 1]
+    assert [row.split()[0] for row in rows] == documented and documented[:2] == first
+    assert len({re.match(r" +\S+ +", row).end() for row in rows}) == 1, "the descriptions are aligned"
 
 
 @pytest.mark.slow

@@ -34,8 +34,21 @@ from zraft.system.platforms import require_unix
 PROGRAM = "zraft-chaos"
 LEADER = "leader"
 
+SECTIONS = {
+    "Kill or stall processes": "kill-actor kill-node stall-actor pause",
+    "Break the network": "isolate partition one-way drop delay",
+    "Break a disk": "slow-disk full-disk fail-fsync damage",
+    "List and remove faults": "faults heal",
+    "Verify the guarantees": "run check",
+}
+"""The commands as --help and the command reference list them."""
 
-@click.group(cls=Group, params=session_options(*CLUSTER), context_settings=SESSION_SETTINGS)
+
+class _Program(Group):
+    sections = SECTIONS
+
+
+@click.group(cls=_Program, params=session_options(*CLUSTER), context_settings=SESSION_SETTINGS)
 @version_option(PROGRAM)
 def cli() -> None:
     """Inject faults into a running cluster. Its nodes must be configured with `chaos: true`.

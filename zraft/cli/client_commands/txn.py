@@ -62,8 +62,8 @@ def txn_command(session: CliSession, fence: Holder | None, stale: bool, file: Pa
     lease or count. Give the expected value, or an operator (==, !=, <, >) as in {">": 7}.
 
     Operations: {"put": KEY, "value": VALUE}, {"delete": KEY}, {"delete_prefix": PREFIX}, {"get": KEY},
-    {"range": PREFIX, "limit": 10}, and {"txn": {...}} for a nested transaction. A put also takes
-    "lease": ID, or "ttl" in seconds or as in "5m". --stale needs a transaction that only reads.
+    {"range": PREFIX, "limit": 10}, {"increment": KEY, "by": 1}, and {"txn": {...}} for a nested transaction. A put
+    also takes "lease": ID, or "ttl" in seconds or as in "5m". --stale needs a transaction that only reads.
 
     Exit status: 0 all comparisons held; 1 a comparison failed and `otherwise` ran.
     """
@@ -159,12 +159,22 @@ def _range(fields: dict[str, Any], prefix: bytes, location: str) -> txn.Operatio
     return txn.range(prefix, limit=limit)
 
 
+class _Sum(int):
+    """The result of an increment. A plain integer is the result of a delete."""
+
+
+def _increment(fields: dict[str, Any], key: bytes, location: str) -> txn.Operation:
+    operation = txn.increment(key, to_integer(fields.get("by", 1), f"{location}.by"))
+    return operation._replace(convert=lambda result, revision: _Sum(operation.convert(result, revision)))
+
+
 OPERATIONS: dict[str, tuple[tuple[str, ...], Callable[[dict[str, Any], bytes, str], txn.Operation]]] = {
     "put": (("value", "lease", "ttl"), _put),
     "delete": ((), lambda fields, key, location: txn.delete(key)),
     "delete_prefix": ((), lambda fields, prefix, location: txn.delete(txn.prefix(prefix))),
     "get": ((), lambda fields, key, location: txn.get(key)),
     "range": (("limit",), _range),
+    "increment": (("by",), _increment),
 }
 """Maps each operation to its additional fields and the function that builds it."""
 
@@ -212,13 +222,15 @@ def _as_json(result: Any, leases: Mapping[int, LeaseState]) -> Any:
 
 
 def _print(result: Any) -> None:
-    """Print what an operation has read or deleted; a put has no result."""
+    """Print what an operation has read, deleted or incremented; a put has no result."""
     if isinstance(result, txn.TxnResult):
         for each in result.results:
             _print(each)
     elif isinstance(result, list):
         output.print_entries(result)
+    elif isinstance(result, _Sum):
+        click.echo(result)
     elif isinstance(result, int):
         click.echo(f"deleted {result}")
     elif result is not None:
-        output.print_bytes(result)
+        output.print_value(result)

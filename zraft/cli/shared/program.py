@@ -10,7 +10,7 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from itertools import takewhile
@@ -267,6 +267,20 @@ class Group(_OneLineErrors, click.Group):
 
     command_class = Command
     group_class = type
+    sections: Mapping[str, str] = {}
+    """Maps each heading of the help to the space-separated names of its commands. Without any, there is one list."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        if not self.sections:
+            super().format_commands(ctx, formatter)
+            return
+        # Each list is laid out separately, so the names are padded to align all of them.
+        width = max(len(name) for names in self.sections.values() for name in names.split())
+        room = formatter.width - width - 6
+        for heading, names in self.sections.items():
+            with formatter.section(heading):
+                rows = [(name.ljust(width), self.commands[name].get_short_help_str(room)) for name in names.split()]
+                formatter.write_dl(rows)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

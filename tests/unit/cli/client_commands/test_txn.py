@@ -7,7 +7,7 @@ import pytest
 from tests.unit.cli.programs import assert_error, run_cli
 from tests.wording import mentions
 from zraft.client.values import Entries, KeyValue
-from zraft.txn import TxnResult, delete, get, key, prefix, put, range, txn
+from zraft.txn import TxnResult, delete, get, increment, key, prefix, put, range, txn
 
 
 def run(data, *options):
@@ -54,6 +54,17 @@ def test_a_ttl_may_have_a_unit(given):
     assert given[0][1][0].fields == put("a", "", ttl=90).fields
 
 
+def test_an_increment_prints_the_new_value(client):
+    def do(_self, _compare, then, _otherwise):
+        assert [each.fields for each in then] == [increment("a").fields, increment("b", -5).fields]
+        return TxnResult(True, [each.convert([number], 9) for number, each in enumerate(then)], 9)
+
+    client.txn = do
+    data = {"then": [{"increment": "a"}, {"increment": "b", "by": -5}]}
+    assert run(data).stdout == "done, revision 9\n0\n1\n"
+    assert json.loads(run(data, "-o", "json").stdout)["results"] == [0, 1]
+
+
 def test_results_are_printed_as_text_and_json(given, client):
     assert run({}).stdout_bytes == b"done, revision 9\ndeleted 2\nv\na\t\xff\n"
     answer = json.loads(run({}, "-o", "json").stdout)
@@ -70,6 +81,9 @@ def test_results_are_printed_as_text_and_json(given, client):
     [
         ('{\n "then": [}', "stdin: line 2, column 11: not JSON: "),
         ("", "stdin is empty"),
+        ({"then": [{"increment": "a", "by": 1.5}]}, "stdin: then[0].by: expected an integer"),
+        ({"then": [{"increment": "a", "by": 2**63}]}, "stdin: then[0]: ... 64-bit"),
+        ({"then": [{"increment": "a", "value": "1"}]}, 'stdin: then[0]: unknown field "value" ... by'),
         ('{"then": [], "then": []}', 'stdin: "then" ... twice'),
         ([], "stdin: expected ... object ... []"),
         ("[" * 10_000, "stdin: too deeply nested"),
