@@ -1,8 +1,5 @@
-# Three nodes with authentication on one machine. Once, in this directory:
-#   zraft-cli auth init auth && install -d -m 755 node-keys && install -m 644 auth/clients node-keys
-#   (umask 077 && echo "ZRAFT_CLUSTER_KEY_DATA=$(base64 <auth/cluster.key | tr -d '\n')" >auth/node.env)
-# Then, with Compose 2.23.1 or later: docker compose --env-file auth/node.env up --build --detach
-# From the host: zraft-cli --credentials auth/admin.key status
+# Three nodes with authentication on one machine.
+# To start them, see 'Run three nodes with Docker Compose' in docs/guides/deployment.md.
 # Programs in containers of this file reach the nodes as tcp://n1:7101, tcp://n2:7101 and tcp://n3:7101.
 # Give each its own credentials, and pass it `base64 <auth/shop.key | tr -d '\n'` as ZRAFT_CREDENTIALS_DATA:
 #   zraft-cli auth add auth shop --role write --prefix shop/ && cp auth/clients node-keys

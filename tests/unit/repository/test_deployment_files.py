@@ -4,14 +4,17 @@ import base64
 import configparser
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.cluster.runbooks import manual
 from tests.dashboard import DASHBOARD, TARGETS, VARIABLES, query_of
 from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
@@ -74,16 +77,16 @@ def test_the_alerts_have_the_limits_of_the_diagnosis():
 
 
 def test_the_manual_describes_every_problem_and_alert():
-    manual = (DEPLOY.parent / "docs/reference/monitoring.md").read_text()
-    problems = manual.partition("## Problems")[2].partition("\n## ")[0]
+    page = (DEPLOY.parent / "docs/reference/monitoring.md").read_text()
+    problems = page.partition("## Problems")[2].partition("\n## ")[0]
     assert sorted(re.findall(r"^\| `(\w+)`", problems, re.MULTILINE)) == sorted(check.name for check in CHECKS)
     alerts = re.findall(r"alert: (\w+)", RULES.read_text())
-    assert sorted(re.findall(r"^\| `(Zraft\w+)`", manual, re.MULTILINE)) == sorted(alerts)
+    assert sorted(re.findall(r"^\| `(Zraft\w+)`", page, re.MULTILINE)) == sorted(alerts)
 
 
 def test_the_manual_lists_every_metric():
-    manual = (DEPLOY.parent / "docs/reference/monitoring.md").read_text()
-    section = manual.partition("## Metrics")[2].partition("\n## ")[0]
+    page = (DEPLOY.parent / "docs/reference/monitoring.md").read_text()
+    section = page.partition("## Metrics")[2].partition("\n## ")[0]
     assert set(re.findall(r"`(zraft_\w+)`", section)) == {metric.name for metric in METRICS}
 
 
@@ -130,8 +133,8 @@ def targets_in(file):
 
 
 def test_the_scrape_configuration_matches_the_three_machines_of_the_manual():
-    manual = (DEPLOY.parent / "docs/guides/deployment.md").read_text()
-    node = yaml.safe_load(re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1])
+    page = (DEPLOY.parent / "docs/guides/deployment.md").read_text()
+    node = yaml.safe_load(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
     hosts = [re.search(r"//(.*):", member["client"])[1] for member in node["cluster"].values()]
     assert targets_in("prometheus.yml") == [node["http"].replace("*", host) for host in hosts]
 
@@ -174,6 +177,25 @@ def test_the_image_has_the_dependencies_of_every_program():
     assert set(extras.split(",")) == set(setup["options.extras_require"]) - {"docs", "test"}
 
 
+def test_the_trial_publishes_only_the_client_port_and_only_on_loopback():
+    [block] = manual.blocks("Try one node in Docker")
+    _, start, _ = map(shlex.split, block.splitlines())
+    config = load_config(DEPLOY / "trial.yaml")
+    [member] = config.cluster.values()
+    assert [value for option, value in pairwise(start) if option == "-p"] == ["127.0.0.1:7101:7101"]
+    assert (member.client, config.bind_client) == ("tcp://127.0.0.1:7101", "tcp://*:7101")
+    assert (config.bind_peer, config.http, config.json) == ("tcp://127.0.0.1:7201", None, None)
+
+
+def test_the_image_has_the_trial_configuration_but_does_not_run_it_by_default():
+    [block] = manual.blocks("Try one node in Docker")
+    path = block.splitlines()[1].split()[-1]
+    image = (DEPLOY / "Containerfile").read_text()
+    assert image.index(f"/src/deploy/trial.yaml {path} ") < image.index("rm -rf /src")
+    assert "!deploy/trial.yaml" in (DEPLOY.parent / ".dockerignore").read_text().splitlines()
+    assert path not in image.partition("\nCMD ")[2]
+
+
 def test_compose_builds_the_image_once_and_never_pulls_it():
     services = COMPOSE["services"].values()
     assert sum("build" in service for service in services) == 1
@@ -192,8 +214,11 @@ base64() { portable base64 "$@"; }
 
 
 @pytest.mark.slow
-def test_the_commands_in_the_compose_file_prepare_its_credentials(tmp_path):
-    commands = re.findall(r"^#   (.*)", (DEPLOY / "compose.yaml").read_text(), re.MULTILINE)
+def test_the_commands_for_compose_prepare_its_credentials(tmp_path):
+    [block] = manual.blocks("Run three nodes with Docker Compose")
+    preparation, _, start = block.partition("docker compose ")
+    assert start.startswith("--env-file auth/node.env ")
+    commands = [preparation, manual.header_commands("compose.yaml")]
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     script = "\n".join(["umask 077", WITHOUT_GNU_OPTIONS, *commands])
     run("sh", "-ec", script, cwd=tmp_path, env={**os.environ, "PATH": path})
@@ -231,6 +256,17 @@ def test_kubernetes_reserves_the_memory_that_the_quota_relies_on():
     resources = POD["containers"][0]["resources"]
     assert resources["requests"]["memory"] == resources["limits"]["memory"]
     assert "cpu" in resources["requests"] and "cpu" not in resources["limits"]
+
+
+def test_the_memory_that_the_guides_give_for_a_million_keys_admits_them(tmp_path):
+    data = 1_000_000 * (16 + 256 + 256)
+    history = node_config("kubernetes.yaml", tmp_path).history_bytes
+    guide = " ".join(manual.SECTIONS["Size the machines"].split())
+    [(limit, machine)] = re.findall(r"limit of ([\d.]+) GiB, \*\*a machine with ([\d.]+) GiB", guide)
+    assert f"{data / MIB:.0f} MiB of data" in guide
+    assert (float(limit), float(machine)) == (round((300 * MIB + 3 * data) / GIB, 1), 2 * float(limit))
+    for memory in (int(float(limit) * GIB), bytes_in(POD["containers"][0]["resources"]["limits"]["memory"])):
+        assert default_quota_bytes(memory, history) >= data
 
 
 def test_the_kubernetes_volume_holds_a_full_store_under_continuous_writes(tmp_path):
