@@ -245,16 +245,21 @@ def without_parameters(doc: str, omitted: list[str]) -> str:
     return re.sub(r"\n{3,}", "\n\n", SECTION.sub(shorten, doc)).strip()
 
 
+def constructor_sections(doc: str) -> list[str]:
+    return [match[0] for match in SECTION.finditer(doc) if match[1] in ("Args", "Raises")]
+
+
 def with_shared_constructor(section: Section, own: list[Section]) -> str:
     """Return a docstring, in which a constructor that is described like an earlier one only refers to that."""
     doc = section.entry.doc
     if not section.entry.declaration.startswith("class ") or not section.entry.parameters:
         return doc
-    first = next(each for each in own if SECTION.findall(each.entry.doc) == SECTION.findall(doc))
+    first = next(each for each in own if constructor_sections(each.entry.doc) == constructor_sections(doc))
     if first is section:
         return doc
-    link = first.link(first.entry.name, section.file)
-    return f"{SECTION.sub('', doc).rstrip()}\n\nThe parameters and errors are those of {link}."
+    for text in constructor_sections(doc):
+        doc = doc.replace(text, "")
+    return f"{doc.rstrip()}\n\nThe parameters and errors are those of {first.link(first.entry.name, section.file)}."
 
 
 # ---- rendering
