@@ -43,7 +43,7 @@ CONVENTIONS = """\
 Classes whose names start with `Async` are for asyncio, and only their differences are listed. Names from earlier
 releases still work as aliases, but are omitted here."""
 
-COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale")
+COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale", "keys_only", "prefix", "endpoint")
 """The most frequent description of each is printed once, in the index, instead of under every method."""
 
 MIN_INDEXED_MEMBERS = 8
@@ -140,7 +140,11 @@ def async_class_entries(cls: type, sync_class: type) -> Iterator[Entry]:
     own, twins = members(cls), members(sync_class)
     doc = docstring(cls)
     if coroutines := [f"`{name}`" for name, member in own.items() if inspect.iscoroutinefunction(member)]:
-        doc += f"\n\nCoroutine methods: {', '.join(coroutines)}."
+        others = [f"`{name}`" for name, member in own.items() if inspect.isfunction(member)]
+        others = [name for name in others if name not in coroutines]
+        is_exception_list_shorter = 0 < 2 * len(others) < len(coroutines)
+        listed = f"all except {', '.join(others)}" if is_exception_list_shorter else ", ".join(coroutines)
+        doc += f"\n\nCoroutine methods: {listed}."
     yield Entry(cls.__name__, doc)
     for name, member in own.items():
         entry = member_entry(f"{cls.__name__}.{name}", member)
@@ -313,7 +317,7 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
     blocks = [
         f"# {topic.title}",
         NOTICE,
-        wrap(f"This page covers {topic.summary}. See also {see_also}."),
+        f"This page covers {topic.summary}.\n" + wrap(f"See also {see_also}."),
         render_contents(own),
         render_doc(docstring(import_module(topic.module))) if topic.module else "",
     ]
