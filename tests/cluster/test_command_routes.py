@@ -11,7 +11,7 @@ from tests.unit.recipes.journal import Journal
 from tests.wording import mentions
 from zraft.cli import main
 from zraft.local.ports import PortReservation
-from zraft.recipes import Replicated
+from zraft.recipes import Queue, Replicated
 from zraft.testing import Cluster
 
 OFFLINE = {"completion", "inspect", "recover", "restore", "salvage", "set-aside"}
@@ -60,6 +60,9 @@ COMMANDS = [
     ("objects load", "{object}-copy {folder}/dump", 0, "loaded", {}),
     ("objects recover", "{object} tests.unit.recipes.journal:Journal", 0, "recovered", {}),
     ("objects show", "{object}", 0, "version", {}),
+    ("queues list", "{queue}", 0, "{queue} 0 0 0 1", {}),
+    ("queues requeue", "{queue} --all", 0, "requeued 1 dead letter", {}),
+    ("queues show", "{queue} --state dead", 0, "dead ... job", {}),
     ("quota list", "", 0, "limited/", {}),
     ("quota remove", "limited/", 0, "", {}),
     ("quota set", "limited/ 2MB", 0, "", {}),
@@ -141,6 +144,9 @@ class Route:
             client.set("key", "1")
             client.set_quota("limited/", 1_000_000)
             self.facts["object"] = name = f"journal-{self.facts['before']}"
+            self.facts["queue"] = f"queue-{self.facts['before']}"
+            if command.startswith("queues"):
+                Queue(client, self.facts["queue"]).dead_letters.put("job")
             if command.startswith("objects"):
                 Replicated(client, name, Journal).close()
         if command == "objects load":

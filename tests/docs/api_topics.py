@@ -67,7 +67,7 @@ TOPICS = (
         "Queues and counters API",
         "job queues and shared counters",
         "[queues guide](../../guides/queues.md)",
-        "Queue Item Counter",
+        "Queue Item QueueCounts Counter",
     ),
     Topic(
         "replicated-objects.md",

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterable
@@ -34,15 +33,16 @@ from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
-from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
+from zraft.protocol.key_layout import ITEMS
+from zraft.protocol.limits import MAX_TTL_MS, MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, sync_method
+from zraft.recipes.queue_admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, count_items, deliveries
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
 
 log = logging.getLogger(__name__)
 
 MIN_TTL, MAX_TTL = MIN_TTL_MS / 1000, MAX_TTL_MS / 1000
-MAX_NAME_BYTES = MAX_KEY_BYTES - 64
 MAX_DELIVERIES_IN_PLACE = 3
 """An item that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
 
@@ -64,8 +64,7 @@ class _Item:
         self._fence = full_key(lease, claim)
         self._entry = entry
         self._pid = os.getpid()
-        earlier = re.search(rb"\+(\d+)\Z", entry.key)
-        self.attempts = entry.version + (int(earlier[1]) if earlier else 0)
+        self.attempts = deliveries(entry) + 1
         self.token = token
         self.value = entry.value
 
@@ -109,7 +108,7 @@ class _Item:
         queue = self._queue
         seconds = None if delay is None else to_seconds(delay, "delay", maximum=MAX_TTL)
         if queue._is_exhausted(self.attempts):
-            dead_key = queue._name + b"/dead/items/" + queue._new_name()
+            dead_key = queue._name + DEAD + ITEMS + queue._new_name()
             if moved := await self._move([put(dead_key, self._entry.value)]):
                 log.warning("moved a queue item to %r after %d attempts", dead_key, self.attempts)
             return moved
@@ -253,6 +252,17 @@ class _Queue(Generic[ClientT, ItemT]):
         """
         return (await self._client.range(self._search.items, keys_only=True, limit=1)).total
 
+    async def _counts(self) -> QueueCounts:
+        """Count the items by state, without reading them.
+
+        Returns:
+            The numbers of waiting, delayed, claimed and dead items.
+
+        Raises:
+            Unavailable: The request timed out.
+        """
+        return await count_items(self._client, self._name)
+
     async def _close(self) -> None:
         """Release all items taken through this object, so that other workers get them immediately."""
         leases = list(self._leases)
@@ -283,7 +293,7 @@ class _Queue(Generic[ClientT, ItemT]):
         insert = put(self._search.items + name, value)
         if delay:
             with suppress(LeaseNotFound):  # the delay is already over
-                return await commit([insert, put(self._search.claims + name, b"delayed", ttl=max(delay, MIN_TTL))])
+                return await commit([insert, put(self._search.claims + name, DELAYED, ttl=max(delay, MIN_TTL))])
         return await commit([insert])
 
     async def _take(self, timeout: Duration | None) -> ItemT | None:
@@ -378,12 +388,13 @@ class Queue(_Queue[Client, Item]):
 
     put = sync_method(_Queue._put)
     size = sync_method(_Queue._size)
+    counts = sync_method(_Queue._counts)
     close = sync_method(_Queue._close)
 
     @cached_property
     def dead_letters(self) -> Queue:
         """The queue `name/dead`, which holds the items that reached `max_attempts`."""
-        return Queue(self._given_client, self._name + b"/dead", ttl=self._ttl)
+        return Queue(self._given_client, self._name + DEAD, ttl=self._ttl)
 
     @overload
     def take(self, timeout: None = None) -> Item: ...
@@ -413,12 +424,13 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
 
     put = _Queue._put
     size = _Queue._size
+    counts = _Queue._counts
     close = _Queue._close
 
     @cached_property
     def dead_letters(self) -> AsyncQueue:
         """See `Queue.dead_letters`."""
-        return AsyncQueue(self._given_client, self._name + b"/dead", ttl=self._ttl)
+        return AsyncQueue(self._given_client, self._name + DEAD, ttl=self._ttl)
 
     @overload
     async def take(self, timeout: None = None) -> AsyncItem: ...

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import re
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import asdict
 from typing import Any, TypeVar
 
 from aiohttp import web
 
 from zraft.client import txn
+from zraft.client.adapters import AsyncAdapter
+from zraft.client.leases import LeaseState
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
+from zraft.recipes import queue_admin
 from zraft.recipes.holders import Line
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
@@ -145,6 +150,38 @@ async def get_locks(request: web.Request) -> web.Response:
     return web.json_response({"rows": rows, "next": cursor, "stale": stale})
 
 
+@routes.get("/api/queues")
+async def get_queues(request: web.Request) -> web.Response:
+    """Return a page of queues. Among many other keys, it may be short or empty although another one follows."""
+    (prefix, start), client = _page_bounds(request), AsyncAdapter(request.app[CLIENT])
+    names, cursor = await queue_admin.find_queues(client, prefix, start, PAGE_ROWS)
+    counts = await asyncio.gather(*(queue_admin.count_items(client, name) for name in names))
+    rows = [{"name": _encode(name), **asdict(each)} for name, each in zip(names, counts, strict=True)]
+    return web.json_response({"rows": rows, "next": _encode(cursor) or None, "is_full": len(rows) == PAGE_ROWS})
+
+
+@routes.get("/api/queue")
+async def get_queue(request: web.Request) -> web.Response:
+    fields, client = {"cursor": "", **request.query}, AsyncAdapter(request.app[CLIENT])
+    name, state = _bytes(fields, "name"), fields.get("state")
+    if state not in (None, *queue_admin.STATES):
+        raise ApiError(400, "invalid", f"state: expected one of {', '.join(queue_admin.STATES)}")
+    counts = await queue_admin.count_items(client, name)
+    items, cursor = await queue_admin.list_items(client, name, state, _bytes(fields, "cursor"), PAGE_ROWS)
+    leases = await queue_admin.read_leases(client, items)
+    rows = [_queue_item(item, leases.get(item.lease)) for item in items]
+    return web.json_response({"counts": asdict(counts), "rows": rows, "next": _encode(cursor) or None})
+
+
+@routes.post("/api/queue/requeue")
+async def requeue(request: web.Request) -> web.Response:
+    """Requeue the dead letter `id`, or every one with `all`."""
+    body = await json_body(request)
+    ids = None if body.get("all") is True else [_bytes(body, "id")]
+    moved, skipped = await queue_admin.requeue(AsyncAdapter(request.app[CLIENT]), _bytes(body, "name"), ids)
+    return web.json_response({"requeued": len(moved), "skipped": len(skipped)})
+
+
 @routes.get("/api/usage")
 async def get_usage(request: web.Request) -> web.Response:
     prefix, _ = _page_bounds(request)
@@ -190,6 +227,12 @@ def _lock(name: bytes, line: Line) -> dict[str, Any]:
         for each in line.contenders
     ]
     return {"name": _encode(name), "contenders": contenders, "holders": line.count_holders(), "total": line.total}
+
+
+def _queue_item(item: queue_admin.ListedItem, lease: LeaseState | None) -> dict[str, Any]:
+    claim = lease and {"lease": str(lease.id), "owner": lease.owner or None, "left": lease.left}
+    fields = {"id": _encode(item.id), "state": item.state, "attempts": item.attempts, "claim": claim}
+    return {**_metadata(item.entry), **fields}
 
 
 def _version(version: Version) -> dict[str, Any]:

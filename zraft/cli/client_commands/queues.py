@@ -2,11 +2,137 @@
 
 from __future__ import annotations
 
+import os
+from dataclasses import asdict, astuple
+
 import click
 
-from zraft.cli.shared.session import SessionGroup
+from zraft.cli.shared import output
+from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, note
+from zraft.cli.shared.session import CliSession, SessionGroup
+
+STATES = ("waiting", "delayed", "claimed", "dead")  # importing them would slow --help
+PAGE_ROWS = 500
+VALUE_COLUMNS = 40
 
 
-@click.group("queues", cls=SessionGroup, short_help="Inspect job queues, and requeue dead letters.")
-def queues_group() -> None:
-    """Inspect job queues, and requeue their dead letters."""
+@click.group("queues", cls=SessionGroup, invoke_without_command=True, short_help="Inspect and repair job queues.")
+@click.pass_context
+def queues_group(context: click.Context) -> None:
+    """Inspect job queues, and requeue their dead letters. The default command is `list`."""
+    if context.invoked_subcommand is None:
+        context.invoke(list_command, prefix="")
+
+
+@queues_group.command("list", short_help="List queues with their counts.")
+@click.argument("prefix", default="")
+@click.pass_obj
+def list_command(session: CliSession, prefix: str) -> None:
+    """Count the items of each queue under PREFIX. Restricted credentials need a permitted prefix."""
+    from zraft.client.waiting import finish
+    from zraft.recipes import queue_admin
+    from zraft.recipes.adapters import awaited
+
+    names: set[bytes] = set()
+    start = os.fsencode(prefix)
+    with session.connect() as connected:
+        client = awaited(connected)
+        while True:
+            found, start = finish(queue_admin.find_queues(client, os.fsencode(prefix), start, PAGE_ROWS))
+            names.update(found)
+            if not start:
+                break
+        queues = {name: finish(queue_admin.count_items(client, name)) for name in sorted(names)}
+    if not queues:
+        output.note_wildcard(os.fsencode(prefix))
+    data = [{"name": output.json_bytes(name), **asdict(counts)} for name, counts in queues.items()]
+    rows = [(output.printable(name), *map(str, astuple(counts))) for name, counts in queues.items()]
+    session.print_table(data, ("NAME", *map(str.upper, STATES)), rows)
+
+
+@queues_group.command("show", short_help="List a queue's items.")
+@click.option("--state", type=click.Choice(STATES), help="List only these items. Default: all but dead letters.")
+@click.option("--limit", type=WholeNumber(min=1), default=50, metavar="N", help="List at most N items.")
+@click.argument("name")
+@click.pass_obj
+def show_command(session: CliSession, state: str | None, limit: int, name: str) -> None:
+    """List the items of the queue NAME in order. Exit with status 1 if it has neither items nor dead letters.
+
+    HOLDER is the worker's lease and, if it has restricted credentials, their name. LEFT is the time until a delay ends,
+    or until a claim expires unless it is renewed. JSON has the whole values.
+    """
+    from zraft.client.waiting import finish
+    from zraft.recipes import queue_admin
+    from zraft.recipes.adapters import awaited
+
+    queue, start = os.fsencode(name), b""
+    data: list[dict[str, object]] = []
+    rows: list[tuple[str, ...]] = []
+    with session.connect() as connected:
+        client = awaited(connected)
+        counts = finish(queue_admin.count_items(client, queue))
+        if not any(astuple(counts)):
+            raise Failure(f"the queue {name!r} is empty or does not exist (see `zraft-cli queues`)", ExitStatus.FAILED)
+        while len(rows) < limit:
+            items, start = finish(
+                queue_admin.list_items(client, queue, state, start, min(limit - len(rows), PAGE_ROWS))
+            )
+            leases = finish(queue_admin.read_leases(client, items))
+            for item in items:
+                if (value := connected.get(item.entry.key)) is None:
+                    continue  # a worker has finished it
+                lease = leases.get(item.lease)
+                owner, left = (lease.owner, lease.left) if lease else ("", None)
+                data.append(
+                    {"id": output.json_bytes(item.id), "state": item.state, "attempts": item.attempts,
+                     "lease": item.lease or None, "owner": owner or None, "left": left,
+                     "value": output.json_bytes(value) if session.as_json else None}
+                )  # fmt: skip
+                holder = f"{item.lease} {owner}".strip() if item.lease and item.state != "delayed" else "-"
+                rows.append(
+                    (output.printable(item.id), item.state, output.shown(item.attempts), holder,
+                     "-" if left is None else f"{left:.0f} s", output.truncate(value, VALUE_COLUMNS))
+                )  # fmt: skip
+            if not start:
+                break
+    session.print_table(data, ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE"), rows)
+    if start:
+        note("note: more items follow: raise --limit, or select a --state")
+    if counts.dead and state is None and not session.as_json:
+        note(f"note: --state dead lists {output.counted(counts.dead, 'dead letter')}")
+
+
+@queues_group.command("requeue", short_help="Move dead letters back to their queue.")
+@click.option("--all", "every", is_flag=True, help="Requeue all dead letters.")
+@click.argument("name")
+@click.argument("ids", nargs=-1, metavar="[ID]...")
+@click.pass_obj
+def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str, ...]) -> None:
+    """Move dead letters to the end of the queue NAME, with their attempts reset.
+
+    Each moves atomically, so it is safe to interrupt or repeat this. The status is 1 if an ID is not a dead letter, or
+    if a worker holds one; the others are still requeued.
+    """
+    from zraft.client.waiting import finish
+    from zraft.recipes import queue_admin
+    from zraft.recipes.adapters import awaited
+
+    if every == bool(ids):
+        raise click.UsageError("pass either the ids of dead letters or --all")
+    chosen = list(dict.fromkeys(map(os.fsencode, ids)))
+    with session.connect() as client:
+        moved, skipped = finish(queue_admin.requeue(awaited(client), os.fsencode(name), None if every else chosen))
+    missing = sorted(set(chosen).difference(moved, skipped))
+    data = {"requeued": len(moved), "skipped": list(map(output.json_bytes, skipped))}
+    data["missing"] = list(map(output.json_bytes, missing))
+    session.print(data, f"requeued {output.counted(len(moved), 'dead letter')}")
+    reasons = (
+        (missing, f"not among the dead letters of {name!r}"),
+        (skipped, "in use by a worker, so try again later"),
+    )
+    if problems := [f"{_some(each)}: {reason}" for each, reason in reasons if each]:
+        raise Failure("; ".join(problems), ExitStatus.FAILED)
+
+
+def _some(ids: list[bytes]) -> str:
+    return output.printable(ids[0]) + (f" and {len(ids) - 1} more" if ids[1:] else "")

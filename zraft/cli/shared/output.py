@@ -155,12 +155,12 @@ def print_entries(entries: Sequence[KeyValue], keys_only: bool = False) -> None:
     value_room = room - max(width for width in map(_width, ["KEY", *keys]) if width <= room)
     rows = [("KEY", *([] if keys_only else ["VALUE"]), "REVISION", "VERSION")]
     for key, entry in zip(keys, entries, strict=True):
-        value = [] if keys_only else [_truncate(entry.value, value_room)]
+        value = [] if keys_only else [truncate(entry.value, value_room)]
         rows.append((key, *value, str(entry.mod_revision), str(entry.version)))
     click.echo("\n".join(_pad(rows, room)))
 
 
-def _truncate(value: bytes, columns: int) -> str:
+def truncate(value: bytes, columns: int) -> str:
     """Fit a value into `columns` terminal columns. A truncated value ends with its size in bytes."""
     columns = max(columns, MIN_VALUE_COLUMNS)
     head = value[: 4 * columns]  # a UTF-8 character has at most four bytes
@@ -194,7 +194,7 @@ def print_change(change: Change, previous: bool = False) -> None:
     if sys.stdout.isatty():
         room = _terminal_columns() - len("revision  deleted") - 2 * (1 + len(values))
         key = printable(change.key)
-        cells = [_truncate(value, (room - _width(key)) // len(values)) for value in values]
+        cells = [truncate(value, (room - _width(key)) // len(values)) for value in values]
         click.echo("  ".join((f"{change.revision:>8}", f"{what:7}", key, *cells)).rstrip())
     else:
         click.echo(b"\t".join((b"%d" % change.revision, what.encode(), change.key, *values)))

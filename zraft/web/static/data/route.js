@@ -1,11 +1,14 @@
 // The data view's part of the address: #/data/TAB?prefix=TEXT&search=TEXT&key=TEXT. Each text has escapes.
+// An open queue adds queue=TEXT&state=STATE.
 
 import { decode, escaped } from "./bytes.js";
 
-/** Return the link to a tab, filtered by a prefix, with an optional search and an optional open key. */
-export function linkTo(tab, prefix = "", { search = "", key = null } = {}) {
+/** Return the link to a tab, filtered by a prefix, with an optional search, open key or open queue. */
+export function linkTo(tab, prefix = "", { search = "", key = null, queue = null, state = null } = {}) {
   const query = new URLSearchParams({ ...(prefix && { prefix }), ...(search && { search }) });
-  if (key !== null) query.set("key", key); // the empty key is valid
+  for (const [name, text] of Object.entries({ key, queue, state })) {
+    if (text !== null) query.set(name, text); // the empty key is valid
+  }
   return `#/data/${tab}${query.size ? `?${query}` : ""}`;
 }
 
@@ -14,17 +17,18 @@ export function linkToKey(key) {
   return linkTo("keys", key.slice(0, key.lastIndexOf("/") + 1), { key });
 }
 
-/** Return the parts of the current address. `key` is null if it names none. */
+/** Return the parts of the current address. `key`, `queue` and `state` are null if it names none. */
 export function currentRoute() {
-  const [, tab = "keys", query] = location.hash.match(/^#\/data\/(keys|leases|locks|usage)(\?.*)?$/) ?? [];
+  const [, tab = "keys", query] = location.hash.match(/^#\/data\/(keys|leases|locks|queues|usage)(\?.*)?$/) ?? [];
   const fields = new URLSearchParams(query);
   const search = (tab === "keys" && fields.get("search")) || "";
-  return { tab, prefix: fields.get("prefix") ?? "", search, key: fields.get("key") };
+  const queue = tab === "queues" ? fields.get("queue") : null;
+  return { tab, prefix: fields.get("prefix") ?? "", search, key: fields.get("key"), queue, state: fields.get("state") };
 }
 
 /** Make the address name the base64url key of the open editor, or none for null, without reloading the list. */
 export function showKeyInAddress(key) {
   if (!location.hash.startsWith("#/data")) return;
-  const { tab, prefix, search } = currentRoute();
-  history.replaceState(null, "", linkTo(tab, prefix, { search, key: key && escaped(decode(key)) }));
+  const { tab, prefix, ...rest } = currentRoute();
+  history.replaceState(null, "", linkTo(tab, prefix, { ...rest, key: key && escaped(decode(key)) }));
 }

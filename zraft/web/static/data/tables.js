@@ -18,7 +18,8 @@ export const icon = (name) =>
   h(`svg.icon-${name}`, { viewBox: "0 0 16 16", "aria-hidden": true }, h("path", { d: ICONS[name] }));
 export const nameOf = (key) => h("bdi.mono", { dir: "ltr" }, label(key));
 export const table = (headings, ...bodies) => h("table.table", h("thead", h("tr", headings)), bodies);
-const leaseButton = (id, open) => h("button.data-link.mono", { onclick: () => showLease(id, open) }, id);
+export const leaseButton = (id, open) =>
+  h("button.data-link.mono", { onclick: () => showLease(id, open) }, id);
 
 /** Format a number of keys: "1 key", "2 keys". */
 export function keyCount(total) {
@@ -36,7 +37,8 @@ export function breadcrumbs(prefix) {
   return h("nav.row", { "aria-label": "Folders" }, links);
 }
 
-function valueOf(preview) {
+/** Render the start of a value, once its preview has arrived. */
+export function valueOf(preview) {
   if (!preview) return null;
   const start = decode(preview.start);
   const text = oneLine(start, start.length < preview.size);

@@ -7,6 +7,7 @@ import { encode, unescaped } from "./bytes.js";
 import { createKey, editKey, isReadOnly } from "./editor.js";
 import { deleteFolder } from "./folder.js";
 import { Previews } from "./previews.js";
+import { findQueues, queueHeading, queueItems, queueTable } from "./queues.js";
 import { currentRoute, linkTo } from "./route.js";
 import { search } from "./search.js";
 import { breadcrumbs, keyCount, keyTable, leaseTable, lockTable } from "./tables.js";
@@ -27,6 +28,12 @@ const TABS = {
     table: lockTable,
     example: "zraft-cli lock backup -- sleep 60",
     note: "Includes elections. A semaphore's limit is not stored, so its other holders appear as waiters.",
+  },
+  queues: {
+    title: "Queues",
+    table: queueTable,
+    example: 'Queue(client, "emails").put("hello")',
+    note: "An empty queue appears only while workers wait in line for it.",
   },
   usage: {
     title: "Usage",
@@ -64,16 +71,16 @@ class DataBrowser {
   };
 
   show() {
-    const { tab, prefix, search, key } = currentRoute();
+    const { tab, prefix, search, key, queue, state } = currentRoute();
     const link = ([name, { title }]) => h("a", { href: linkTo(name), "aria-current": name === tab && "page" }, title);
     patch(this.tabs, Object.entries(TABS).map(link));
     if (this.filter.value !== prefix) this.filter.value = prefix;
     if (this.search.value !== search) this.search.value = search;
-    this.toolbar.hidden = tab === "leases";
+    this.toolbar.hidden = tab === "leases" || queue !== null;
     this.search.hidden = tab !== "keys";
     this.create.hidden = tab !== "keys" || isReadOnly();
     if (tab !== this.query?.tab) patch(this.list, h("p.empty", "Loading…"));
-    this.select({ tab, prefix, search, cursors: [] });
+    this.select({ tab, prefix, search, queue, state, cursors: [] });
     if (key !== null) this.openLinkedKey(key);
   }
 
@@ -104,12 +111,8 @@ class DataBrowser {
     this.pausedUntil = 0;
     try {
       const prefix = unescaped(query.prefix);
-      const parameters = { prefix: encode(prefix), cursor: query.cursors.at(-1) };
-      const pages = query.search
-        ? search({ ...parameters, text: encode(unescaped(query.search)) })
-        : [get(`/api/${query.tab}`, parameters)];
       const isRefresh = query === this.rendered; // the old results stay until the new ones are complete
-      for await (const page of pages) {
+      for await (const page of pagesOf(query, prefix)) {
         if (query !== this.query) return;
         if (!(isRefresh && page.isPartial)) this.render(query, prefix, page);
       }
@@ -123,12 +126,12 @@ class DataBrowser {
     patch(this.notice, page.stale && h("p.notice.warn", stale));
     this.shown = { query, prefix, page };
     this.draw();
-    this.previews.request(query.tab === "keys" ? page.rows : []);
+    this.previews.request(query.tab === "keys" || query.queue !== null ? page.rows : []);
     if (query !== this.rendered) scrollTo(0, 0);
     this.rendered = query;
     // A search scans every key, so it is repeated only after an edit or an error.
-    const pauseMs = query.search && !page.isPartial && !page.stale ? Infinity : (TABS[query.tab].pauseMs ?? 0);
-    this.pausedUntil = performance.now() + pauseMs;
+    const isSearched = query.search && !page.isPartial && !page.stale;
+    this.pausedUntil = performance.now() + (isSearched ? Infinity : (page.pauseMs ?? TABS[query.tab].pauseMs ?? 0));
   }
 
   draw() {
@@ -136,12 +139,14 @@ class DataBrowser {
     if (!query || query !== this.query) return;
     const { title, table, render, note } = TABS[query.tab];
     const hadFocus = this.list.contains(document.activeElement);
-    const heading = note
+    const listHeading = () => note
       ? [h("h2", title), h("span.muted", note)]
       : [h("div.grow", breadcrumbs(prefix)), h("span.muted", summary(query, page)), this.deleteButton(query, page)];
     const open = (key) => editKey(key, this.refresh);
     const rows = () => (page.rows.length ? table(page.rows, open, prefix, this.previews) : empty(query, page));
-    const content = render?.(page) ?? rows();
+    const [heading, content] = query.queue === null
+      ? [listHeading(), render?.(page) ?? rows()]
+      : [queueHeading(query), queueItems(query, page, open, this.previews, this.refresh)];
     patch(this.list, h("header", heading, this.pager(query, page.next)), content);
     // The focused row disappears when a folder is opened or a key is deleted.
     if (hadFocus && !this.list.contains(document.activeElement)) this.list.focus({ preventScroll: true });
@@ -178,6 +183,15 @@ class DataBrowser {
       button("Next", next !== null && [...cursors, next]),
     );
   }
+}
+
+/** Return the response to a query, or its partial responses in order. */
+function pagesOf({ tab, search: text, queue, state, cursors }, prefix) {
+  const cursor = cursors.at(-1);
+  const parameters = { prefix: encode(prefix), cursor };
+  if (text) return search({ ...parameters, text: encode(unescaped(text)) });
+  if (queue !== null) return [get("/api/queue", { name: encode(unescaped(queue)), state, cursor })];
+  return tab === "queues" ? findQueues(parameters) : [get(`/api/${tab}`, parameters)];
 }
 
 function summary({ search, cursors }, { rows, total, next, remaining, isPartial }) {

@@ -1,0 +1,104 @@
+"""zraft-cli queues against a real node."""
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from zraft import Client
+from zraft.auth import directory
+from zraft.cli import main
+from zraft.cli.client_commands import queues
+from zraft.protocol.kinds import Role
+from zraft.recipes import Queue, queue_admin
+from zraft.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, auth=True) as cluster:
+        directory.add(cluster.folder / "keys", "app", Role.WRITE, [b"app/"])
+        directory.add(cluster.folder / "keys", "reader", Role.READ)
+        cluster.start()
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with Client(cluster.endpoints, 30, cluster.folder / "keys/app.key") as client:
+        client.delete_prefix("app/")
+        yield client
+
+
+@pytest.fixture
+def run(cluster):
+    def run(*words, credentials=None, status=0):
+        path = cluster.folder / f"keys/{credentials}.key" if credentials else cluster.credentials
+        arguments = ["-e", cluster.endpoints[0], "--timeout", "30", "queues", *words]
+        result = CliRunner().invoke(main.cli, arguments, env={"ZRAFT_CREDENTIALS": str(path)}, catch_exceptions=False)
+        assert result.exit_code == status, result.output
+        return result.output
+
+    return run
+
+
+def test_the_states_are_those_of_the_recipe():
+    assert queues.STATES == queue_admin.STATES
+
+
+def test_counts_and_items_with_their_holders(client, run, monkeypatch):
+    monkeypatch.setattr(queues, "PAGE_ROWS", 1)
+    queue = Queue(client, "app/jobs")
+    queue.put("held")
+    queue.put(b"\xff" * 100)
+    queue.put("later", delay=600)
+    Queue(client, "app/other").dead_letters.put("dead")
+    with queue.take():
+        assert run().splitlines()[1:] == ["app/jobs\t1\t1\t1\t0", "app/other\t0\t0\t0\t1"]
+        counts = {"name": "app/other", "waiting": 0, "delayed": 0, "claimed": 0, "dead": 1}
+        assert json.loads(run("-o", "json"))[1] == counts
+        held, waiting, delayed = json.loads(run("show", "app/jobs", "-o", "json", credentials="reader"))
+        lease = client.range("app/jobs/claims/")[0].lease
+        assert [held[name] for name in ("state", "attempts", "lease", "value")] == ["claimed", 1, lease, "held"]
+        assert (waiting["attempts"], waiting["lease"], list(waiting["value"])) == (0, None, ["base64"])
+        assert delayed["state"] == "delayed" and 0 < delayed["left"] <= 600
+        text = run("show", "app/jobs", "--limit", "2")
+        assert f"\t{lease} app\t" in text and "100 bytes" in text and "more items follow" in text
+
+
+def test_names_ids_and_values_are_escaped(client, run):
+    name = "app/\x1b[2J\n"
+    Queue(client, name).put("\x1b[31m\t")
+    client.set(f"{name}/items/\x1b]0;", "")
+    for text in (run(), run("show", name), run("requeue", name, "\x1b[1m", status=1)):
+        assert "\\x1b" in text and "\x1b" not in text
+
+
+def test_requeuing_reports_what_it_could_not_move(client, run):
+    queue = Queue(client, "app/jobs")
+    for value in "abc":
+        queue.dead_letters.put(value)
+    held, chosen, _ = (each["id"] for each in json.loads(run("show", "app/jobs", "--state", "dead", "-o", "json")))
+    with queue.dead_letters.take():
+        report, error = run("requeue", "app/jobs", held, chosen, chosen, "typo", "-o", "json", status=1).splitlines()
+    assert json.loads(report) == {"requeued": 1, "skipped": [held], "missing": ["typo"]}
+    assert "typo: not among" in error and f"{held}: in use" in error
+    assert run("requeue", "app/jobs", "--all") == "requeued 1 dead letter\n"
+    assert [entry.value for entry in client.range("app/jobs/items/")] == [b"b", b"c"]
+
+
+@pytest.mark.parametrize(
+    ("line", "credentials", "status", "words"),
+    [
+        ("list app/", "app", 0, "app/jobs"),
+        ("list", "app", 1, "permission"),
+        ("show app/typo", "app", 1, "does not exist"),
+        ("requeue app/jobs --all", "reader", 1, "write"),
+        ("requeue app/jobs", "app", 2, "--all"),
+        ("requeue app/jobs id --all", "app", 2, "--all"),
+    ],
+)
+def test_permissions_and_mistakes(client, run, line, credentials, status, words):
+    Queue(client, "app/jobs").dead_letters.put("job")
+    assert words in run(*line.split(), credentials=credentials, status=status).splitlines()[-1]
+    assert Queue(client, "app/jobs").counts().dead == 1

@@ -1,0 +1,104 @@
+// Renders the list of queues and the items of one, and requeues dead letters.
+
+import { get, isOutcomeUnknown, request } from "../api.js";
+import { confirmAction, toast } from "../dialogs.js";
+import { h } from "../dom.js";
+import { count, seconds } from "../format.js";
+import { decode, encode, escaped, unescaped } from "./bytes.js";
+import { isReadOnly } from "./editor.js";
+import { linkTo } from "./route.js";
+import { leaseButton, nameOf, table, valueOf } from "./tables.js";
+
+const STATES = { waiting: "Waiting", delayed: "Delayed", claimed: "Claimed", dead: "Dead" };
+const TONES = { waiting: "", delayed: "warn", claimed: "ok", dead: "bad" };
+const REQUEUE_TIMEOUT_MS = 600_000;
+const letters = (total) => `${count(total)} dead ${total === 1 ? "letter" : "letters"}`;
+
+/** Yield a growing page of queues. A request scans only so many other keys, and refreshes are rarer if it takes many. */
+export async function* findQueues(parameters) {
+  const [rows, began] = [new Map(), performance.now()];
+  for (let { cursor } = parameters, isPartial = true; isPartial; ) {
+    const page = await get("/api/queues", { ...parameters, cursor });
+    for (const row of page.rows) rows.set(row.name, row);
+    cursor = page.next;
+    isPartial = cursor !== null && !page.is_full;
+    const pauseMs = 10 * (performance.now() - began);
+    yield { rows: [...rows.values()], next: isPartial ? null : cursor, isPartial, pauseMs };
+  }
+}
+
+/** Render queues with their counts. The links keep the bytes `prefix`, for the way back. */
+export function queueTable(rows, _open, prefix) {
+  const cells = (row) => {
+    const href = (state) => linkTo("queues", escaped(prefix), { queue: escaped(decode(row.name)), state });
+    const number = (state) => h(state === "dead" ? "a.badge.bad" : "a", { href: href(state) }, count(row[state]));
+    return [
+      h("td", h("a.data-link", { href: href(null) }, nameOf(row.name))),
+      Object.keys(STATES).map((state) => h("td.number", row[state] ? number(state) : "0")),
+    ];
+  };
+  const headings = [h("th", "Queue"), Object.values(STATES).map((title) => h("th.number", title))];
+  return h("div.queue-list", table(headings, h("tbody", rows.map((row) => h("tr", { key: row.name }, cells(row))))));
+}
+
+/** Render the name of the open queue, after a link to the list. */
+export function queueHeading({ prefix, queue }) {
+  const back = h("a", { href: linkTo("queues", prefix) }, "All queues");
+  const name = h("h2", nameOf(encode(unescaped(queue))));
+  return h("div.row.grow", back, h("span.muted", { "aria-hidden": true }, "›"), name);
+}
+
+/** Render the counts of the open queue, which select a state, and a page of its items. */
+export function queueItems({ prefix, queue, state }, { counts, rows }, open, previews, refresh) {
+  const name = encode(unescaped(queue));
+  const canRequeue = state === "dead" && !isReadOnly();
+  const link = (target, title, total) => {
+    const href = linkTo("queues", prefix, { queue, state: target });
+    return h("a", { href, "aria-current": target === state ? "page" : null }, title, " ", h("strong", count(total)));
+  };
+  const states = h(
+    "nav",
+    { "aria-label": "States" },
+    link(null, "Queued", counts.waiting + counts.delayed + counts.claimed),
+    Object.entries(STATES).map(([each, title]) => link(each, title, counts[each])),
+  );
+  const onclick = () => requeueAll(name, counts.dead).then(refresh);
+  const all = canRequeue && counts.dead > 0 && h("button.primary", { onclick }, "Requeue all");
+  const action = ({ id }) => h("button.small", { onclick: () => requeue({ name, id }).then(refresh) }, "Requeue");
+  const cells = (row) => [
+    h("td.queue-id.optional", h("button.data-link", { onclick: () => open(row.key) }, nameOf(row.id))),
+    h("td.value", valueOf(previews.of(row))),
+    h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", claimOf(row, open)),
+    h("td.number", state === "dead" ? canRequeue && action(row) : count(row.attempts)),
+  ];
+  const last = state === "dead" ? h("span.visually-hidden", "Action") : "Attempts";
+  const headings = [h("th.optional", "ID"), h("th.value", "Value"), h("th", "State"), h("th.number", last)];
+  const items = rows.length
+    ? table(headings, h("tbody", rows.map((row) => h("tr", { key: row.key }, cells(row)))))
+    : h("p.empty", `No ${state ?? "queued"} items.`);
+  return [h("div.row.queue-states", states, all), h("div.queue-items", items)];
+}
+
+function claimOf({ state, claim }, open) {
+  if (!claim) return null;
+  if (state === "delayed") return h("span.muted", `due in ${seconds(claim.left)}`);
+  return [h("span.muted", "by lease ", leaseButton(claim.lease, open)), " ", h("bdi.muted", claim.owner)];
+}
+
+async function requeueAll(name, total) {
+  const message = [h("strong", letters(total)), " will move to the end of ", nameOf(name), ", and run again."];
+  if (await confirmAction({ title: "Requeue all dead letters?", message, action: `Requeue ${letters(total)}` })) {
+    toast("Requeuing…");
+    await requeue({ name, all: true });
+  }
+}
+
+async function requeue(body) {
+  try {
+    const { requeued, skipped } = await request("POST", "/api/queue/requeue", body, REQUEUE_TIMEOUT_MS);
+    const held = skipped ? ` Skipped ${letters(skipped)} in use by a worker.` : "";
+    toast(`Requeued ${letters(requeued)}.${held}`, requeued && !skipped ? "ok" : "bad");
+  } catch (error) {
+    toast(isOutcomeUnknown(error) ? "The outcome is unknown. It is safe to requeue again." : error.message, "bad");
+  }
+}
