@@ -14,7 +14,7 @@ const TONES = { waiting: "", delayed: "warn", claimed: "ok", dead: "bad" };
 const REQUEUE_TIMEOUT_MS = 600_000;
 const letters = (total) => `${count(total)} dead ${total === 1 ? "letter" : "letters"}`;
 
-/** Yield a growing page of queues. A request scans only so many other keys, and refreshes are rarer if it takes many. */
+/** Yield a growing page of queues. Each request scans a limited number of keys. A slow search repeats rarely. */
 export async function* findQueues(parameters) {
   const [rows, began] = [new Map(), performance.now()];
   for (let { cursor } = parameters, isPartial = true; isPartial; ) {
@@ -44,7 +44,7 @@ export function queueTable(rows, _open, prefix) {
 /** Render the name of the open queue, after a link to the list. */
 export function queueHeading({ prefix, queue }) {
   const back = h("a", { href: linkTo("queues", prefix) }, "All queues");
-  const name = h("h2", nameOf(encode(unescaped(queue))));
+  const name = h("strong", nameOf(encode(unescaped(queue))));
   return h("div.row.grow", back, h("span.muted", { "aria-hidden": true }, "›"), name);
 }
 
@@ -66,8 +66,8 @@ export function queueItems({ prefix, queue, state }, { counts, rows }, open, pre
   const all = canRequeue && counts.dead > 0 && h("button.primary", { onclick }, "Requeue all");
   const action = ({ id }) => h("button.small", { onclick: () => requeue({ name, id }).then(refresh) }, "Requeue");
   const cells = (row) => [
-    h("td.queue-id.optional", h("button.data-link", { onclick: () => open(row.key) }, nameOf(row.id))),
-    h("td.value", valueOf(previews.of(row))),
+    h("td.queue-id.optional", nameOf(row.id)),
+    h("td.value", h("button.data-link", { onclick: () => open(row.key) }, valueOf(previews.of(row)) ?? "…")),
     h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", claimOf(row, open)),
     h("td.number", state === "dead" ? canRequeue && action(row) : count(row.attempts)),
   ];

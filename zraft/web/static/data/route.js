@@ -23,7 +23,8 @@ export function currentRoute() {
   const fields = new URLSearchParams(query);
   const search = (tab === "keys" && fields.get("search")) || "";
   const queue = tab === "queues" ? fields.get("queue") : null;
-  return { tab, prefix: fields.get("prefix") ?? "", search, key: fields.get("key"), queue, state: fields.get("state") };
+  const [prefix, key, state] = [fields.get("prefix") ?? "", fields.get("key"), fields.get("state")];
+  return { tab, prefix, search, key, queue, state };
 }
 
 /** Make the address name the base64url key of the open editor, or none for null, without reloading the list. */
