@@ -32,9 +32,9 @@ ALIASES = {
 }  # fmt: skip
 
 WITHOUT_CONSTRUCTOR = {
-    "Acquisition", "Attribute", "Change", "ChangeBatch", "Comparison", "Entries", "Fence", "Holder", "Item", "Keys",
-    "KeyValue", "Leaders", "Lease", "LeaseState", "Operation", "SavedSnapshot", "Transaction", "TxnResult", "Watch",
-    "EmbeddedNode", "ApplicationUsage", "PrefixQuota", "PrefixUsage", "Usage",
+    "Acquisition", "ApplicationUsage", "Attribute", "Change", "ChangeBatch", "Comparison", "EmbeddedNode", "Entries",
+    "Fence", "Holder", "Item", "KeyValue", "Keys", "Leaders", "Lease", "LeaseState", "Operation", "PrefixQuota",
+    "PrefixUsage", "QueueCounts", "SavedSnapshot", "Transaction", "TxnResult", "Usage", "Watch",
 }  # fmt: skip
 """Classes that users receive but do not instantiate."""
 

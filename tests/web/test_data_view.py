@@ -3,34 +3,24 @@
 import os
 import random
 import socket
-from urllib.parse import quote
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.web.console import Console
 from tests.web.data_api import encode
+from tests.web.data_page import MARKUP, browse, button
 from zraft import Client
 from zraft.auth import directory
 from zraft.local.cluster import Cluster
 from zraft.protocol.kinds import Role
 from zraft.recipes import Lock
 
-MARKUP = "<img src=x onerror=alert(1)>"
-
 
 @pytest.fixture
 def client(cluster):
     with cluster.client(15) as client:
         yield client
-
-
-def browse(page, console, prefix="", tab="keys"):
-    page.goto(f"{console.url}#/data/{tab}?prefix={quote(prefix)}")
-
-
-def button(page, name):
-    return page.get_by_role("button", name=name, exact=True)
 
 
 def field(page, name="Value"):

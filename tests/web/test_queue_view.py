@@ -4,7 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.data_api import all_pages, encode
-from tests.web.test_data_view import MARKUP, browse, button
+from tests.web.data_page import MARKUP, browse, button
 from zraft.recipes import Queue, QueueCounts
 from zraft.web.data_reader import PAGE_ROWS
 

@@ -4,20 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.unit.recipes.virtual_node import in_virtual_time
+from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import QuotaExceeded
-from zraft.protocol.quotas import encode_quota_entry
 from zraft.recipes import AsyncCounter, AsyncQueue
 from zraft.statemachine import quota
-
-
-def limit_to_usage(node):
-    """Give `a/` a quota that leaves no room."""
-    machine, prefix = node.store.machine, node.client.namespace_prefix + b"a/"
-    machine.skip(machine.last_applied + 1, 0, 4)
-    node.store.write(encode_quota_entry(prefix, 1))
-    (status,) = machine.usage["prefix_quotas"]
-    node.store.write(encode_quota_entry(prefix, status["used_bytes"]))
 
 
 @in_virtual_time

@@ -5,8 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.unit.recipes.test_full_quotas import limit_to_usage
-from tests.unit.recipes.virtual_node import in_virtual_time
+from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import QuotaExceeded, Unavailable
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts, queue_admin

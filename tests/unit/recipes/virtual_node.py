@@ -9,6 +9,7 @@ from tests.unit.client.batches import singles
 from tests.unit.client.fake_node import Store
 from zraft.protocol.codec import decode_query
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.quotas import encode_quota_entry
 from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_responses, pack_term_report, unpack_requests
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.workloads.event_loop import recipes_in_virtual_time
@@ -111,6 +112,15 @@ class VirtualNode:
 
     def _respond(self, request_id, body):
         self._program.take("n1", pack_responses(1, [(request_id, ResponseStatus.OK, body)]))
+
+
+def limit_to_usage(node):
+    """Give `a/` a quota that leaves no room."""
+    machine, prefix = node.store.machine, node.client.namespace_prefix + b"a/"
+    machine.skip(machine.last_applied + 1, 0, 4)
+    node.store.write(encode_quota_entry(prefix, 1))
+    (status,) = machine.usage["prefix_quotas"]
+    node.store.write(encode_quota_entry(prefix, status["used_bytes"]))
 
 
 def in_virtual_time(test):
