@@ -43,16 +43,17 @@ class Handshakes:
         counts: Whether to count handshakes aborted without a reason, as happens with another cluster's credentials.
             Enable this only briefly: libzmq retries immediately, and each event uses memory until `update` is called,
             which an idle program may not do for days.
+        aborted: How many of those it has counted.
         last_error: The failure as a phrase to print after the address, or "" if none is known.
         is_done: Whether libzmq has stopped retrying, so that the caller must reconnect.
     """
 
     def __init__(self, socket: zmq.Socket[Any], has_credentials: bool, counts: bool, last_error: str = "") -> None:
-        self.counts = counts and has_credentials
+        self.counts = counts
         self.last_error = last_error
         self.is_done = False
         self._has_credentials = has_credentials
-        self._aborted = 0
+        self.aborted = 0
         self._socket = socket
         self._monitor = open_monitor(socket, _REJECTED | _MECHANISM_MISMATCH | (_ABORTED if self.counts else 0))
 
@@ -60,8 +61,8 @@ class Handshakes:
         while self._monitor.poll(0):
             event, _ = _EVENT.unpack(self._monitor.recv_multipart()[0])
             if event == _ABORTED:
-                self._aborted += 1
-                if self._aborted == REPEATED and not self.last_error:
+                self.aborted += 1
+                if self.aborted == REPEATED and self._has_credentials and not self.last_error:
                     self.last_error = (
                         "uses another cluster's credentials, or cannot authenticate clients right now, "
                         "or is a proxy without a working node behind it"

@@ -42,11 +42,15 @@ def look_up(host, port, *rest):
 def names(monkeypatch):
     monkeypatch.setattr(_socket, "getaddrinfo", look_up)
     monkeypatch.setattr(module, "CHECK_SECONDS", 0.02)
+    begun, begin = [], lookup.Lookup.begin
+    monkeypatch.setattr(lookup.Lookup, "begin", lambda self, *more: begun.append(self) or begin(self, *more))
     silence.set()
     yield
+    silence.set()
+    # A lookup that outlasted the fake resolver would ask the real one.
+    eventually(lambda: not any(each._runs and each._endpoint.split(":")[1][2:] in NAMES for each in begun))
     NAMES.clear()
     ports.close()
-    silence.set()
 
 
 def listen(context, host, port=0):
@@ -188,8 +192,9 @@ def test_an_endpoint_is_retried_after_a_protocol_error(context, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_client_paces_its_connections_to_a_balancer_without_backends():
+def test_a_client_paces_its_connections_to_a_balancer_without_backends(monkeypatch):
     """Such a balancer accepts each connection and closes it. A busy machine only makes the pauses longer."""
+    monkeypatch.setattr(module, "BURST_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as balancer, zmq.Context() as context:
         balancer.settimeout(20)
         dealer = Dealer(context, f"tcp://127.0.0.1:{balancer.getsockname()[1]}", 10)
@@ -198,5 +203,7 @@ def test_a_client_paces_its_connections_to_a_balancer_without_backends():
             for _ in range(4):
                 balancer.accept()[0].close()
             assert time.monotonic() - began > 0.6
+            eventually(lambda: dealer.last_error() or dealer.socket.getsockopt(zmq.RECONNECT_IVL) == 20)
+            eventually(lambda: dealer.maintain() and dealer.socket.getsockopt(zmq.RECONNECT_IVL) == 250)
         finally:
             dealer.close()
