@@ -115,7 +115,7 @@ class AsyncClient(BaseClient):
         """Return a client whose keys are relative to `prefix`, and which cannot reach any others.
 
             app = client.namespace("app/")
-            await app.set("colour", "blue")  # writes the key "app/colour"
+            await app.set("color", "blue")  # writes the key "app/color"
 
         The prefix is added to all keys, ranges and names of recipes, and removed from all results. The namespace shares
         this client's connections, session and timeout, and ends with it: its own `close` does nothing. Methods that

@@ -118,7 +118,7 @@ class Client(BaseClient):
         """Return a client whose keys are relative to `prefix`, and which cannot reach any others.
 
             app = client.namespace("app/")
-            app.set("colour", "blue")  # writes the key "app/colour"
+            app.set("color", "blue")  # writes the key "app/color"
 
         The prefix is added to all keys, ranges and names of recipes, and removed from all results. The namespace shares
         this client's connections, session and timeout, and ends with it: its own `close` does nothing. Methods that
