@@ -179,12 +179,18 @@ def _set_up(extra):
         python = None if _is_usable_venv() and _has_requested_python() else _choose_python()
         _report(f"preparing {VENV} ({_reason(extra, python)}; takes up to a minute)")
         # Updating only a smaller extra would leave another set-up to each program that needs more.
-        extra = _combine(extra, _read_marker()[1] or extra)
+        fingerprint, installed = _read_marker()
+        extra = _combine(extra, installed or extra)
         if os.path.exists(MARKER):
             os.remove(MARKER)
         if python:
             _make_venv(python, lock)
-        _install(extra, lock)
+        try:
+            _install(extra, lock)
+        except SetUpFailed:
+            if not python and fingerprint == _fingerprint():
+                _write_marker(installed)  # only an extra was missing, so the other commands still work, even offline
+            raise
         _write_marker(extra)
         _report("finished")
 

@@ -82,8 +82,11 @@ def test_requeuing_reports_what_it_could_not_move(client, run):
     with queue.dead_letters.take():
         report, error = run("requeue", "app/jobs", held, chosen, chosen, "typo", "-o", "json", status=1).splitlines()
     assert json.loads(report) == {"requeued": 1, "skipped": [held], "missing": ["typo"]}
-    assert "typo: not among" in error and f"{held}: in use" in error
+    assert "typo: not among" in error and f"{held}: held by a worker" in error
     assert run("requeue", "app/jobs", "--all") == "requeued 1 dead letter\n"
+    assert run("requeue", "app/jobs", "--all") == "requeued 0 dead letters\n"
+    assert "does not exist" in run("requeue", "app/jbos", "--all")
+    assert "name their queue: 'app/jobs'" in run("requeue", "app/jobs/dead", "--all")
     assert [entry.value for entry in client.range("app/jobs/items/")] == [b"b", b"c"]
 
 

@@ -67,7 +67,7 @@ class ListedItem(NamedTuple):
 
 
 class Requeued(NamedTuple):
-    """The ids of the dead letters that were `moved`, and of those that were `skipped` because they are in use."""
+    """The ids of the dead letters that were `moved`, and of those that were `skipped`: claimed, or not a queue's."""
 
     moved: list[bytes]
     skipped: list[bytes]
@@ -204,9 +204,10 @@ async def requeue(client: RecipeClient, name: bytes, ids: Sequence[bytes] | None
     if not last:
         return result
     spans = [txn.between(dead, last[0].key + b"\0")] if ids is None else [txn.key(dead + each) for each in ids]
+    max_letters = min(MAX_LIST, PAGE_BYTES // (6 * (len(client.prefix + name) + 64)))  # a move names its keys six times
     try:
         for keys in spans:
-            while page := await _page(client, keys, MAX_LIST):
+            while page := await _page(client, keys, max_letters):
                 # A job that fails again in the meantime is a newer dead letter, and must not go round forever.
                 letters = [each for each in page if each.create_revision <= last.revision]
                 await _move(client, name, letters, result)
@@ -232,6 +233,8 @@ async def _move(client: RecipeClient, name: bytes, letters: Sequence[KeyValue], 
                 then=[txn.delete(stored), txn.put(name + ITEMS + new_id, letter.value)],
                 otherwise=[txn.range(stored, limit=0)],
             )
+        else:
+            result.skipped.append(item_id)
     outcomes = (await client.txn([], moves.values())).results if moves else []
     for item_id, outcome in zip(moves, outcomes, strict=True):
         if outcome.succeeded:

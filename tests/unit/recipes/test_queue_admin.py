@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import QuotaExceeded, Unavailable
+from zraft.client.waiting import finish
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts, queue_admin
 from zraft.recipes.adapters import awaited
@@ -109,7 +110,7 @@ async def test_requeuing_keeps_the_order_and_leaves_held_letters_and_other_keys(
     await client.set(b"jobs/dead/items/" + item_id(999), "leased", ttl=60)
     async with await queue.dead_letters.take():
         chosen = [item_id(1), item_id(0), b"note", b"missing"]
-        assert await requeue(awaited(client), b"jobs", chosen) == ([item_id(1)], [item_id(0)])
+        assert await requeue(awaited(client), b"jobs", chosen) == ([item_id(1)], [item_id(0), b"note"])
         assert len((await requeue(awaited(client), b"jobs", None)).moved) == 298
         assert await values_in(client, "jobs/dead/items/") == [JOBS[0], b"leased", b"foreign"]
     assert await values_in(client, "jobs/items/") == JOBS[1:]
@@ -188,3 +189,10 @@ async def test_the_largest_payloads_are_requeued(node):
     await add_dead(node.client, b"jobs", values)
     await requeue(awaited(node.client), b"jobs", None)
     assert await values_in(node.client, "jobs/items/") == values
+
+
+def test_the_longest_name_fits_into_the_transactions(client):
+    name = b"q" * (queue_admin.MAX_NAME_BYTES - len(awaited(client).prefix))
+    for number in range(130):
+        client.set(name + b"/dead/items/" + item_id(number), bytes(7_000))
+    assert len(finish(requeue(awaited(client), name, None)).moved) == 130

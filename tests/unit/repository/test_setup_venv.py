@@ -178,6 +178,14 @@ def test_each_program_installs_its_extra_once(set_up, commands):
     assert installed(set_up, commands) == ["", "[etcd]", "[test]"]
 
 
+def test_an_extra_that_cannot_be_fetched_leaves_the_other_programs_working(set_up, commands, monkeypatch):
+    set_up.run("zraft-cli")
+    monkeypatch.setattr(set_up, "_run", lambda command, lock, log: (1, ["no network"]))
+    with pytest.raises(SystemExit, match="set-up failed"):
+        set_up.run("zraft-web")
+    assert set_up._is_finished("plain") and not set_up._is_finished("web")
+
+
 def test_extras_that_do_not_include_each_other_are_both_kept(set_up, commands):
     for extra in ("web", "docs", "web", "plain", "etcd", "docs", "test", "docs"):
         set_up.ensure_venv(extra)

@@ -72,7 +72,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
         client = awaited(connected)
         counts = finish(queue_admin.count_items(client, queue))
         if not any(astuple(counts)):
-            raise Failure(f"the queue {name!r} is empty or does not exist (see `zraft-cli queues`)", ExitStatus.FAILED)
+            raise Failure(_no_such_queue(name), ExitStatus.FAILED)
         while len(rows) < limit:
             items, start = finish(
                 queue_admin.list_items(client, queue, state, start, min(limit - len(rows), PAGE_ROWS))
@@ -97,7 +97,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
                 break
     session.print_table(data, ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE"), rows)
     if start:
-        note("note: more items follow: raise --limit, or select a --state")
+        note("note: more items follow: raise --limit" + ("" if state else ", or select a --state"))
     if counts.dead and state is None and not session.as_json:
         note(f"note: --state dead lists {output.counted(counts.dead, 'dead letter')}")
 
@@ -111,7 +111,7 @@ def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str,
     """Move dead letters to the end of the queue NAME, with their attempts reset.
 
     Each moves atomically, so it is safe to interrupt or repeat this. The status is 1 if an ID is not a dead letter, or
-    if a worker holds one; the others are still requeued.
+    if one cannot be moved; the others are still requeued.
     """
     from zraft.client.waiting import finish
     from zraft.recipes import queue_admin
@@ -122,16 +122,26 @@ def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str,
     chosen = list(dict.fromkeys(map(os.fsencode, ids)))
     with session.connect() as client:
         moved, skipped = finish(queue_admin.requeue(awaited(client), os.fsencode(name), None if every else chosen))
+        if every and not (moved or skipped):  # not an error, because repeating the command must stay safe
+            counts = finish(queue_admin.count_items(awaited(client), os.fsencode(name)))
+            if name.endswith("/dead"):
+                note(f"note: for the dead letters in {name!r}, name their queue: {name.removesuffix('/dead')!r}")
+            elif not any(astuple(counts)):
+                note(f"note: {_no_such_queue(name)}")
     missing = sorted(set(chosen).difference(moved, skipped))
     data = {"requeued": len(moved), "skipped": list(map(output.json_bytes, skipped))}
     data["missing"] = list(map(output.json_bytes, missing))
     session.print(data, f"requeued {output.counted(len(moved), 'dead letter')}")
     reasons = (
         (missing, f"not among the dead letters of {name!r}"),
-        (skipped, "in use by a worker, so try again later"),
+        (skipped, "held by a worker, delayed, or not written by a queue"),
     )
     if problems := [f"{_some(each)}: {reason}" for each, reason in reasons if each]:
         raise Failure("; ".join(problems), ExitStatus.FAILED)
+
+
+def _no_such_queue(name: str) -> str:
+    return f"the queue {name!r} is empty or does not exist (see `zraft-cli queues`)"
 
 
 def _some(ids: list[bytes]) -> str:

@@ -96,7 +96,7 @@ async function requeueAll(name, total) {
 async function requeue(body) {
   try {
     const { requeued, skipped } = await request("POST", "/api/queue/requeue", body, REQUEUE_TIMEOUT_MS);
-    const held = skipped ? ` Skipped ${letters(skipped)} in use by a worker.` : "";
+    const held = skipped ? ` Skipped ${letters(skipped)} held by a worker, delayed, or not written by a queue.` : "";
     toast(`Requeued ${letters(requeued)}.${held}`, requeued && !skipped ? "ok" : "bad");
   } catch (error) {
     toast(isOutcomeUnknown(error) ? "The outcome is unknown. It is safe to requeue again." : error.message, "bad");
