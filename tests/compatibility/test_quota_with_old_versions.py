@@ -27,7 +27,10 @@ def test_an_overfull_queue_opens_whole_and_old_workers_drain_it(releases):
             Queue(client, "jobs").put(bytes(MIB))
             assert client.status()[0]["quota_bytes"] is None
             command = [Path(sys.executable).with_name("zraft-cli"), "-e", node.endpoint, "finalize-upgrade"]
-            finalized = subprocess.run(command, capture_output=True, text=True, check=True)
+            refused = subprocess.run(command, capture_output=True, text=True)
+            assert refused.returncode == 1 and "--lower-quota" in refused.stderr
+            assert client.status()[0]["quota_bytes"] is None
+            finalized = subprocess.run([*command, "--lower-quota"], capture_output=True, text=True, check=True)
             assert "warning: the store uses 800% of its quota" in finalized.stderr
 
             assert old("(queue := Queue(client, 'jobs')).size()") == 8
