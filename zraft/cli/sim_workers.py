@@ -51,7 +51,7 @@ class LimitExceeded(BaseException):
 def run_within_limits(plan: SimPlan, trace: Trace | None = None) -> SimResult | Aborted:
     try:
         with _limits(max(1.0, plan.faults_ms / 60_000)):
-            return run(plan, time.monotonic, trace)
+            return run(plan, time.process_time, trace)  # a busy machine must not make the check time out
     except (LimitExceeded, Exception) as error:
         traceback.clear_frames(error.__traceback__)  # after a MemoryError, formatting needs the memory that they hold
         reason = str(error) if isinstance(error, LimitExceeded) else f"it raised {error!r}"
