@@ -10,9 +10,9 @@ import zmq
 import zmq.backend
 
 from zraft.net.addresses import parse_ip, split_endpoint
-from zraft.net.handshakes import Handshakes
+from zraft.net.handshakes import Greeting, Handshakes
 from zraft.net.lookup import Lookup
-from zraft.net.options import RECONNECT_MS, Security, set_options
+from zraft.net.options import Security, set_options
 from zraft.system.connections import Connections
 
 CHECK_SECONDS = 1.0  # between connection checks
@@ -22,9 +22,6 @@ AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, which a node acc
 RECEIVING_MS = 3_000  # a transfer on a lossy link can pause for about this long
 CLIENT_RECONNECT_MS = 250
 """libzmq resets its backoff whenever TCP connects, and a load balancer without backends accepts and then closes."""
-BURST_SECONDS = 3.0
-"""How long a client retries quickly if its first handshakes are aborted. Only some attempts reveal that the two sides
-disagree about authentication, because the node may close the connection first."""
 
 _send = zmq.backend.Socket.send
 _NOBLOCK = int(zmq.NOBLOCK)
@@ -64,13 +61,14 @@ class Dealer:
         self._connections: Connections | None = None  # only clients detect black holes
         self._descriptor = -1  # of the TCP connection on which a recent frame arrived
         self._knows_descriptor = False
-        self._may_burst = is_client  # once, and only before the first connection
-        self._burst_until = 0.0
+        self._greeting: Greeting | None = None  # a client asks once for each series of aborted handshakes
         self._check_at = self._lookup_at = self._worked_at = 0.0
         self.socket: zmq.Socket[bytes] = context.socket(zmq.DEALER)
         try:
             set_options(self.socket, send_queue, security)
             self.socket.setsockopt(zmq.IMMEDIATE, 1)
+            if is_client:
+                self.socket.setsockopt(zmq.RECONNECT_IVL, CLIENT_RECONNECT_MS)
             self.maintain()
         except zmq.ZMQError:
             self.close()
@@ -148,26 +146,27 @@ class Dealer:
         if self._handshakes is None:
             return ""
         self._handshakes.update()
-        last_error = self._handshakes.last_error
-        if self._may_burst and self._handshakes.aborted and not self._handshakes.is_done:
-            self._may_burst, self._burst_until = False, time.monotonic() + BURST_SECONDS
-            self._connect(self._address, last_error)
-        elif last_error and self._handshakes.counts and not self._handshakes.is_done:
+        if self._handshakes.aborted and self._is_client and self._greeting is None and self._address:
+            self._greeting = Greeting(self._address, self._security is not None)
+        last_error = self._greeting and self._greeting.error or self._handshakes.last_error
+        if self._handshakes.counts and not self._needs_counts(last_error) and not self._handshakes.is_done:
             self._connect(self._address, last_error)  # reconnect, or events during the monitor change would be missed
         return last_error
+
+    def _needs_counts(self, last_error: str) -> bool:
+        """Return whether aborted handshakes can still tell something."""
+        return not last_error and (self._security is not None or (self._is_client and self._greeting is None))
 
     def _has_to_reopen(self, now: float) -> bool:
         """Return whether to reconnect, because libzmq may have stopped retrying after a failed handshake."""
         if self.last_error() and self._handshakes is not None and self._handshakes.is_done:
-            return True
-        if 0 < self._burst_until <= now and not self._is_connected:
             return True
         is_authenticated_client = self._security is not None and self._is_client
         return now - self._worked_at > (AUTH_REOPEN_SECONDS if is_authenticated_client else REOPEN_SECONDS)
 
     def _on_connected(self) -> None:
         """Reset handshake monitoring. Clients without credentials stop it, which saves two descriptors."""
-        self._may_burst = False
+        self._greeting = None
         before = self._handshakes
         if before is None:
             return
@@ -196,12 +195,8 @@ class Dealer:
         """Connect or reconnect. `last_error` is the reason for the previous failure, if known."""
         self.disconnect()
         self._worked_at = time.monotonic()
-        if self._burst_until <= self._worked_at:
-            self._burst_until = 0.0
         if address:
-            self._watch(not last_error and (self._may_burst or self._security is not None), last_error)
-            is_paced = self._is_client and not self._burst_until
-            self.socket.setsockopt(zmq.RECONNECT_IVL, CLIENT_RECONNECT_MS if is_paced else RECONNECT_MS)
+            self._watch(self._needs_counts(last_error), last_error)
             self.socket.setsockopt(zmq.IPV6, address.startswith("tcp://["))
             self.socket.connect(address)
             self._address = address

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import _socket
 import struct
+from contextlib import closing, suppress
 from itertools import count
 from typing import Any
 
 import zmq
 
+from zraft.net.addresses import split_endpoint
+from zraft.net.native_threads import native
+from zraft.net.options import HANDSHAKE_SECONDS
+
 _EVENT = struct.Struct("=Hi")
 _ABORTED = int(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
 _REJECTED = int(zmq.EVENT_HANDSHAKE_FAILED_AUTH)
 _MECHANISM_MISMATCH = int(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
+_GREETING_START = b"\xff" + bytes(8) + b"\x7f\x03"  # ZMTP's signature and major version, without a mechanism
+_MECHANISM = slice(12, 32)
 
 REPEATED = 3
 """The number of aborted handshakes that indicates a real failure, rather than a node starting or stopping."""
@@ -34,6 +42,34 @@ def open_monitor(socket: zmq.Socket[Any], events: int) -> zmq.Socket[bytes]:
         raise
     monitor.connect(address)
     return monitor
+
+
+def _mismatch(has_credentials: bool) -> str:
+    return "has authentication disabled: connect without credentials" if has_credentials else "requires authentication"
+
+
+class Greeting:
+    """Asks a node in a short-lived thread whether it uses authentication. `error` is set if the client disagrees.
+
+    libzmq reports that only by luck, because the node usually closes the connection before it has sent its mechanism.
+    """
+
+    def __init__(self, address: str, has_credentials: bool) -> None:
+        self.error = ""
+        with suppress(RuntimeError):  # too many threads, or the interpreter is shutting down
+            native.start_new_thread(self._run, (address, has_credentials))
+
+    def _run(self, address: str, has_credentials: bool) -> None:
+        host, port = split_endpoint(address)
+        received = b""
+        with suppress(OSError), closing(_socket.socket(_socket.AF_INET6 if ":" in host else _socket.AF_INET)) as probe:
+            probe.settimeout(HANDSHAKE_SECONDS)
+            probe.connect((host, int(port)))
+            probe.sendall(_GREETING_START)
+            while len(received) < _MECHANISM.stop and (data := probe.recv(_MECHANISM.stop)):
+                received += data
+        if received[_MECHANISM] == (b"NULL" if has_credentials else b"CURVE").ljust(20, b"\0"):
+            self.error = _mismatch(has_credentials)
 
 
 class Handshakes:
@@ -72,11 +108,7 @@ class Handshakes:
             if event == _REJECTED:
                 self.last_error = "rejected these credentials"
             else:
-                self.last_error = (
-                    "has authentication disabled: connect without credentials"
-                    if self._has_credentials
-                    else "requires authentication"
-                )
+                self.last_error = _mismatch(self._has_credentials)
 
     def close(self) -> None:
         """Stop monitoring. Call this before closing the socket."""

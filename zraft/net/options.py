@@ -9,7 +9,6 @@ import zmq
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 HANDSHAKE_SECONDS = 5
-RECONNECT_MS = 20
 
 _OPTIONS = {
     zmq.LINGER: 0,
@@ -24,7 +23,7 @@ _OPTIONS = {
     # By default the kernel retries one connection attempt for minutes, with exponential backoff.
     zmq.CONNECT_TIMEOUT: 2_000,
     zmq.HANDSHAKE_IVL: HANDSHAKE_SECONDS * 1000,
-    zmq.RECONNECT_IVL: RECONNECT_MS,
+    zmq.RECONNECT_IVL: 20,
     zmq.RECONNECT_IVL_MAX: 500,
     # libzmq aborts the process if a connection breaks while its input is paused at the high-water mark with a PING
     # pending. Without a limit, input never pauses. Nodes bound their input themselves (`ports.input_limit`).

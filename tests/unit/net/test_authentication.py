@@ -11,6 +11,7 @@ from tests.unit.ports.port_bench import client_port, peer_port
 from zraft.net import dealer as module
 from zraft.net.curve import ClientSecurity, ServerSecurity, new_pair
 from zraft.net.dealer import Dealer
+from zraft.net.handshakes import Greeting
 from zraft.ports import peers
 from zraft.ports.zap import ZapPort
 
@@ -172,6 +173,16 @@ def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
     dealer.disconnect()
     assert exchange(server, dealer, 0.5) is None
     assert server.router.surplus_parts > 0
+
+
+@pytest.mark.parametrize(
+    ("listening", "has_credentials"), [(LISTENING, False), (None, True)], ids=["needed", "surplus"]
+)
+def test_one_greeting_shows_a_disagreement_about_authentication(make, listening, has_credentials):
+    server = make(Server, listening)
+    agreeing, disagreeing = (Greeting(server.endpoint, each) for each in (not has_credentials, has_credentials))
+    eventually(lambda: "authentication" in disagreeing.error)
+    assert agreeing.error == ""
 
 
 def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):

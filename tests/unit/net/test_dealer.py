@@ -162,7 +162,7 @@ def test_a_self_connection_is_closed(context):
     eventually(lambda: dealer.send(b"1"))
     connection, frame = router.recv_multipart()
     router.send_multipart([connection, frame])
-    eventually(lambda: dealer.send(b"2") and router.recv_multipart()[0] != connection)
+    eventually(lambda: dealer.send(b"2") and router.poll(100) and router.recv_multipart()[0] != connection)
 
 
 def test_a_black_holed_connection_is_reopened(context, monkeypatch):
@@ -173,7 +173,7 @@ def test_a_black_holed_connection_is_reopened(context, monkeypatch):
     connection, _ = router.recv_multipart()
     swallowed = [True]
     monkeypatch.setattr(Connections, "are_black_holed", lambda _: bool(swallowed and swallowed.pop()))
-    eventually(lambda: dealer.send(b"2") and router.recv_multipart()[0] != connection)
+    eventually(lambda: dealer.send(b"2") and router.poll(100) and router.recv_multipart()[0] != connection)
 
 
 def test_an_endpoint_is_retried_after_a_protocol_error(context, monkeypatch):
@@ -192,9 +192,8 @@ def test_an_endpoint_is_retried_after_a_protocol_error(context, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_client_paces_its_connections_to_a_balancer_without_backends(monkeypatch):
+def test_a_client_paces_its_connections_to_a_balancer_without_backends():
     """Such a balancer accepts each connection and closes it. A busy machine only makes the pauses longer."""
-    monkeypatch.setattr(module, "BURST_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as balancer, zmq.Context() as context:
         balancer.settimeout(20)
         dealer = Dealer(context, f"tcp://127.0.0.1:{balancer.getsockname()[1]}", 10)
@@ -203,7 +202,5 @@ def test_a_client_paces_its_connections_to_a_balancer_without_backends(monkeypat
             for _ in range(4):
                 balancer.accept()[0].close()
             assert time.monotonic() - began > 0.6
-            eventually(lambda: dealer.last_error() or dealer.socket.getsockopt(zmq.RECONNECT_IVL) == 20)
-            eventually(lambda: dealer.maintain() and dealer.socket.getsockopt(zmq.RECONNECT_IVL) == 250)
         finally:
             dealer.close()

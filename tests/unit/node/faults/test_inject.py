@@ -2,6 +2,8 @@
 
 import itertools
 import json
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -175,8 +177,9 @@ class SilentClient:
         raise self.errors.pop(0) if len(self.errors) > 1 else self.errors[0]
 
 
-def test_outcome_stays_unknown_if_later_attempts_are_unavailable():
+def test_outcome_stays_unknown_if_later_attempts_are_unavailable(monkeypatch):
     """A failing fsync can stop a node before it responds, so the first attempt may have succeeded."""
+    monkeypatch.setattr(inject, "time", SimpleNamespace(monotonic=count(step=0.004).__next__))
     client = SilentClient(OutcomeUnknown("no answer"), Unavailable("the node is gone"))
     with pytest.raises(OutcomeUnknown, match="may be active"):
         inject.send(client, "tcp://127.0.0.1:1", inject.HEAL, timeout_seconds=0.01)
