@@ -1,8 +1,8 @@
 """A client that writes, reads and watches until it is stopped. It uses only the API of 0.1.0.
 
-Usage: busy_client.py NAME ENDPOINTS. It writes keys under NAME/ and watches all keys. The first line on stdin stops the
-writes, which it confirms with an empty line. The second line is a revision: once its watch reaches that revision, it
-prints its observations as JSON.
+Usage: busy_client.py NAME ENDPOINTS. It writes keys under NAME/ and watches all keys. It confirms the first line on
+stdin with an empty one after its first call. The second line stops the writes, and is confirmed too. The third is a
+revision: once its watch reaches that revision, it prints its observations as JSON.
 """
 
 from __future__ import annotations
@@ -103,6 +103,11 @@ def main(name: str, endpoints: str) -> None:
             start_thread(observations, work, name, endpoints),
             start_thread(observations, lambda *arguments: asyncio.run(work_with_asyncio(*arguments)), name, endpoints),
         ]
+        sys.stdin.readline()
+        while not (observations.calls or observations.failures):
+            time.sleep(PAUSE_SECONDS)
+        print(flush=True)
+
         sys.stdin.readline()
         observations.stopping = True
         for thread in threads:

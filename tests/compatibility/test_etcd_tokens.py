@@ -1,6 +1,6 @@
 """Gateways of 0.4.0 and current ones accept each other's tokens, so they can be upgraded one at a time."""
 
-from urllib.error import HTTPError
+from urllib.error import HTTPError, URLError
 
 import pytest
 
@@ -20,6 +20,8 @@ def accepts(url, token):
         with error:
             assert error.code == 401
         return False
+    except (ConnectionError, URLError):  # a gateway closes its connections when it reloads an identity
+        return accepts(url, token)
     return True
 
 

@@ -43,6 +43,8 @@ def busy_clients(cluster: Cluster, released_code: Path) -> Iterator[None]:
     endpoints = ",".join(cluster.endpoints)
     programs = {name: start_python(code, BUSY_CLIENT, name, endpoints) for name, code in codes.items()}
     try:
+        for program in programs.values():
+            ask(program, "ready")  # on a busy machine, starting can take most of the block
         yield
         for program in programs.values():
             ask(program, "stop")

@@ -110,6 +110,7 @@ def test_the_view_follows_membership_changes_and_a_lost_quorum(make_cluster):
         addresses = cluster.start_joining("n2").config["cluster"]["n2"]
         client.add_member("n2", addresses["peer"], addresses["client"])
         wait_for_event(console, "n2 joined")
+        view_when(console, lambda view: len(view["nodes"]) == 2)  # the event can precede the node's first report
         view_when(console, lambda view: node_in(view, "n2")["role"] == "follower" and node_in(view, "n2")["voter"])
 
         cluster.kill_node("n2")
