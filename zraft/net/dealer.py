@@ -148,13 +148,14 @@ class Dealer:
         self._handshakes.update()
         if self._handshakes.aborted and self._is_client and self._greeting is None and self._address:
             self._greeting = Greeting(self._address, self._security is not None)
-        last_error = self._greeting and self._greeting.error or self._handshakes.last_error
+        mismatch = "" if self._greeting is None else self._greeting.error
+        last_error = mismatch or self._handshakes.last_error
         if self._handshakes.counts and not self._needs_counts(last_error) and not self._handshakes.is_done:
             self._connect(self._address, last_error)  # reconnect, or events during the monitor change would be missed
         return last_error
 
     def _needs_counts(self, last_error: str) -> bool:
-        """Return whether aborted handshakes can still tell something."""
+        """Return whether to count aborted handshakes, which is useful only until their cause is known."""
         return not last_error and (self._security is not None or (self._is_client and self._greeting is None))
 
     def _has_to_reopen(self, now: float) -> bool:

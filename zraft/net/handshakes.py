@@ -49,9 +49,9 @@ def _mismatch(has_credentials: bool) -> str:
 
 
 class Greeting:
-    """Asks a node in a short-lived thread whether it uses authentication. `error` is set if the client disagrees.
+    """Reads a node's ZMTP greeting in a short-lived thread, and sets `error` if only one side uses authentication.
 
-    libzmq reports that only by luck, because the node usually closes the connection before it has sent its mechanism.
+    libzmq rarely reports that mismatch, because the node usually closes the connection before it sends its mechanism.
     """
 
     def __init__(self, address: str, has_credentials: bool) -> None:

@@ -18,7 +18,10 @@ log = logging.getLogger(__name__)
 
 
 class Move(NamedTuple):
-    """Where a member is, unlike this node's log says. That holds as long as the log has the same `record` of it."""
+    """A member's current and former addresses, where they differ from this node's log.
+
+    `record` is what the log said when the move became known. The move no longer applies once that has changed.
+    """
 
     address: Address
     former: set[str]
@@ -39,7 +42,7 @@ class AddressBook:
         self.node = node
         self.overrides = overrides
         self.compared: set[tuple[str, Address]] = set()
-        self.moves: dict[str, Move] = {}
+        self.moves: dict[str, Move] = {}  # those in use, by member
         self.returns: dict[str, Move] = {}  # former addresses that members have announced since the last probes
 
     def of(self, membership: Membership, node: str) -> Address:
@@ -151,8 +154,8 @@ class Announcer:
         self.membership: Membership | None = None  # last sent to the frontend
         self.leader = NO_LEADER  # last sent to the frontend
         self.next_notice_ms = 0
-        self.probed: dict[str, Move] = {}
         self.leader_id: str | None = None  # as of the last `announce_leader`
+        self.probed: dict[str, Move] = {}  # former addresses that take effect if the member responds there
         # The latest configuration, once it is committed and the cluster ID is final. It needs no more announcements.
         self.settled_config: tuple[int, Membership] | None = None
 
@@ -206,6 +209,7 @@ class Announcer:
             self.context.send("transport", FindNode(move.address.peer))
 
     def on_found(self, raft: Raft, found: NodeFound) -> None:
+        """Use a former address again, because the member has responded there."""
         move = self.probed.get(found.node)
         if move and move.address.peer == found.address and raft.membership.is_store(found.node, found.store_id):
             self.addresses.moves[found.node] = self.probed.pop(found.node)
