@@ -85,6 +85,14 @@ def pytest_pyfunc_call(pyfuncitem):
     return True
 
 
+@pytest.fixture(autouse=True)
+def restore_signal_mask():
+    """The services and their launchers block SIGHUP, and later tests in this process would then not receive it."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    yield
+    signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
 def pytest_terminal_summary(terminalreporter):
     """Print one line for each reason why tests were skipped."""
     reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
