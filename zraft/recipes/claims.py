@@ -61,6 +61,10 @@ class Claims:
         self._capacity = capacity
         self._queue: list[Claim] = []
 
+    def __reduce__(self) -> tuple[type[Claims], tuple[int]]:
+        """Claims stay with their process, so an unpickled lock is not held."""
+        return Claims, (self._capacity,)
+
     def admitted(self) -> list[Claim]:
         return self._queue[: self._capacity]
 

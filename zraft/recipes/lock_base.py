@@ -71,7 +71,12 @@ class LockBase:
         self._terms = Terms(self._name, checked_ttl(ttl, self._title), self._limit)
         self._on_lost = on_lost
         self._claims = Claims(1)
-        self._callers = self._contending.setdefault(self._client.root, set())
+        self._root = self._client.root  # a proxy may stand for another client later
+
+    @property
+    def _callers(self) -> set[tuple[bytes, int, object]]:
+        """The name, process and owner of each contender of the client. As an attribute, it would prevent pickling."""
+        return self._contending.setdefault(self._root, set())
 
     def _share(self, limit: int = 1, *, is_reader: bool = False) -> None:
         """Allow several holders."""

@@ -20,6 +20,7 @@ from zraft.client.values import Change, decode_json, decode_text
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient, RecipeWatch, awaited, caller, check_client, sync_method
+from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger(__name__)
@@ -81,6 +82,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
     def __init__(self, client: Client | AsyncClient, prefix: Data, on_change: OnChange | None) -> None:
         if on_change is not None and not callable(on_change):
             raise TypeError(f"on_change must be a function, not {type(on_change).__name__}")
+        self._unpicklable = Unpicklable(self)
         self._client = awaited(client)
         self._prefix = checked_key(prefix)
         self._title = f"mirror of {self._prefix.decode(errors='replace')!r}"

@@ -39,6 +39,9 @@ class _Party(LockBase):
     _has_left = False
     _interrupted: Acquisition | None = None  # the membership, if it was ever lost
 
+    def __getstate__(self) -> dict[str, object]:
+        return {**vars(self), "_interrupted": None}  # a membership stays with its process
+
     async def _join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
         """Be a member until `leave` is called, the client is closed or the program ends.
 

@@ -36,6 +36,7 @@ from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, QuotaExc
 from zraft.protocol.key_layout import ITEMS
 from zraft.protocol.limits import MAX_TTL_MS, MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, sync_method
+from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.queue_admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, count_items, deliveries
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
@@ -202,6 +203,7 @@ class _Queue(Generic[ClientT, ItemT]):
         max_attempts: int | None = None,
     ) -> None:
         check_client(self, client, self._client_type)
+        self._unpicklable = Unpicklable(self)
         self._name = checked_key(name)
         self._client = awaited(client)
         if len(self._name) > (limit := MAX_NAME_BYTES - len(self._client.prefix)):

@@ -35,6 +35,7 @@ MODULES = (
 )
 
 PLAIN_ONLY = {
+    "test_pickling.py::*": "the patched constructor would add the prefix to an unpickled client twice",
     "test_replicated_checkpoints.py::*": "it is slow, and the same code runs in virtual time",
     "test_replicated_threads.py::test_a_program_that_ends_*": "its client is in another process",
     "test_replicated_transfer.py::*": "only zraft-cli dumps and loads objects, and it has no namespace",

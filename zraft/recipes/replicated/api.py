@@ -20,6 +20,7 @@ from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client
+from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.replicated.machine.migration import check_upgrade
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import WRITE_BYTES
@@ -80,6 +81,7 @@ class _Replicated(Generic[T]):
         if previous is not None:
             check_upgrade(cls, previous)
         models[-1].decode(models[-1].initial())  # a broken `restore` fails before anything is stored
+        self._unpicklable = Unpicklable(self)
         self._models = models
         self._methods = {name for each in models for name in each.methods}
         self._new_engine = partial(Engine, awaited(client), checked_key(name), checkpoint_every, chunk_bytes)
