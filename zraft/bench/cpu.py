@@ -35,7 +35,8 @@ def of_process(pid: int) -> Times:
 
 def _of_task(directory: Path) -> float:
     with suppress(OSError):  # a kernel without schedstat
-        return int((directory / "schedstat").read_text().split()[0]) / 1e9
+        if nanoseconds := int((directory / "schedstat").read_text().split()[0]):  # 0 if it is disabled
+            return nanoseconds / 1e9
     fields = (directory / "stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 

@@ -3,6 +3,9 @@
 ZeroMQ does not expose a connection's descriptor, so all descriptors are scanned. The clients in a process share the
 scan, whose cost would otherwise be quadratic. There is no lock, because a fork could leave it held and a race only
 repeats a scan.
+
+Some kernels, such as gVisor, report 0 for what they do not count. A byte counter of 0 therefore means "unknown", and
+nothing is concluded from that connection's statistics.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ _IS_SUPPORTED = hasattr(_socket, "TCP_INFO") and hasattr(_socket, "SOCK_NONBLOCK
 Address = tuple[str, int]
 
 _INFO = struct.Struct("=2xB53xI60xQ72xQQ")
-_IDLE_MS = struct.Struct("=52xI")  # `tcpi_last_data_recv`
+_RECEIVED = struct.Struct("=52xI72xQ")  # `tcpi_last_data_recv` and `tcpi_bytes_received`
 
 
 class _Info(NamedTuple):
@@ -54,8 +57,9 @@ class Connections:
         """Return whether bytes have recently arrived on a connection. Its descriptor may have been closed or reused."""
         if _IS_SUPPORTED and descriptor >= 0:
             with suppress(OSError, struct.error), _borrow(descriptor) as connection:
-                info = connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _IDLE_MS.size)
-                return bool(connection.getpeername()[:2] == self._address and _IDLE_MS.unpack(info)[0] < within_ms)
+                info = connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _RECEIVED.size)
+                idle_ms, received_bytes = _RECEIVED.unpack(info)
+                return bool(received_bytes and idle_ms < within_ms and connection.getpeername()[:2] == self._address)
         return False
 
     def are_black_holed(self) -> bool:
@@ -96,7 +100,7 @@ class _Peer:
         self._throttle.run_if_due(self._inspect)
         # Only the candidates are cached: a cached result would also cut the connection that replaced a dead one.
         return any(
-            retransmits >= 3 and silent_ms >= SILENT_MS and sent - resent - acked < SMALL_BYTES
+            retransmits >= 3 and silent_ms >= SILENT_MS and sent > 0 and sent - resent - acked < SMALL_BYTES
             for retransmits, silent_ms, acked, sent, resent in filter(None, map(self._info, self._retransmitting))
         )
 

@@ -108,3 +108,28 @@ def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
             client.sendall(b"vanishes")
             eventually(connections.are_black_holed)
     assert not ends[2].are_black_holed()
+
+
+def report_tcp_info(monkeypatch, info):
+    """Imitate a kernel whose TCP_INFO has only zeros after `info`."""
+
+    class Socket(module._socket.socket):
+        def getsockopt(self, level, option, size):
+            return info.ljust(size, b"\0")[:size]
+
+    monkeypatch.setattr(module._socket, "socket", Socket)
+
+
+def test_missing_counters_do_not_mean_that_bytes_have_just_arrived(ends, monkeypatch):
+    client, other, connections = ends
+    other.sendall(b"x")
+    client.recv(1)
+    assert connections.has_received(client.fileno(), 60_000)
+    report_tcp_info(monkeypatch, b"")
+    assert not connections.has_received(client.fileno(), 60_000)
+
+
+@pytest.mark.parametrize(("sent_bytes", "is_black_holed"), [(10, True), (0, False)])
+def test_missing_counters_do_not_mean_that_only_a_small_packet_is_lost(ends, monkeypatch, sent_bytes, is_black_holed):
+    report_tcp_info(monkeypatch, module._INFO.pack(5, 10_000, 0, sent_bytes, 0))
+    assert ends[2].are_black_holed() is is_black_holed
