@@ -19,7 +19,7 @@ jobs:
       matrix:
         include:
           - { os: ubuntu-24.04, python: "3.10" }
-          - { os: ubuntu-24.04, python: "3.14" }
+          - { os: ubuntu-24.04, python: "3.15" }
           - { os: macos-15, python: "3.14" }
     runs-on: ${{ matrix.os }}
     # zraft has only been simulated on macOS. Remove this line when that job has passed once.

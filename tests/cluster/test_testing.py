@@ -13,7 +13,7 @@ from zraft.testing import Cluster, NotInTime
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/testing.md").read_text("utf-8")
-CONFTEST, *TESTS, WITHOUT_PYTEST = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+CONFTEST, *TESTS, FREEZEGUN, WITHOUT_PYTEST = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 
 
 def run_pytest(folder, *files, options=()):
@@ -28,6 +28,32 @@ def run_pytest(folder, *files, options=()):
 def test_the_example_in_the_documentation(tmp_path):
     done = run_pytest(tmp_path, ("conftest.py", CONFTEST), ("test_mine.py", "\n".join(TESTS)))
     assert done.returncode == 0 and "2 passed" in done.stdout, done.stdout
+
+
+FROZEN_TESTS = """
+import asyncio, datetime
+from zraft.recipes import AsyncLock, AsyncQueue, Lock, Queue
+
+def test_mine(namespace, async_namespace):
+    async def wait_longer_than_the_ttl():
+        async with AsyncLock(async_namespace, "async", ttl=3) as lock:
+            assert await AsyncQueue(async_namespace, "jobs").take(4) is None
+            await async_namespace.set("k", "v", fence=lock)
+
+    with Lock(namespace, "before", ttl=3) as before:
+        with new_year, Lock(namespace, "during", ttl=3) as during:
+            assert Queue(namespace, "jobs").take(0.2) is None
+            asyncio.run(wait_longer_than_the_ttl())
+            assert datetime.date.today().year == 2030
+            namespace.set("k", "v", fence=during)
+        namespace.set("k", "v", fence=before)
+"""
+
+
+def test_locks_and_timeouts_work_with_the_advice_on_freezegun(tmp_path):
+    files = ("conftest.py", CONFTEST), ("test_mine.py", FREEZEGUN + FROZEN_TESTS)
+    done = run_pytest(tmp_path, *files, options=["--timeout", "60"])
+    assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout
 
 
 def test_the_example_without_pytest():

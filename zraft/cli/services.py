@@ -7,11 +7,13 @@ from importlib import import_module
 
 from zraft.system.hangup import defer_hangups
 from zraft.system.platforms import IS_UNIX
+from zraft.system.warning_filters import never_raise_warnings
 
 
 def _run(module: str) -> None:
     if IS_UNIX:
         defer_hangups()
+    never_raise_warnings()
     import_module(module).main()
 
 

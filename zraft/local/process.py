@@ -24,7 +24,10 @@ STOP_SECONDS = 10.0
 PACKAGES = Path(__file__).parents[2]
 """The directory from which this process imported zraft."""
 
-_IGNORE_WORKING_DIRECTORY = "import sys; sys.path[:] = filter(None, sys.path)"  # its files could shadow modules
+_PRELUDE = (
+    "import sys; sys.path[:] = filter(None, sys.path); "  # files in the working directory could shadow modules
+    "from zraft.system.warning_filters import never_raise_warnings; never_raise_warnings()"  # imports can warn too
+)
 
 
 def find_interpreter() -> str:
@@ -40,12 +43,12 @@ def find_interpreter() -> str:
 
 def python_command(module: str, *arguments: str) -> list[str]:
     """Return the command that runs `main` of a module."""
-    return [find_interpreter(), "-c", f"{_IGNORE_WORKING_DIRECTORY}; from {module} import main; main()", *arguments]
+    return [find_interpreter(), "-c", f"{_PRELUDE}; from {module} import main; main()", *arguments]
 
 
 def program_command(name: str, *arguments: str) -> list[str]:
     """Return the command that runs the program `zraft-NAME`, under that name in the process list."""
-    code = f"{_IGNORE_WORKING_DIRECTORY}; del sys.argv[0]; from zraft.cli.{name} import main; main()"
+    code = f"{_PRELUDE}; del sys.argv[0]; from zraft.cli.{name} import main; main()"
     return [sys.executable, "-c", code, f"zraft-{name}", *arguments]
 
 

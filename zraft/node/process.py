@@ -54,6 +54,7 @@ from zraft.system.hangup import defer_hangups, handling_hangups
 from zraft.system.memory import memory_warning, release_large_blocks, usable_memory_bytes
 from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
 from zraft.system.systemd import find_notifier
+from zraft.system.warning_filters import never_raise_warnings
 
 JOIN_SECONDS = 1.0
 SLOW_START_SECONDS = 1.0
@@ -357,6 +358,7 @@ def run(
     `log_level` overrides the configuration. SIGHUP calls `reread`, which by default loads the configuration file.
     """
     defer_hangups()
+    never_raise_warnings()
     configure_logging(config.node, log_level or config.log_level, config.log == "json")
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     release_large_blocks()

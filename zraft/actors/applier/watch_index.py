@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from os.path import commonprefix
 
 from zraft.statemachine.key_blocks import has_key_in
 
@@ -17,11 +16,11 @@ def enclosing_prefix(start: bytes, end: bytes | None) -> bytes:
     """Return a long prefix that all keys in the range have."""
     if end is None:
         return b""
-    shared = commonprefix((start, end)) or b""
-    at = len(shared)
+    length = min(len(start), len(end))
+    at = next((index for index in range(length) if start[index] != end[index]), length)
     if at < len(start) and len(end) == at + 1 and end[at] == start[at] + 1:  # the range ends where a prefix does
         return start[: at + 1]
-    return shared
+    return start[:at]
 
 
 class WatchIndex:
