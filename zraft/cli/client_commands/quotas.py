@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING
 
 import click
@@ -10,8 +11,8 @@ import click
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand, SessionGroup
-from zraft.cli.shared.sizes import format_size, parse_size, size_cell
 from zraft.protocol.query_schema import MAX_USAGE_GROUPS
+from zraft.system.sizes import format_size, parse_size
 
 if TYPE_CHECKING:
     from zraft.client.usage import PrefixQuota, Usage
@@ -71,7 +72,7 @@ def list_command(session: CliSession) -> None:
     with session.connect() as client:
         quotas = client.quotas()
     rows = [
-        (output.printable(each.prefix), size_cell(each.used_bytes), size_cell(each.quota_bytes), _fullness(each))
+        (output.printable(each.prefix), _size_cell(each.used_bytes), _size_cell(each.quota_bytes), _fullness(each))
         for each in quotas
     ]
     session.print_table(list(map(_as_json, quotas)), ("PREFIX", "USED", "QUOTA", "FULL"), rows)
@@ -114,15 +115,20 @@ def _print_usage(usage: Usage) -> None:
     if other_keys := usage.keys - sum(each.keys for each in usage.prefixes):
         rows.append(("(other keys)", other_keys, usage.key_bytes - sum(each.key_bytes for each in usage.prefixes)))
     rows.append(("(all keys)", usage.keys, usage.key_bytes))
-    output.print_table(("PREFIX", "KEYS", "SIZE"), [(name, str(keys), size_cell(size)) for name, keys, size in rows])
+    output.print_table(("PREFIX", "KEYS", "SIZE"), [(name, str(keys), _size_cell(size)) for name, keys, size in rows])
     if usage.applications:
         click.echo()
         output.print_table(
             ("APPLICATION", "KEYS", "KEY_SIZE", "LEASES", "LEASE_SIZE"),
             [
-                (name, str(keys), size_cell(key_bytes), str(leases), size_cell(lease_bytes))
+                (name, str(keys), _size_cell(key_bytes), str(leases), _size_cell(lease_bytes))
                 if name
-                else ("(unrestricted)", "-", "-", str(leases), size_cell(lease_bytes))
+                else ("(unrestricted)", "-", "-", str(leases), _size_cell(lease_bytes))
                 for name, keys, key_bytes, leases, lease_bytes in usage.applications
             ],
         )
+
+
+def _size_cell(size_bytes: int) -> str:
+    """Return a size for a table: with a unit on a terminal, and in bytes for scripts."""
+    return format_size(size_bytes) if sys.stdout.isatty() else str(size_bytes)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import difflib
 import os
 from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import NoReturn
@@ -32,6 +33,7 @@ from zraft.node.config.settings import (
     parse_address,
     parse_node_id,
 )
+from zraft.system.sizes import parse_size
 
 MIN_HISTORY_BYTES = 4 * 1024 * 1024
 """A node must keep more history than a snapshot contains, because watchers may need it after a leader change."""
@@ -121,9 +123,9 @@ class _Reader:
             election_timeout_ms=self._election_timeout_ms(heartbeat_ms),
             heartbeat_ms=heartbeat_ms,
             snapshot_entries=self._integer(("snapshot", "entries"), snapshot.get("entries", 10000), minimum=1),
-            snapshot_bytes=self._integer(("snapshot", "bytes"), snapshot.get("bytes", 64 * 1024 * 1024), minimum=1),
+            snapshot_bytes=self._size(("snapshot", "bytes"), snapshot.get("bytes", "64MiB"), minimum=1),
             snapshot_keep=self._integer(("snapshot", "keep"), snapshot.get("keep", 5000), minimum=0),
-            history_bytes=self._number("history_bytes", 32 * 1024 * 1024, minimum=MIN_HISTORY_BYTES),
+            history_bytes=self._history_bytes(),
             quota_bytes=self._quota_bytes(),
             repairs_per_day=self._number("repairs_per_day", 3, minimum=0),
             chaos=self._flag("chaos"),
@@ -236,11 +238,24 @@ class _Reader:
     def _number(self, name: str, default: int, *, minimum: int) -> int:
         return self._integer((name,), self._values.get(name, default), minimum=minimum)
 
+    def _size(self, key: _Key, value: object, *, minimum: int) -> int:
+        size = value
+        if isinstance(value, str) and len(value) <= MAX_DIGITS:
+            with suppress(ValueError):
+                size = parse_size(value)
+        if isinstance(size, bool) or not isinstance(size, int) or size < minimum:
+            expected = f"an integer or a size like 200MiB, of at least {minimum} {'byte' if minimum == 1 else 'bytes'}"
+            self._reject(key, f"expected {expected}, got {describe_value(value)}")
+        return size
+
+    def _history_bytes(self) -> int:
+        return self._size(("history_bytes",), self._values.get("history_bytes", "32MiB"), minimum=MIN_HISTORY_BYTES)
+
     def _quota_bytes(self) -> int | None:
         if "quota_bytes" not in self._values:
             return None
         # Anything larger means "unlimited" as well, and would not fit into a message.
-        return min(self._number("quota_bytes", 0, minimum=MIN_QUOTA_BYTES), MAX_QUOTA_BYTES)
+        return min(self._size(("quota_bytes",), self._values["quota_bytes"], minimum=MIN_QUOTA_BYTES), MAX_QUOTA_BYTES)
 
     def _any_text(self, key: _Key, value: object, expected: str) -> str:
         """Validate a free-form string, and suggest quotes if YAML parsed it as another type."""

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.cli.programs import run_cli as run
 from zraft import ApplicationUsage, PrefixQuota, PrefixUsage, Usage
-from zraft.cli.shared.sizes import format_size, parse_size
+from zraft.system.sizes import format_size, parse_size
 
 
 @pytest.mark.parametrize(

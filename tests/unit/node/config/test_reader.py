@@ -439,3 +439,18 @@ def test_threads_may_omit_newer_actors(tmp_path):
     threads = [[actor for actor in ACTORS if actor not in NEWER_ACTORS]]
     config = load(tmp_path, base(threads=threads, http="127.0.0.1:7401"))
     assert config.threads == (tuple(name for name in threads[0] if name != "log_writer"), ("log_writer",), NEWER_ACTORS)
+
+
+def test_sizes_accept_units(tmp_path):
+    config = load(tmp_path, base(quota_bytes="1.5GiB", history_bytes="4Mi", snapshot={"bytes": "500 kB"}))
+    assert (config.quota_bytes, config.history_bytes, config.snapshot_bytes) == (3 << 29, 4 << 20, 500_000)
+
+
+@pytest.mark.parametrize("size", ["1MB", "-2GiB", "2 gigs", "1,5GiB", 2e9, None, "9" * 101 + "GiB"])
+def test_an_invalid_or_small_size_is_rejected(tmp_path, size):
+    assert mentions(error_for(tmp_path, base(quota_bytes=size)), "quota_bytes: ... 200MiB ... at least 1048576 bytes")
+
+
+@pytest.mark.parametrize(("name", "value"), [("entries", "10k"), ("bytes", True)])
+def test_a_count_has_no_unit_and_a_flag_is_not_a_size(tmp_path, name, value):
+    assert f"snapshot.{name}: expected an integer" in error_for(tmp_path, base(snapshot={name: value}))

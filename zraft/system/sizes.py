@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from decimal import Decimal
 
 _UNITS = "KMGT"
@@ -22,8 +21,3 @@ def format_size(size_bytes: int) -> str:
     """Return a size with a binary unit: "1.5 MiB"."""
     power = min(len(_UNITS), max(0, size_bytes.bit_length() - 1) // 10)
     return f"{size_bytes / 1024**power:.1f} {_UNITS[power - 1]}iB" if power else f"{size_bytes} B"
-
-
-def size_cell(size_bytes: int) -> str:
-    """Return a size for a table: with a unit on a terminal, and in bytes for scripts."""
-    return format_size(size_bytes) if sys.stdout.isatty() else str(size_bytes)
