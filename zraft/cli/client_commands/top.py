@@ -6,7 +6,7 @@ import os
 import select
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 
 import click
@@ -17,7 +17,7 @@ from zraft.cli.shared.program import SECONDS, WholeNumber, cleanup_on_signals, r
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.diagnosis import ClusterView, Report, diagnose
 from zraft.system.platforms import IS_UNIX, require_unix
-from zraft.web.rates import READS, WRITES, LatencyCounts
+from zraft.web.rates import Interval, LatencyCounts
 
 if IS_UNIX:
     import termios
@@ -34,8 +34,9 @@ COLUMNS = ("NODE", "ROLE", "WRITES/s", "READS/s", "p99 ms", "SYNC ms", "WAITING"
 def top_command(session: CliSession, every: float, times: int | None) -> None:
     """Show the leader, request rates, latencies and problems, live. Press q or Ctrl-C to quit.
 
-    p99 and SYNC are the 99th-percentile latencies of writes and of log fsyncs. WAITING counts pending requests, BEHIND
-    counts committed entries that the node has not applied, and RESTARTS counts actor restarts since the node started.
+    The rates exclude requests that a node redirects or refuses. p99 and SYNC are the 99th-percentile latencies of
+    writes and of log fsyncs. WAITING counts pending requests, BEHIND counts committed entries that the node has not
+    applied, and RESTARTS counts actor restarts since the node started.
     """
     require_unix("top")
     if session.as_json:
@@ -94,15 +95,17 @@ def render(cluster: ClusterView, before: Mapping[str, Report], seconds: float) -
     rows = [COLUMNS]
     for node in alive:
         last = before.get(node["node"], node)  # without an earlier status, its totals are not rates
-        writes = latencies(node, last, WRITES)
+        if last.get("pid") != node.get("pid"):  # a new process counts from zero
+            last = {}
+        interval = Interval(last, node, seconds)
         syncs = LatencyCounts.of(node.get("log_write_times")).since(LatencyCounts.of(last.get("log_write_times")))
         rows.append(
             (
                 node["node"],
                 str(node.get("role")),
-                f"{writes.total / seconds:,.0f}",
-                f"{latencies(node, last, READS).total / seconds:,.0f}",
-                quantile(writes, 0.99),
+                f"{interval.writes.total / seconds:,.0f}",
+                f"{interval.reads / seconds:,.0f}",
+                quantile(interval.writes, 0.99),
                 quantile(syncs, 0.99),
                 str(node.get("client_pending", "-")),
                 f"{max(0, commit_index - node['last_applied']):,}" if "last_applied" in node else "-",
@@ -110,16 +113,6 @@ def render(cluster: ClusterView, before: Mapping[str, Report], seconds: float) -
             )
         )
     return [title, "", *align(rows), "", *(runnable(f"! {problem}") for problem in diagnose(cluster))]
-
-
-def latencies(node: Report, before: Report, kinds: Sequence[str]) -> LatencyCounts:
-    """Return the latencies of these kinds of requests since the status `before`."""
-    total = LatencyCounts()
-    for kind in kinds:
-        for outcome, times in node.get("requests", {}).get(kind, {}).items():
-            last = before.get("requests", {}).get(kind, {}).get(outcome)
-            total += LatencyCounts.of(times).since(LatencyCounts.of(last))
-    return total
 
 
 def quantile(times: LatencyCounts, share: float) -> str:

@@ -59,6 +59,24 @@ def test_a_restart_is_detected_although_the_new_total_is_higher():
     assert row.split()[2] == "400"
 
 
+@pytest.mark.parametrize("change", [{"pid": 2}, {"actors": {"frontend": {"incarnation": 2}}}])
+def test_a_restart_is_detected_although_no_counter_is_lower(change):
+    process = {"pid": 1, "actors": {"frontend": {"incarnation": 1}}}
+    before = node("n1", HERE, 300, 4, **process)
+    *_, row, _ = render(ClusterView([node("n1", HERE, 400, 4, **(process | change))]), {"n1": before}, 1.0)
+    assert row.split()[2] == "400"
+
+
+def test_rejections_and_redirects_are_not_throughput():
+    rejected = Latencies()
+    rejected.add(900, 90)
+    now = node("n1", HERE, 10, 4)
+    outcomes = {**now["requests"]["write"], "busy": rejected.report(), "not_leader": rejected.report()}
+    now["requests"] = {"write": outcomes, "read": outcomes}
+    *_, row, _ = render(ClusterView([now]), {"n1": node("n1", HERE, 0, 0)}, 1.0)
+    assert row.split()[2:5] == ["10", "10", "5"]
+
+
 def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
     lines = render(ClusterView([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent]), {}, 1.0)
