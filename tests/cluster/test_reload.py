@@ -12,7 +12,8 @@ import yaml
 
 from tests.cluster.cluster import eventually
 from tests.wording import mentions
-from zraft import testing
+from zraft import QuotaExceeded, testing
+from zraft.diagnosis import ClusterView, diagnose
 from zraft.local.ports import HOST, PortReservation
 
 MIB = 1024 * 1024
@@ -59,6 +60,29 @@ def test_a_node_applies_a_new_quota_and_log_level(make_cluster):
     assert {status["quota_bytes"] for status in cluster.wait_converged().values()} == {10 * MIB}
     reload(follower, quota_bytes=40 * MIB)
     wait_for_quota(20)
+
+
+@pytest.mark.thorough
+def test_a_full_store_names_the_voter_that_sets_the_quota_even_if_it_is_down(make_cluster):
+    cluster = make_cluster(election_timeout_ms=[1000, 2000], heartbeat_ms=100, quota_bytes="30MiB")
+    node = cluster.followers()[0]
+    with cluster.client(SECONDS) as client:
+
+        def advises(remedy):
+            return any(problem.remedy.endswith(remedy) for problem in diagnose(ClusterView(client.status())))
+
+        for key in "abc":
+            client.set(key, bytes(MIB // 2))
+        reload(node, quota_bytes="1MiB")
+        warning = f"WARNING ... lowers the quota to {MIB} ... of {node.name}\n"
+        eventually("the node warns", lambda: mentions(node.log(), warning), SECONDS)
+        with pytest.raises(QuotaExceeded):
+            client.set("d", "value")
+        rejection = f"(the quota is set by {node.name})"
+        eventually("the leader names it", lambda: any(rejection in each.log() for each in cluster.nodes.values()))
+        eventually("the diagnosis names it", lambda: advises(f"or raise `quota_bytes` on {node.name}"), SECONDS)
+        cluster.kill_node(node.name)
+        eventually("it is still named", lambda: advises(f"or raise the quota of {node.name}"), SECONDS)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from zraft.diagnosis.survivors import (
     is_without_data,
     survivors_of_lost_quorum,
 )
-from zraft.diagnosis.usage import describe_cause, describe_prefix, first_few
+from zraft.diagnosis.usage import describe_cause, describe_prefix, first_few, how_to_raise_quota
 from zraft.diagnosis.view import NO_RESPONSE, ClusterView, FailedReport, Report, describe_divergence
 from zraft.protocol.levels import LEVEL_4
 
@@ -138,11 +138,10 @@ def quota_nearly_full(best: Report, cluster: ClusterView) -> Finding:
     if not quota or 100 * used < QUOTA_WARNING_PERCENT * quota:
         return None
     consequence = ", so writes that grow it fail" if used >= quota else ""
-    limiting = [report["node"] for report in cluster.responding if report.get("volume_quota_bytes") == quota]
     cause, remedy = describe_cause(best)
     return (
         f"the store uses {100 * used // quota}% of its quota ({used:,} of {quota:,} bytes){consequence}{cause}",
-        f"{remedy}, or " + (f"enlarge the volume of {', '.join(limiting)}" if limiting else "raise `quota_bytes`"),
+        f"{remedy}, or {how_to_raise_quota(best, cluster)}",
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.diagnosis.view import Report
+from zraft.diagnosis.view import ClusterView, Report
 from zraft.protocol.permissions import quoted
 from zraft.protocol.quotas import prefix_bytes
 
@@ -31,6 +31,28 @@ def describe_cause(report: Report) -> tuple[str, str]:
     if 4 * leases < report["leases"]:  # most are spread widely, or belong to unrestricted clients
         return cause, "revoke unused leases (see `zraft-cli lease list`)"
     return f"{cause}, of which {owner} holds {leases:,}", f"run `zraft-cli lease revoke --owner {owner}`"
+
+
+def how_to_raise_quota(best: Report, cluster: ClusterView) -> str:
+    """Name the voters whose quota is the cluster's, and what to change on each."""
+    quota = best["quota_bytes"]
+    responses = cluster.responses
+    # Versions up to 0.5.0 report only their own quota.
+    limiting = best.get("quota_set_by") or [
+        name
+        for name, report in responses.items()
+        if name in cluster.voters and quota == (report.get("own_quota_bytes") or report.get("volume_quota_bytes"))
+    ]
+    actions: dict[str, list[str]] = {}
+    for name in limiting:
+        if name not in responses:
+            action = "raise the quota of"
+        elif responses[name].get("volume_quota_bytes"):
+            action = "enlarge the volume of"
+        else:
+            action = "raise `quota_bytes` on"
+        actions.setdefault(action, []).append(name)
+    return " and ".join(f"{action} {', '.join(names)}" for action, names in actions.items()) or "raise `quota_bytes`"
 
 
 def first_few(phrases: Sequence[str], separator: str = "; ") -> str:

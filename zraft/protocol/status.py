@@ -104,6 +104,7 @@ class ApplierStatus(UsageStatus, total=False):
     locks: int
     store_bytes: int  # the usage that counts against the quota
     quota_bytes: int | None  # the cluster's quota; None if it is not enforced
+    quota_set_by: list[str]  # the voters that have this quota, even if they are down
     quota_rejections: int  # of the writes that this node has responded to
     loading: bool  # a snapshot is being loaded
     taking_snapshot: int | None  # the index of the snapshot in progress

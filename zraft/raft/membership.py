@@ -183,6 +183,14 @@ def base_revision_of(config: bytes) -> int:
     return int(json.loads(config).get("base_revision", 0)) if b'"base_revision"' in config else 0
 
 
+def quota_setters_of(config: bytes) -> list[str]:
+    """Return the voters whose quota is the cluster's, according to the data of a CONFIG entry."""
+    if b'"quotas"' not in config:
+        return []
+    membership = Membership.decode(config)
+    return [node for node in membership.electorate if membership.quotas.get(node) == membership.quota_bytes]
+
+
 def quota_of(config: bytes) -> int:
     """Return the cluster's quota according to the data of a CONFIG entry, or 0 if it has none."""
     return Membership.decode(config).quota_bytes if b'"quotas"' in config else 0

@@ -162,6 +162,7 @@ def test_status_describes_the_applied_state(scene):
         "prefix_quotas": [],
         "lease_owners": {},
         "max_owned_leases": None,
+        "quota_set_by": [],
         "quota_rejections": 0,
     }
     assert (to, response) == ("consensus", StatusResponse(3, fields))

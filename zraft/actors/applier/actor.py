@@ -11,7 +11,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from zraft.actors.applier.hash_samples import HashSamples
-from zraft.actors.applier.quota_log import QuotaLog
+from zraft.actors.applier.quota_log import QuotaLog, warn_if_below_usage
 from zraft.actors.applier.reads import PAUSE_MS, Reads
 from zraft.actors.applier.snapshot_loader import SnapshotLoader
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
@@ -44,7 +44,7 @@ from zraft.messages import (
 from zraft.protocol.status import ApplierStatus
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import unpack_rows
-from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of
+from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of, quota_setters_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
 from zraft.storage.snapshots.format import SnapshotHeader
@@ -206,7 +206,7 @@ class Applier(Actor):
         if entries:
             self.term = Entry._make(entries[-1]).term
         if machine.over_quota:
-            self.quota_log.take(machine.over_quota, bool(message.tokens), self.context.now_ms())
+            self.quota_log.take(machine.over_quota, bool(message.tokens), self.context.now_ms(), self.config)
         self.taker.on_applied(machine, len(message.entries))
         self.unannounced_runs += 1
         if self.watches:
@@ -219,6 +219,7 @@ class Applier(Actor):
         machine = self.machine
         if kind == EntryKind.CONFIG:
             machine.skip(machine.last_applied + 1, time_ms, level_of(data), epoch_of(data), base_revision_of(data))
+            warn_if_below_usage(data, machine.last_applied, machine.quota_bytes, machine.store_bytes)
             machine.set_quota(quota_of(data))
             self.config = data
         else:
@@ -318,6 +319,7 @@ class Applier(Actor):
             "locks": machine.lock_count,
             "store_bytes": machine.store_bytes,
             "quota_bytes": machine.quota_bytes,
+            "quota_set_by": quota_setters_of(self.config),
             "quota_rejections": self.quota_log.rejections,
             **machine.usage,
             "loading": self.loader.loading is not None,
