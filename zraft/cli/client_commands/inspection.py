@@ -39,6 +39,7 @@ class Summary(NamedTuple):
     term: int
     last_index: int
     status: ExitStatus = ExitStatus.DONE
+    earlier_data: Sequence[Path] = ()
 
 
 @click.command("inspect", cls=SessionCommand, short_help="Verify a backup or a data directory.")
@@ -70,7 +71,9 @@ def _best(summaries: Sequence[Summary]) -> Summary:
     """Compare as an election does, because a deposed leader can have more entries, but fewer acknowledged ones."""
     usable = [summary for summary in summaries if summary.last_index]
     if not usable:
-        raise Failure("none of these directories has usable data: restore a backup", ExitStatus.FAILED)
+        earlier = " ".join(str(path) for summary in summaries for path in summary.earlier_data)
+        remedy = f"inspect {earlier}" if earlier else "restore a backup"
+        raise Failure(f"none of these directories has usable data: {remedy}", ExitStatus.FAILED)
     clusters = {summary.fields["cluster_id"]: summary.name for summary in usable}
     if len(clusters) > 1:
         listed = ", ".join(f"{name} is from {cluster_id}" for cluster_id, name in clusters.items())
@@ -126,6 +129,7 @@ def _directory(directory: Path) -> Summary:
     owners = [name for name, store_id in members.stores.items() if meta and store_id == meta.store_id]
     hard_state = found.scan and found.scan.hard_state
     cluster_id = (meta and meta.cluster_id) or members.cluster_id
+    earlier = _earlier_data(directory)
     fields = {
         "data_dir": str(directory),
         "condition": condition.value,
@@ -151,19 +155,18 @@ def _directory(directory: Path) -> Summary:
         f"last entry: {last_index} of term {last_term}",
         f"snapshots: {', '.join(snapshots) or 'none'}",
         *_describe_repair(found),
+        *(f"{contents}: {path}" for path, contents in earlier.items()),
         *(f"damage: {damage}" for damage in found.damage),
         *_describe_salvage(result, "usable"),
     ]
-    return Summary(str(directory), fields, lines, result.state.term, result.state.machine.last_applied, status)
+    state = result.state
+    return Summary(str(directory), fields, lines, state.term, state.machine.last_applied, status, list(earlier))
 
 
 def _describe_repair(found: Inspection) -> list[str]:
-    lines = [] if found.marker is None else [f"repair: {found.marker.stage.value}; cause: {found.marker.reason}"]
     if is_safety_stop(found.recorded_stop):
-        lines = [found.recorded_stop]
-    if copy := _files_before_repair(found.directory):
-        lines.append(f"files from before the repair: {copy}")
-    return lines
+        return [found.recorded_stop]
+    return [] if found.marker is None else [f"repair: {found.marker.stage.value}; cause: {found.marker.reason}"]
 
 
 @click.command("salvage", cls=SessionCommand, short_help="Write a backup from a damaged data directory.")
@@ -189,12 +192,14 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
         raise click.UsageError(f"{file} is inside {data_dir}, which must not change: write it to another disk")
     with buffered_stdout() if to_stdout else new_file(file) as target:
         _, result, is_running = _read_directory(data_dir)
-        if copy := _files_before_repair(data_dir):
-            echo(f"{copy} has the files from before a repair: salvage that directory too", err=True)
+        earlier = _earlier_data(data_dir)
+        for path, contents in earlier.items():
+            echo(f"{path} has the {contents}: salvage that directory too", err=True)
         if not result.state.machine.last_applied:
+            instead = " and ".join(map(str, earlier)) or "another node or restore a backup"
             raise Failure(
                 f"{data_dir}: nothing can be salvaged, because it has neither an intact snapshot nor the beginning of "
-                "the log: keep it, and salvage another node or restore a backup",
+                f"the log: keep it, and salvage {instead}",
                 ExitStatus.FAILED,
             )
         target.writelines(encode_state(result.state))
@@ -227,11 +232,17 @@ def _read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
         return found, salvage(found, show), is_running
 
 
-def _files_before_repair(directory: Path) -> Path | None:
-    """Return the subdirectory with the files that a repair set aside, unless there are none."""
+def _earlier_data(directory: Path) -> dict[Path, str]:
+    """Return the subdirectories to which a repair or an operator moved the node's data, each with a description."""
+    from zraft.node.offline.data_directory import last_set_aside
     from zraft.storage.marker import COPY_NAME
 
-    return directory / COPY_NAME if any((directory / COPY_NAME).glob("*")) else None
+    found = {}
+    if any((directory / COPY_NAME).glob("*")):
+        found[directory / COPY_NAME] = "files from before the repair"
+    if set_aside := last_set_aside(directory):
+        found[set_aside] = "data that was set aside"
+    return found
 
 
 def _salvage_fields(result: Salvaged) -> dict[str, Any]:

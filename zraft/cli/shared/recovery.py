@@ -108,6 +108,7 @@ def _explain(survivor: Survivor, findings: Findings) -> None:
     ]
     if findings.silent:
         lines.append(f"- {', '.join(findings.silent)} did not respond and could hold more.")
+    lines += [f"- {name} is running without its data, which could hold more." for name in findings.without_data]
     lines += [f"warning: {warning}" for warning in findings.warnings]
     lines.append("Do this only if a majority of the members is permanently lost. The old data is kept.")
     echo("\n".join(lines), err=True)

@@ -27,11 +27,13 @@ class Findings(NamedTuple):
         quorum: The running nodes if they are a quorum, counting the stopped node. Otherwise empty.
         warnings: One line for each running node because of which a recovery could lose a write or split the cluster.
         silent: The members that did not respond.
+        without_data: The members that run without a log of this cluster. Theirs may be unmounted, or set aside.
     """
 
     quorum: list[str]
     warnings: list[str]
     silent: list[str]
+    without_data: list[str]
 
 
 @contextmanager
@@ -102,13 +104,16 @@ def evaluate(survivor: Survivor, names: Mapping[str, str], found: ClusterView, l
     running = {survivor.node, *(name for name, report in by_name.items() if survivors.is_running(report, cluster_id))}
     # The others may have changed the membership since this node last heard from them.
     has_quorum = members.is_quorum(running) or cluster.leader or survivors.is_quorum(cluster, running)
-    warnings, silent = [], []
+    findings = Findings(sorted(running) if has_quorum else [], warnings=[], silent=[], without_data=[])
     for name, report in by_name.items():
         if warning := _warning(report, own, cluster_id, name in listening):
-            warnings.append(f"{name} {warning}")
-        elif report in found.failed and (name in members.members or name in cluster.members) and name != survivor.node:
-            silent.append(name)
-    return Findings(sorted(running) if has_quorum else [], warnings, silent)
+            findings.warnings.append(f"{name} {warning}")
+        elif (name in members.members or name in cluster.members) and name != survivor.node:
+            if isinstance(report, FailedReport):
+                findings.silent.append(name)
+            elif not survivors.survivors_in([report], cluster_id):
+                findings.without_data.append(name)
+    return findings
 
 
 def _warning(report: Report | FailedReport, own: Report, cluster_id: str, is_listening: bool) -> str:

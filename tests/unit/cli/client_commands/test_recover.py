@@ -117,6 +117,15 @@ def test_recover_explains_the_risks_and_prompts(n1):
     assert mentions(result.stdout, f"n1 alone ... old data ... {n1.data / 'before-recovery-1'}\n")
 
 
+def test_the_prompt_names_a_member_that_runs_without_its_data(n1):
+    empty = [survivor(name, 0, 0, voters=(), role="joining", cluster_id="0" * 16) for name in ("n3", "n6")]
+    n1.others = [survivor("n2", 1, 2), *empty]
+    assert [line for line in n1.recover(stdin="\n").stderr.splitlines() if "could hold more" in line] == [
+        "- n4, n5 did not respond and could hold more.",
+        "- n3 is running without its data, which could hold more.",
+    ]
+
+
 def test_repeating_recover_changes_nothing(n1):
     first, again = (json.loads(n1.recover("--yes", "-o", "json").stdout) for _ in range(2))
     assert (first["recovered"], again["recovered"], n1.recoveries) == (True, False, 1)
