@@ -52,6 +52,7 @@ def test_the_installed_manual_has_every_page_and_all_that_they_link_to():
         for path in ROOT.glob(pattern)
     }
     assert {*PATHS, *(path for name in PAGES for path, _ in links(name))} - installed == set()
+    assert {path for path in (ROOT / "deploy").rglob("[!.]*") if path.is_file()} - installed == set()
 
 
 def test_the_contents_list_every_page():
