@@ -42,7 +42,8 @@ def assess(cluster: ClusterView, read_error: str) -> Health:
     """Return the cluster's health. `read_error` says why it serves no linearizable reads, or is "" if it does."""
     problems = diagnose(cluster)
     write_error = next((str(problem) for problem in problems if problem.name == "read_only"), "")
-    return Health(read_error or write_error, problems, _damage_notices(cluster) + _membership_notices(cluster))
+    notices = _damage_notices(cluster) + _membership_notices(cluster) + version_notices(cluster)
+    return Health(read_error or write_error, problems, notices)
 
 
 def diagnose(cluster: ClusterView) -> list[Problem]:
@@ -106,6 +107,18 @@ def _membership_notices(cluster: ClusterView) -> list[str]:
         waiting = ", ".join(name for name in change["target"] if name not in cluster.voters)
         found += [f"{waiting} cannot vote until a membership change completes"] if waiting else []
     return found
+
+
+def version_notices(cluster: ClusterView) -> list[str]:
+    """Describe a mixture of versions. It is not a problem, because every rolling upgrade passes through one."""
+    nodes: dict[str, set[str]] = {}
+    for report in cluster.responding_members:
+        if version := report.get("version"):
+            nodes.setdefault(version, set()).add(report["node"])
+    if len(nodes) < 2:
+        return []
+    groups = "; ".join(f"{version} on {', '.join(sorted(names))}" for version, names in nodes.items())
+    return [f"the members run different versions ({groups}): finish the upgrade or the rollback"]
 
 
 def why_not_stop(node: str, cluster: ClusterView, problems: Sequence[Problem]) -> str:

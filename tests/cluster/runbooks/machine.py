@@ -46,6 +46,15 @@ class Machine(Host):
             assert count == 1
         self.config.write_text(self.localize(text) + TUNING)
 
+    def check_out(self, code):
+        """Switch this machine's checkout to `code`, and return its path. As with git, ignored files remain."""
+        checkout = self.root / "checkout"
+        checkout.mkdir(exist_ok=True)
+        for name in ("zraft", "deploy"):
+            (checkout / name).unlink(missing_ok=True)
+            (checkout / name).symlink_to(code / name)
+        return checkout
+
     def copy_node_from(self, other):
         """Copy a node's files, and change its own addresses to those of this machine."""
         shutil.copytree(other.data, self.data)
@@ -83,7 +92,10 @@ class Machine(Host):
     def _pip(self, arguments, _streams):
         verb, checkout = arguments
         assert verb == "install"
-        self.code = Path(checkout)
+        built = Path(checkout, "build/lib")
+        assert not built.exists(), "setuptools would also install the modules of the previous build"
+        built.mkdir(parents=True)
+        self.code = Path(checkout, "zraft").readlink().parent
         install_zraft(self.root / "opt/zraft/bin", self.code)
 
     def _systemctl(self, arguments, _streams):

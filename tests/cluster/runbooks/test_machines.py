@@ -7,6 +7,7 @@ import pytest
 
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT
+from zraft import __version__
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -60,21 +61,24 @@ def test_replace(site, operator):
 
 
 def test_rolling_upgrade_and_restart(site, operator, previous_release):
-    backup, upgrade, finalize = operator.steps("Rolling upgrade")
+    backup, upgrade, compare, finalize = operator.steps("Rolling upgrade")
     restart, check = operator.steps("Rolling restart")
     machines = m1, m2, m3 = site.start(previous_release)
 
     operator.follow(site.own, backup, again="exists")
-    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=ROOT)
+    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT))
+    wait_for(lambda: "0.3.0.dev0 on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
     # Unlike an upgraded leader, an old one sees no reason to refuse.
     transfer = "zraft-cli leader transfer n1"
     wait_for(lambda: "already the leader" in operator.run(site.own, transfer).output, "n1 as the leader")
     refusal = operator.run(site.own, finalize)
     assert refusal.status == 1 and "n1, n3" in refusal.output
-    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=previous_release)
+    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(previous_release))
     for machine in machines:
-        operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=ROOT)
+        operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
     site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it
+    versions = operator.run(site.own, compare).output
+    assert __version__ in versions and "0.3.0.dev0" not in versions
     operator.follow(site.own, finalize)
 
     for machine in machines:

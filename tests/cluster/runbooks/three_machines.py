@@ -28,7 +28,7 @@ class Site:
         self.cleanup.callback(machine.close)
         self.operator.observers.append(machine.state)
         machine.variables = dict(EXPORTS.findall(machine.localize(self._check)))
-        self.operator.once(machine, self._install, PATH_OF_THE_CHECKOUT=code)
+        self.operator.once(machine, self._install, PATH_OF_THE_CHECKOUT=machine.check_out(code))
         return machine
 
     def start(self, code=manual.ROOT):

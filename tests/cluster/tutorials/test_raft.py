@@ -127,7 +127,7 @@ def test_the_tutorial_can_be_followed_twice(make_cluster, tmp_path):
     (tmp_path / "var").symlink_to(cluster.folder)
     before = keys_and_members(cluster)
     with Reader(tmp_path, cluster) as reader:
-        reader.add_program("bin/zraft-cli", shlex.join([sys.executable, "-c", CLI_ON_A_TERMINAL]))
+        reader.add_program("bin/zraft-cli", shlex.join(["env", "COLUMNS=80", sys.executable, "-c", CLI_ON_A_TERMINAL]))
         student = Student(reader)
         for _ in range(2):
             student.either_may_lead = False

@@ -39,6 +39,7 @@ def default_sighup():
 @pytest.fixture
 def terminal(monkeypatch):
     """Return a function that makes the given zraft.cli modules treat the standard streams as a terminal."""
+    monkeypatch.setenv("COLUMNS", "80")
     stream = SimpleNamespace(isatty=lambda: True, encoding="utf-8")
 
     def use(*modules):

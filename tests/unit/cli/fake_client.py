@@ -27,6 +27,7 @@ def report(node, number, **changes):
         "state_hash": "00ff00ff00ff00ff",
         "members": [member(1), member(2)],
         "pid": 100 + number,
+        "version": "0.6.0.dev0",
         "actors": {"consensus": {"incarnation": 1, "queue": 0}},
         "faults": {},
         "endpoint": f"tcp://127.0.0.1:710{number}",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import time
 from contextlib import suppress
@@ -32,7 +33,9 @@ COLUMNS = {
     "REVISION": "revision",
     "STATE": "state_hash",
     "PID": "pid",
+    "VERSION": "version",
 }
+FULL_TABLE_WIDTH = 100
 
 
 @click.command("status", cls=SessionCommand, short_help="Print the status of each node.")
@@ -41,12 +44,15 @@ def status_command(session: CliSession) -> None:
     """Print the status of each node. Exits with status 3 if no node responds.
 
     Queries all current members, or with -e only those nodes. Problems are reported on stderr and, if stdout is not a
-    terminal, also in a NOTE column.
+    terminal, also in a NOTE column. A terminal with fewer than 100 columns does not show the PID.
     """
     with session.connect() as client:
         cluster = session.survey(client)
     problems = diagnose(cluster)
-    columns, rows = list(COLUMNS), [_row(report, cluster) for report in cluster.reports]
+    columns = list(COLUMNS)
+    if sys.stdout.isatty() and shutil.get_terminal_size().columns < FULL_TABLE_WIDTH:
+        columns.remove("PID")
+    rows = [_row(report, cluster, columns) for report in cluster.reports]
     names = map(cluster.name_of, cluster.reports)
     notes = ["; ".join(each.message for each in problems if each.node == name) for name in names]
     if any(notes) and not sys.stdout.isatty():  # so that grepping for a node also shows its problems
@@ -64,13 +70,16 @@ def status_command(session: CliSession) -> None:
         )
 
 
-def _row(report: Report | FailedReport, cluster: ClusterView) -> list[str]:
+def _row(report: Report | FailedReport, cluster: ClusterView, columns: list[str]) -> list[str]:
     """Return a node's table row, abbreviated on a terminal to fit 80 columns."""
     on_terminal = sys.stdout.isatty()
     if isinstance(report, FailedReport):
-        return [cluster.name_of(report) if on_terminal else report.endpoint, "no answer", *["-"] * (len(COLUMNS) - 2)]
-    cells = {**report, "state_hash": (report.get("state_hash") or "")[: 8 if on_terminal else None]}
-    return [output.shown(cells.get(field)) for field in COLUMNS.values()]
+        return [cluster.name_of(report) if on_terminal else report.endpoint, "no answer", *["-"] * (len(columns) - 2)]
+    cells = dict(report)
+    if on_terminal:
+        cells["state_hash"] = (report.get("state_hash") or "")[:6]
+        cells["version"] = (report.get("version") or "").removesuffix(".dev0")
+    return [output.shown(cells.get(COLUMNS[column])) for column in columns]
 
 
 @click.group("leader", cls=SessionGroup)

@@ -10,6 +10,7 @@ from zraft.cli.client_commands.quota_check import check_quota, lower_quota_optio
 from zraft.cli.shared.program import ExitStatus, Failure, note
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.diagnosis import ClusterView, diagnose
+from zraft.diagnosis.problems import version_notices
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.protocol.levels import LEVEL_4
 
@@ -21,7 +22,7 @@ def finalize_upgrade_command(session: CliSession, lower_quota: bool) -> None:
     """Raise the cluster's feature level after a rolling upgrade. This cannot be undone.
 
     Every member must be running the new version. Afterwards older versions can neither join the cluster nor open its
-    data, so make a backup first. Running it again changes nothing.
+    data, so make a backup first. If the cluster already has the highest level, nothing changes.
     """
     with session.connect() as client:
         before = session.survey(client, all_members=True)
@@ -35,6 +36,8 @@ def finalize_upgrade_command(session: CliSession, lower_quota: bool) -> None:
     for problem in diagnose(cluster):
         if problem.name in ("quota_nearly_full", "too_many_leases", "volume_too_small"):
             note(f"warning: {problem}")
+    for notice in version_notices(cluster):  # versions can share a feature level
+        note(f"warning: {notice}")
     if cluster.missing or not cluster.members:
         note(f"warning: could not check the version and the volume of {', '.join(cluster.missing) or 'any member'}")
     session.print({"feature_level": level}, f"the cluster is at feature level {level}")

@@ -277,3 +277,26 @@ def test_no_node_can_be_stopped_without_a_leader(three):
     assert can_stop("n2") == [3]
     three.error = Unavailable("no leader")
     assert can_stop("n1") == [3]
+
+
+def test_a_mixture_of_versions_is_noted_but_is_not_a_problem(three):
+    three.reports[2]["version"] = "0.4.0.dev0"
+    three.finalize_upgrade = lambda _self: 4
+    for command in ("health", "finalize-upgrade"):
+        result = run(command)
+        assert result.exit_code == 0
+        assert "different versions (0.6.0.dev0 on n1, n2; 0.4.0.dev0 on n3)" in result.output
+
+
+def test_the_version_of_a_removed_or_silent_node_is_not_a_mixture(three):
+    three.reports[2:] = [silent(3), report("n4", 4, role="removed", version="0.4.0.dev0")]
+    assert json.loads(run("health", "-o", "json").stdout)["notices"] == []
+
+
+def test_older_nodes_are_named_by_their_own_quota_if_they_vote(three):
+    three.reports[0]["members"] = [member(1), member(2), member(3), {**member(4), "role": "learner"}]
+    three.reports[0].update(store_bytes=900, quota_bytes=900, own_quota_bytes=5000)
+    three.reports[1].update(own_quota_bytes=900)
+    three.reports[2].update(volume_quota_bytes=900)
+    three.reports.append(report("n4", 4, role="learner", own_quota_bytes=900))
+    assert only_problem().endswith("or raise `quota_bytes` on n2 and enlarge the volume of n3")
