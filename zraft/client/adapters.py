@@ -7,6 +7,7 @@ lazy proxies, tracing wrappers and patched methods take effect.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -184,8 +185,10 @@ def unguard(lease: AnyLease) -> None:
 
 
 def valid_until(lease: AnyLease) -> float:
-    """Return the time on the client's clock before which `lease` cannot expire."""
-    return lease._kept.valid_until
+    """Return the `time.monotonic()` value before which `lease` cannot expire."""
+    # An event loop's clock may have any epoch. In this order, a pause between the readings makes the result earlier.
+    offset = time.monotonic() - lease._clock()
+    return lease._kept.valid_until + offset
 
 
 def loss_of(lease: AnyLease) -> Loss | None:

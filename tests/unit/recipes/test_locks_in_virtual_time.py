@@ -1,6 +1,7 @@
 """Locks, elections and parties against simulated nodes: ownership, losses, outages and the cost of contention."""
 
 import asyncio
+import time
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import wraps
@@ -249,7 +250,8 @@ async def test_readers_wait_for_every_other_kind_of_holder(world, value):
 async def test_a_holder_learns_of_a_loss_long_before_its_next_renewal(world, kind, cause):
     client, calls = world.client, []
     async with KINDS[kind](client, ttl=600, on_lost=lambda: calls.append(1)) as lock:
-        assert lock.lost_reason is None and 599 < lock.valid_until - world.program.loop.time() < 600
+        assert lock.lost_reason is None
+        assert time.monotonic() + 599 < lock.valid_until < time.monotonic() + 600, "whatever the clock of the loop"
         if cause == "revoked":
             await client.revoke_lease((await client.leases())[0])
         else:
