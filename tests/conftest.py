@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.event_loops import loop_kind, pytest_generate_tests  # noqa: F401 (a fixture and a hook)
+
 LACKS_MODULE = "the tests need the module {}: run bin/test, or first pip install -e '.[test]'"
 
 try:

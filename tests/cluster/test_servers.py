@@ -19,6 +19,7 @@ import zraft
 from tests.prerequisites import missing
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
+from zraft.recipes import Lock
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/embedding.md").read_text("utf-8")
@@ -34,6 +35,38 @@ os.register_at_fork(after_in_child=lambda: started.append(time.time()))
 """
 WSGI += STARTED + "app.get('/started')(lambda: str(started[-1]))"
 ASGI += STARTED + "app.add_route('/started', lambda request: Response(str(started[-1])))"
+
+# Each client has its own timer. The locks depend on those alone, because the application makes no other requests.
+LOCK_HOLDER = """
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from starlette.applications import Starlette
+from starlette.responses import JSONResponse
+from starlette.routing import Route
+
+import zraft
+from zraft.recipes import AsyncLock
+
+TTL = 4
+
+@asynccontextmanager
+async def lifespan(app):
+    node = zraft.start_node("node.yaml", shared=True)
+    async with AsyncExitStack() as stack:
+        locks = []
+        for number in range(20):
+            client = await stack.enter_async_context(zraft.AsyncClient(node.endpoints, timeout=60))
+            locks.append(await stack.enter_async_context(AsyncLock(client, f"job{number}", ttl=TTL)))
+        yield {"locks": locks}
+
+async def hold(request):
+    await asyncio.sleep(3 * TTL)
+    loop = type(asyncio.get_running_loop()).__module__
+    return JSONResponse({"loop": loop, "losses": [lock.lost_reason for lock in request.state.locks if lock.lost]})
+
+app = Starlette(routes=[Route("/hold", hold), Route("/health", lambda request: JSONResponse({}))], lifespan=lifespan)
+"""
 
 
 class Copy:
@@ -147,9 +180,20 @@ def test_a_reload_keeps_the_node(copies, command):
     copy.process.wait(30)
 
 
+def test_uvicorn_with_uvloop_holds_locks_for_several_ttls(copies):
+    [copy] = copies(1)
+    (copy.folder / "asgi.py").write_text(LOCK_HOLDER)
+    copy.start(f"{UVICORN} --loop uvloop")
+    copy.wait_until_healthy()
+    _, body = copy.request("GET", "/hold", timeout=60)
+    assert json.loads(body) == {"loop": "uvloop", "losses": []}
+    with zraft.Client([copy.endpoint]) as client:
+        assert not Lock(client, "job0").acquire(timeout=0)
+
+
 def test_the_first_copies_wait_for_the_last_one(copies):
     *early, last = copies(3)
-    for copy, command in zip(early, (GUNICORN, UVICORN), strict=True):
+    for copy, command in zip(early, (GUNICORN, f"{UVICORN} --loop asyncio"), strict=True):
         copy.start(command)
     for copy in early:
         copy.wait_until_healthy()

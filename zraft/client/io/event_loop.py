@@ -20,6 +20,9 @@ from zraft.errors import ZraftError
 Response = tuple[Any, ZraftError | None]
 """The (value, error) pair with which the core completes a call."""
 
+_MIN_DELAY_SECONDS = 0.001
+"""uvloop may round a shorter delay to zero, and the runner would then spin until the clock advances."""
+
 
 class _Batch:
     """Collects responses in one future, because a future for each would keep the garbage collector busy."""
@@ -67,7 +70,7 @@ class Waiters:
         return future if deadline == inf else _until(future, loop.call_at(deadline, _wake, future))
 
 
-async def _until(future: asyncio.Future[None], timer: asyncio.TimerHandle) -> None:
+async def _until(future: asyncio.Future[None], timer: asyncio.Handle) -> None:
     try:
         await future
     finally:
@@ -90,7 +93,8 @@ class EventLoopRunner:
         self._sockets = sockets
         self._readers: dict[str, int] = {}
         self._soon: asyncio.Handle | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Handle | None = None
+        self._timer_at = inf
         self._sent_at = 0.0
 
     def works(self) -> bool:
@@ -249,10 +253,22 @@ class EventLoopRunner:
                 self.loop.add_reader(descriptor, self._pump, endpoint)
 
     def _set_timer(self, now: float) -> None:
+        """Schedule a run for the core's next wakeup.
+
+        Only the callback tells that a timer has fired. uvloop rounds to milliseconds, so a timer may fire before the
+        clock reaches its time, and the handle of one that is already due supports nothing but cancellation.
+        """
         wakeup = self._core.next_wakeup(now)
-        timer = self._timer
-        if timer is not None and not timer.cancelled() and timer.when() > self.loop.time():
-            if wakeup is None or timer.when() <= wakeup:
-                return  # early is harmless, and cheaper than a new timer for every frame
-            timer.cancel()
-        self._timer = None if wakeup is None else self.loop.call_at(wakeup, self._pump)
+        if wakeup is None or self._timer_at <= wakeup:
+            return  # early is harmless, and cheaper than a new timer for every frame
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = wakeup
+        if wakeup > now:
+            wakeup = max(wakeup, now + _MIN_DELAY_SECONDS)
+        self._timer = self.loop.call_at(wakeup, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._timer_at = inf
+        self._pump()

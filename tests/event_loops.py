@@ -1,0 +1,43 @@
+"""Runs the asynchronous tests twice: on asyncio's own event loop and, with `bin/test --all`, on uvloop.
+
+That covers every `async def` test, and the unit tests that start a loop themselves. Tests in virtual time have no real
+loop. Cluster tests that start one mostly use it to generate load, and take too long to repeat.
+"""
+
+import asyncio
+import inspect
+from pathlib import Path
+
+import pytest
+
+UNIT_TESTS = Path(__file__).parent / "unit"
+
+
+def pytest_generate_tests(metafunc):
+    test = metafunc.function
+    if inspect.iscoroutinefunction(test) or (UNIT_TESTS in metafunc.definition.path.parents and _starts_loop(test)):
+        loops = ["asyncio", pytest.param("uvloop", marks=pytest.mark.thorough)]
+        metafunc.parametrize("loop_kind", loops, indirect=True)
+
+
+def _starts_loop(test):
+    """Return whether a test, or a global function that it names, starts an event loop."""
+    named = map(test.__globals__.get, test.__code__.co_names)
+    for function in (test, *filter(inspect.isfunction, named)):
+        names = function.__code__.co_names
+        if "asyncio" in names and ("run" in names or "new_event_loop" in names):
+            return True
+    return False
+
+
+@pytest.fixture(autouse=True)
+def loop_kind(request):
+    """Select the loop that `asyncio.run` creates. Policies are deprecated, and `loop_factory` needs Python 3.12."""
+    kind = getattr(request, "param", "asyncio")
+    with pytest.MonkeyPatch.context() as patch:  # not `monkeypatch`, which a test may undo
+        if kind == "uvloop":
+            import uvloop
+
+            for module in (asyncio, asyncio.events):
+                patch.setattr(module, "new_event_loop", uvloop.new_event_loop)
+        yield kind

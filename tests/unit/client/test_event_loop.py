@@ -1,0 +1,72 @@
+"""The runner's timer, which may rely only on what every event loop promises."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from zraft.client.core.core import ClientCore
+from zraft.client.io.event_loop import EventLoopRunner
+from zraft.client.io.sockets import Sockets
+
+
+class Alarm(ClientCore):
+    """A core that sends nothing, and has one timer."""
+
+    def __init__(self):
+        super().__init__(["tcp://127.0.0.1:1"], Random(0))
+        self.runner = EventLoopRunner(self, asyncio.get_running_loop(), Sockets())
+        self.rang = asyncio.Event()
+        self.ticks = 0
+        self._delay = None
+        self._due_at = None
+
+    async def set(self, delay):
+        """Start the timer in the runner's next run, so that a busy machine cannot make it expire before."""
+        self._delay = delay
+        self.rang.clear()
+        self.runner.act(lambda core: None)
+        await asyncio.sleep(0)
+
+    def tick(self, now):
+        self.ticks += 1
+        if self._delay is not None:
+            self._due_at = now + self._delay
+            self._delay = None
+        elif self._due_at is not None and now >= self._due_at:
+            self._due_at = None
+            self.rang.set()
+
+    def frames_to_send(self, now):
+        return []
+
+    def next_wakeup(self, now):
+        return self._due_at
+
+
+async def test_the_tests_run_on_the_selected_loop(loop_kind):
+    assert type(asyncio.get_running_loop()).__module__.startswith(loop_kind)
+
+
+def test_so_do_those_that_start_a_loop(request):
+    asyncio.run(test_the_tests_run_on_the_selected_loop(request.node.callspec.params["loop_kind"]))
+
+
+@pytest.mark.parametrize("delay", [-1.0, 0.0, 0.0004, 0.0024])
+async def test_a_timer_that_is_due_or_rounded_down_fires_without_spinning(delay):
+    alarm = Alarm()
+    for _ in range(5):
+        alarm.ticks = 0
+        await alarm.set(delay)
+        await asyncio.wait_for(alarm.rang.wait(), 10)
+        assert alarm.runner.works()
+        assert alarm.ticks <= 4
+
+
+@pytest.mark.parametrize("delays", [(3600, 0.002), (0.002, 0.01)], ids=["earlier", "later"])
+async def test_a_timer_can_move(delays):
+    alarm = Alarm()
+    for delay in delays:
+        await alarm.set(delay)
+    await asyncio.wait_for(alarm.rang.wait(), 10)
+    assert alarm.runner.works()
