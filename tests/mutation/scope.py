@@ -31,11 +31,14 @@ SCOPE = {
         actors/test_forwarding.py flow/test_tunnel.py""",
     # watchdog
     "bus/watchdog.py bus/supervisor.py": "bus/test_watchdog.py bus/test_supervisor.py",
+    # the phases of consensus
+    "actors/consensus/phase.py": "actors/test_phases.py actors/test_consensus.py actors/test_repair.py",
     # storage recovery
     "storage/log/opening.py": """
         storage/test_wal_recovery.py storage/test_wal.py storage/test_wal_corruption.py storage/test_wal_compaction.py
         storage/test_wal_faults.py""",
     "storage/snapshots/store.py": "storage/test_snapshot_store.py storage/test_snapshot_crash.py",
+    "node/offline/set_aside.py": "node/offline/test_set_aside.py",
     # repair
     "raft/repair.py actors/consensus/repair.py": "raft/test_repair.py actors/test_repair.py",
     "storage/repairs.py": "storage/test_repairs.py actors/test_repair.py",
@@ -45,6 +48,10 @@ SCOPE = {
         cli/client_commands/test_backup.py""",
     # the client
     "client/io/rotation.py": "client/test_rotation.py",
+    "client/core/link.py": """
+        client/test_core_reconnects.py client/test_core_routing.py client/test_core_backpressure.py
+        client/test_core_calls.py client/test_core_outcomes.py client/test_core_forwarding.py
+        client/test_core_causes.py client/test_core_clusters.py client/test_core_liveness.py""",
     "client/core/denials.py": "client/test_core_denials.py client/test_credentials.py",
     "client/core/streams.py": "client/test_core_streams.py client/test_core_watches.py client/test_client_watches.py",
     "client/namespace.py": "client/test_namespaces.py client/test_client_txn.py client/test_client_watches.py",

@@ -2,15 +2,55 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import Scene, stored
+from tests.unit.actors.consensus_scene import FRESH, NO_SNAPSHOT, NOT_LEADER, OK, Scene, applied_response, stored
 from zraft.actors.consensus.actor import Starting
 from zraft.actors.consensus.repair import Repair
 from zraft.actors.consensus.running import Running
 from zraft.bus.actor import RestartActor
 from zraft.errors import DataDamaged
-from zraft.messages import Arm, Damaged, Identity, LogRead, Recovered
+from zraft.messages import (
+    Arm,
+    ChangeMembers,
+    Damaged,
+    HandedOver,
+    HandOver,
+    Identity,
+    LogRead,
+    Propose,
+    Quota,
+    Read,
+    ReadInTerm,
+    Reconfigure,
+    Recovered,
+    TermRequest,
+    TransferLeadership,
+    VolumeMeasured,
+    Watch,
+)
+from zraft.storage.volume import Volume
 
 DAMAGED = Damaged("a segment is missing", "", 9, 77, 78, ())
+TOKEN = 7
+ROWS = ((TOKEN, b"request"),)
+MIB = 1 << 20
+
+
+@pytest.fixture(params=[None, DAMAGED, stored(3)], ids=["starting", "repair", "running"])
+def any_phase(request):
+    """A node that does not lead."""
+    scene = Scene(recovered=request.param)
+    scene.taken()
+    return scene
+
+
+def started_after(*messages):
+    """Return a running node that received these (sender, message) pairs while it was starting."""
+    scene = Scene(recovered=None)
+    for sender, message in messages:
+        scene.say(sender, message)
+    scene.say("log_writer", FRESH)
+    scene.say("snapshot_writer", NO_SNAPSHOT)
+    return scene
 
 
 def test_all_phases_handle_the_same_messages():
@@ -18,6 +58,48 @@ def test_all_phases_handle_the_same_messages():
     starting, repair, running = (Scene(recovered=state).actor.phase for state in (None, DAMAGED, stored(3)))
     assert (type(starting), type(repair), type(running)) == (Starting, Repair, Running)
     assert set(starting.handlers()) == set(repair.handlers()) == set(running.handlers())
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        Propose(ROWS),
+        Read(ROWS),
+        ReadInTerm(ROWS),
+        Watch(ROWS),
+        ChangeMembers(TOKEN, b"{}"),
+        TransferLeadership(TOKEN, ""),
+    ],
+    ids=lambda message: type(message).__name__,
+)
+def test_every_phase_rejects_requests_for_the_leader(any_phase, message):
+    any_phase.say("frontend", message)
+    assert any_phase.responses() == [(TOKEN, NOT_LEADER, b"")]
+
+
+def test_every_phase_responds_to_a_term_request(any_phase):
+    any_phase.say("frontend", TermRequest((TOKEN,)))
+    assert [(token, status) for token, status, _ in any_phase.responses()] == [(TOKEN, OK)]
+
+
+def test_every_phase_lets_the_node_stop(any_phase):
+    any_phase.say("supervisor", HandOver())
+    assert [type(message) for message in any_phase.context.taken_for("supervisor")] == [HandedOver]
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+def test_a_quota_and_a_volume_that_arrive_during_startup_reach_the_configuration(is_default):
+    """The supervisor repeats a reload to a restarted consensus, which is then still starting."""
+    scene = started_after(
+        ("snapshot_writer", VolumeMeasured(500 * MIB, 500 * MIB)),
+        ("supervisor", Reconfigure(Quota(900 * MIB, is_default))),
+        ("applier", applied_response(0)),
+    )
+    scene.raft.on_levels((peer, scene.raft.settings.level) for peer in scene.raft.peers)
+    assert scene.raft.is_fit_to_lead()
+    scene.elect()
+    expected_bytes = Volume().grown_to(500 * MIB).quota_bytes if is_default else 900 * MIB
+    assert scene.raft.membership.quotas == {"n1": expected_bytes}
 
 
 def test_a_log_that_opens_again_does_not_end_a_repair():

@@ -49,6 +49,20 @@ def test_a_write_on_a_silent_connection_is_repeated_on_a_new_one(endpoints):
     assert (again.number, outcome.value) == (first.number, 2)
 
 
+def test_a_silent_connection_that_responds_again_is_kept():
+    script = frozen(A)
+    outcome = script.set(timeout=10)
+    attempt = script.next_attempt()
+    script.sent(after=DETECTION_SECONDS + TRANSFER_SECONDS / 2)
+    script.response(attempt, body=ok(2))
+    assert outcome.value == 2
+    script.set(timeout=10)
+    for _ in range(20):
+        script.sent(after=TRANSFER_SECONDS / 10)
+        script.sign_of_life(A)
+    assert not script.dropped
+
+
 def test_a_write_stays_in_doubt_after_a_reconnection():
     script = frozen(A)
     outcome = script.set()

@@ -9,7 +9,7 @@ from tests.sampling import sampled
 from tests.unit.memory_disk import CRASH_MODES, MemoryDisk
 from tests.unit.storage.wal_model import DIRECTORY, STORE_ID, Contents, Script, contents_of, open_log, payload
 from tests.wording import facts
-from zraft.errors import StorageError
+from zraft.errors import SafetyStop, StorageError
 from zraft.storage.errors import CorruptLog, DirectoryInUse
 from zraft.storage.log.format import Batch, HardState
 from zraft.storage.marker import Stage, files_set_aside, load_marker
@@ -56,6 +56,14 @@ def test_a_damaged_store_is_locked_and_keeps_its_new_id(scene):
     with pytest.raises(DirectoryInUse):
         open_log(scene.disk)
     assert scene.begin().marker == marker
+
+
+def test_a_safety_stop_keeps_its_new_id_only_in_memory(scene):
+    """With a stored id, a rollback to 0.4.0 would repair the node, and so discard what may be the only good copy."""
+    reason = str(SafetyStop("the reason"))
+    for _ in ("at first", "after a restart of the log writer"):
+        assert scene.repairs.begin(reason, True, lambda: None).marker.new_store_id == NEW_ID
+        assert load_marker(scene.disk, DIRECTORY).new_store_id == 0
 
 
 def test_the_ids_are_remembered_if_the_rest_of_the_store_is_lost_too(scene):

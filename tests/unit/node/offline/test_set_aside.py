@@ -146,6 +146,13 @@ def test_the_survivor_is_refused_unless_its_cluster_is_abandoned(data_dir, growt
     assert RecoveredNode(data_dir / "before-recovery-1").is_old
 
 
+def test_an_outgoing_voter_that_a_joint_quorum_needs_is_refused(data_dir):
+    outgoing = {name: MEMBERS[name] for name in ("n1", "n2")}
+    voters = {name: MEMBERS[name] for name in ("n2", "n3")}
+    append_members(data_dir, lambda members: members._replace(voters=voters, outgoing=outgoing))
+    assert "needs n1 for a quorum" in error_message(data_dir, lambda: set_aside(data_dir, "n1"))
+
+
 def test_the_survivor_of_an_interrupted_recovery_is_refused(data_dir, monkeypatch):
     crash_at_the_commit(monkeypatch, data_dir, commits=True)
     with pytest.raises(StorageError, match="needs n1 for a quorum"):
