@@ -104,6 +104,17 @@ def test_it_is_not_a_repair_and_nothing_expires(data_dir):
     assert (found.marker, found.verdict) == (None, (DataHealth.INTACT, ""))
 
 
+def test_inspect_and_salvage_name_the_data_after_the_node_has_started(data_dir, tmp_path):
+    kept = set_aside(data_dir, "n1").old_data
+    start(data_dir)
+    assert f"set aside: {kept}\n" in run_cli("inspect", data_dir).stdout
+    for command, other in (("inspect", data_dir), ("salvage", tmp_path / "backup")):
+        result = run_cli(command, data_dir, other)
+        assert result.exit_code == 1
+        assert f"{command} {kept}" in result.stderr and "restore a backup" not in result.stderr
+    assert run_cli("salvage", kept, tmp_path / "backup").exit_code == 0
+
+
 def test_other_commands_name_the_data(data_dir):
     set_aside(data_dir, "n1")
     with pytest.raises(offline.NoData, match="set-aside-1"):
