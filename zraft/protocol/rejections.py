@@ -91,6 +91,11 @@ def classify(text: str) -> Reason:
     return next((reason for reason, pattern in _PATTERNS.items() if re.match(pattern, text, re.DOTALL)), Reason.OTHER)
 
 
+def is_store_full(text: str) -> bool:
+    """Whether a rejection is due to the storage quota, and not to the quota of a prefix or a limit on leases."""
+    return re.match(r"quota exceeded: the store is limited to \d+ bytes", text) is not None
+
+
 def may_contain_denial(response: bytes) -> bool:
     """Whether an encoded response needs to be decoded to look for denials. A user's value can make this true."""
     return PERMISSION_DENIED.encode() in response

@@ -26,3 +26,11 @@ def test_only_lowering_the_quota_below_the_usage_is_a_warning(caplog, previous, 
     members = Membership(1, {"n1": address, "n2": address}, {"learner": address}, level=4, quotas=quotas)
     warn_if_below_usage(members.encode(), 7, previous, used_bytes=100)
     assert [record.args for record in caplog.records] == ([(7, 99, 100, "n2")] if warns else [])
+
+
+@pytest.mark.parametrize(("unit", "suffix"), [("bytes", " (the quota is set by n1)"), ("leases", "")])
+def test_only_a_full_store_names_the_voter_that_sets_the_quota(caplog, unit, suffix):
+    members = Membership(1, {"n1": Address("client", "peer")}, level=4, quotas={"n1": 500})
+    text = f"quota exceeded: the store is limited to 500 {unit}"
+    QuotaLog().take(Counter([text]), True, 0, members.encode())
+    assert caplog.messages == [f"rejecting writes: {text}{suffix}"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 
+from zraft.protocol.rejections import is_store_full
 from zraft.raft.membership import quota_of, quota_setters_of
 
 REPEAT_MS = 60_000
@@ -36,7 +37,7 @@ class QuotaLog:
 
 def _with_setters(text: str, config: bytes) -> str:
     """Say where to raise `quota_bytes`. The rejection cannot, because its text is part of a released feature level."""
-    if "raise `quota_bytes`" not in text:
+    if not is_store_full(text):
         return text
     return f"{text} (the quota is set by {', '.join(quota_setters_of(config))})"
 
