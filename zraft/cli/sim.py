@@ -12,6 +12,7 @@ import click
 
 from zraft.cli.shared.program import SETTINGS, Command, Duration, ExitStatus, Failure, version_option
 from zraft.cli.sim_workers import Aborted, run_in_workers, run_within_limits
+from zraft.sim.limits.probes import PROBED
 from zraft.sim.mutants import MUTANTS
 from zraft.sim.naive import run_naive
 from zraft.sim.options import FAULTS
@@ -152,6 +153,10 @@ def _run_many(plan: SimPlan, seeds: range) -> None:
     click.echo(f"{'took effect':<22}{'times':>12}")
     for name in sorted(counts) if plan.histories or plan.replicated else EFFECTS:
         click.echo(f"{name:<22}{counts[name]:>12,}")
+    if plan.options().has_small_limits:
+        click.echo(f"{'limit reached':<29}{'seeds':>5}")
+        for name in PROBED:
+            click.echo(f"{name:<29}{counts[name]:>5}")
     click.echo(
         f"{wall_seconds:.0f} s of wall time, {virtual_us / 1_000_000 / wall_seconds:.1f} virtual seconds per second",
         err=True,

@@ -89,25 +89,31 @@ MAX_BUFFERED_WATCH_BYTES = 4 * MIB  # that a client receives for one watch befor
 MIN_UNSENT_BYTES, MAX_UNSENT_BYTES = 64 * MIB, 256 * MIB  # of all connections together, depending on the node's memory
 MAX_UNSENT_PER_CONNECTION = 32 * MIB
 
-# ---- relations ---------------------------------------------------------------------------------------------------
 
-# Each command is within its window of the acknowledgment that it carries, so no reordering overflows the node's cache.
-assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_CACHED_RESULTS
-# One well-behaved client is neither rejected nor disconnected.
-assert 2 * (MAX_IN_FLIGHT + RENEWAL_RESERVE) < MAX_PENDING * SHARE_OF_FREE // (SHARE_OF_FREE + 1)  # with its retries
-assert min(MAX_PENDING_BYTES, MAX_UNREAD_BYTES) > MAX_IN_FLIGHT_BYTES + MAX_REQUEST_BYTES + MAX_IN_FLIGHT * SMALL_BYTES
-# The largest compare-and-set fits in a request, and a request in a frame and in every budget that it passes.
-assert MAX_KEY_BYTES + 2 * MAX_LARGE_VALUE_BYTES < MAX_REQUEST_BYTES < MAX_FRAME_BYTES <= MAX_CONTROL_BYTES
-# A round is short, so a cheap command overtakes expensive ones.
-assert WRITE_QUANTUM <= LIGHT_COST < MAX_FIRST_COST < SCAN_UNITS
-# A light client may have ten small writes outstanding, but never a scan.
-assert 10 * (ENTRY_UNITS + COMMAND_UNITS) <= LIGHT_COST < LIGHT_RENEWAL_COST <= MIN_WRITE_WINDOW < SCAN_UNITS
-# The write window acts first, so the bus and the log reject commands only if an actor is stuck.
-assert MAX_WRITE_WINDOW * LOGGED_BYTES_PER_UNIT + MAX_REQUEST_BYTES < CREDIT_BYTES < MAX_TAIL_BYTES
-# What a leader has in flight to a follower is not dropped for lack of room, on either node.
-assert MIN_PEER_ENTRY_BYTES < MAX_PEER_WINDOW < CREDIT_BYTES and MAX_PEER_MESSAGES < PEER_QUEUE_FRAMES < CREDIT_MESSAGES
-# Forwarded traffic leaves room for replication on the same connection, and one well-behaved client is not rejected.
-assert MAX_PEER_MESSAGES + 2 * MAX_TUNNEL_PACKETS < PEER_QUEUE_FRAMES
-assert MAX_IN_FLIGHT_BYTES + MAX_IN_FLIGHT * SMALL_BYTES < MAX_FORWARDING_PER_CONNECTION
-# A slow reader leaves room for the others.
-assert MAX_FRAME_BYTES < MAX_UNSENT_PER_CONNECTION <= MIN_UNSENT_BYTES // 2
+def check_relations() -> None:
+    """Assert the relations between the limits. The simulator calls this again after it has shrunk them."""
+    # Each command is within its window of the acknowledgment that it carries, so no reordering overflows the cache.
+    assert MAX_IN_FLIGHT + RENEWAL_RESERVE <= MAX_CACHED_RESULTS
+    # One well-behaved client is neither rejected nor disconnected, even with its retries.
+    assert 2 * (MAX_IN_FLIGHT + RENEWAL_RESERVE) < MAX_PENDING * SHARE_OF_FREE // (SHARE_OF_FREE + 1)
+    client_bytes = MAX_IN_FLIGHT_BYTES + MAX_IN_FLIGHT * SMALL_BYTES
+    assert client_bytes + MAX_REQUEST_BYTES < min(MAX_PENDING_BYTES, MAX_UNREAD_BYTES)
+    # The largest compare-and-set fits in a request, and a request in a frame and in every budget that it passes.
+    assert MAX_KEY_BYTES + 2 * MAX_LARGE_VALUE_BYTES < MAX_REQUEST_BYTES < MAX_FRAME_BYTES <= MAX_CONTROL_BYTES
+    # A round is short, so a cheap command overtakes expensive ones.
+    assert WRITE_QUANTUM <= LIGHT_COST < MAX_FIRST_COST < SCAN_UNITS
+    # A light client may have ten small writes outstanding, but never a scan.
+    assert 10 * (ENTRY_UNITS + COMMAND_UNITS) <= LIGHT_COST < LIGHT_RENEWAL_COST <= MIN_WRITE_WINDOW < SCAN_UNITS
+    # The write window acts first, so the bus and the log reject commands only if an actor is stuck.
+    assert MAX_WRITE_WINDOW * LOGGED_BYTES_PER_UNIT + MAX_REQUEST_BYTES < CREDIT_BYTES < MAX_TAIL_BYTES
+    # What a leader has in flight to a follower is not dropped for lack of room, on either node.
+    assert MIN_PEER_ENTRY_BYTES < MAX_PEER_WINDOW < CREDIT_BYTES
+    assert MAX_PEER_MESSAGES < PEER_QUEUE_FRAMES < CREDIT_MESSAGES
+    # Forwarded traffic leaves room for replication on the same connection, and one well-behaved client is not rejected.
+    assert MAX_PEER_MESSAGES + 2 * MAX_TUNNEL_PACKETS < PEER_QUEUE_FRAMES
+    assert client_bytes < MAX_FORWARDING_PER_CONNECTION
+    # A slow reader leaves room for the others.
+    assert MAX_FRAME_BYTES < MAX_UNSENT_PER_CONNECTION <= MIN_UNSENT_BYTES // 2
+
+
+check_relations()

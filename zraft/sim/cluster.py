@@ -288,6 +288,8 @@ class SimCluster:
         self.faults.end()
         self.poll()
         self.trace.event(self.scheduler.now_us, "all faults are healed")
+        if self.options.has_small_limits:
+            self._serve_with_bare_quorum()
         self.faults.forget_repaired()
         if self.faults.is_majority_lost():
             self.counts["majority-lost"] += 1
@@ -331,6 +333,21 @@ class SimCluster:
         while any(watch.delivered < len(self.invariants.reference.changes) for watch in watches):
             self._wait("every watch catches up", deadline_us)
         self.trace.event(self.scheduler.now_us, f"converged at {len(self.invariants.committed)} entries")
+
+    def _serve_with_bare_quorum(self) -> None:
+        """Check that writes resume before any node restarts, and then without a spare node (a-quorum-serves).
+
+        A restart or a spare node would hide a node that is stuck at a limit.
+        """
+        self._wait_for_writes("every client can write")
+        self.faults.leave_bare_quorum()
+        self._wait_for_writes("a bare quorum commits writes")
+        self.faults.start_all()
+
+    def _wait_for_writes(self, what: str) -> None:
+        began_us = self.scheduler.now_us
+        while not all(client.has_written_since(began_us) for client in self.clients.values()):
+            self._wait(what, began_us + self.options.calm_ms * 1000)
 
     def _wait(self, what: str, deadline_us: int) -> None:
         if self.scheduler.now_us >= deadline_us:

@@ -112,6 +112,7 @@ MOSTLY_READS = (0.98,)
 SHORT_MS = 20_000
 """Runs longer than this use a lower request rate, because their purpose is to cover more fault combinations."""
 
+LARGE_VALUE_BYTES = 1_500
 NO_SNAPSHOTS = 1_000_000_000
 SMALL_QUOTA_BYTES = 9_100  # two checkpoints of `zraft.sim.workloads.ledger` and a few commands
 
@@ -133,6 +134,7 @@ class Options(NamedTuple):
     programs: int = 0  # how many programs share a lock and a queue
     replicas: int = 0  # how many programs share a replicated object
     has_tenants: bool = False  # whether restricted applications run into their quotas
+    has_small_limits: bool = False  # whether the seed shrinks `flow.limits`; clients then also write large values
     client_window: int = 2  # concurrent operations, or bursts, per client
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations
@@ -245,6 +247,20 @@ def with_replicas(options: Options, seed: int) -> Options:
         quota_bytes=quota_bytes, bootstrap_level=rng.choice([LEVEL_3 if quota_bytes else LEVEL_2, LEVEL_4]),
         snapshot_entries=max(options.snapshot_entries, 100), chunk_bytes=max(options.chunk_bytes, 10_000),
     )  # fmt: skip
+
+
+def with_drawn_load(options: Options, seed: int) -> Options:
+    """Vary the options that decide which of the small limits a run meets first."""
+    rng = Random(f"load {seed}")
+    return options._replace(
+        snapshot_entries=rng.choice([30, NO_SNAPSHOTS, NO_SNAPSHOTS]),
+        forwarded_clients=rng.choice([0, 1]),
+        watchers=rng.choice([0, 1]),
+        lease_holders=rng.choice([0, 1]),
+        accounts=rng.choice([0, 4]),
+        loss=rng.choice([0.0, 0.0, 0.03]),
+        sync_us=rng.choice([300, 3_000]),
+    )
 
 
 def _draw_faults(rng: Random) -> tuple[str, ...]:

@@ -1,7 +1,7 @@
 """Profiles: fixed options that each stress one part of the system, so that most seeds expose a bug there.
 
 An ordinary run draws its options from the seed, and only a few seeds in a thousand combine what a rare bug needs. With
-a profile, the seed determines only the schedule.
+a profile, the seed determines only the schedule, except that `limits` also draws its limits and load.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ _SLOW_NODES = _LIGHT._replace(
 _SMALL_SEGMENT_BYTES = 16 * 1024
 _DAMAGE = _LIGHT._replace(think_ms=40, snapshot_entries=30, segment_bytes=_SMALL_SEGMENT_BYTES, fault_interval_ms=500)
 _OUTAGES = ("crash-power", "kill-actor", "partition")
+_BACKLOGS = ("long-outage", "long-outage", "pause-actor", "kill-actor", "kill-actor", "slow-disk", "isolate")
 _SLOW_LINKS = (1_000, 20_000)
 _PATIENT = (5_000, 10_000)  # client timeouts that outlast a failover, so that requests are retried
 
@@ -77,6 +78,11 @@ PROFILES = {
     "slow-leaders": _SLOW_NODES._replace(faults=("slow-leader",)),
     "slow-clusters": _SLOW_NODES._replace(faults=("slow-cluster", "busy-leader")),
     "limited-leaders": _SLOW_NODES._replace(faults=("slow-while-leading",)),
+    # overload
+    "limits": _LIGHT._replace(
+        faults=(*("burst",) * 12, *_BACKLOGS), fault_interval_ms=100, has_small_limits=True, burst=6, think_ms=100,
+        read_ratios=(0.2,), client_timeout_ms=(1_000, 3_000), spares=0,
+    ),
     # snapshots
     "snapshots": _SNAPSHOTS._replace(faults=("crash-in-snapshot", "crash-power"), fault_interval_ms=500, watchers=1),
     "installs": _SNAPSHOTS._replace(faults=("kill-actor", "slow-disk"), fault_interval_ms=200),

@@ -6,7 +6,7 @@ import gc
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, NamedTuple
 
 from zraft.actors.applier import state_transfer
@@ -18,8 +18,10 @@ from zraft.flow import limits
 from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.histories import Histories
+from zraft.sim.limits.probes import recording_limits
+from zraft.sim.limits.shrinking import small_limits
 from zraft.sim.mutants import MUTANTS, mutated
-from zraft.sim.options import Options, draw_options, nodes_of, with_replicas
+from zraft.sim.options import Options, draw_options, nodes_of, with_drawn_load, with_replicas
 from zraft.sim.profiles import PROFILES
 from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
@@ -56,6 +58,8 @@ class SimPlan(NamedTuple):
         if self.profile:
             options = PROFILES[self.profile]
             options = options._replace(nodes=self.nodes or options.nodes, faults_ms=self.faults_ms)
+            if options.has_small_limits:
+                options = with_drawn_load(options, self.seed)
         else:
             options = draw_options(self.seed, self.nodes or nodes_of(self.seed), self.faults_ms)
         return options._replace(max_events=self.steps)
@@ -115,7 +119,10 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
     if plan.replicated or scenario == "replicated":
         options = with_replicas(options, plan.seed)
     invariant = what = ""
+    reached: set[str] = set()
     with (
+        small_limits(plan.seed) if options.has_small_limits else nullcontext(),
+        recording_limits(reached) if options.has_small_limits else nullcontext(),
         small_sizes(options.chunk_bytes, options.large_bytes),
         recipes_in_virtual_time(),
         mutated(plan.mutant),
@@ -132,6 +139,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
             cluster.run()
         except Violation as violation:
             invariant, what = violation.invariant, str(violation)
+    cluster.counts.update(sorted(reached))
     history = [operation for client in cluster.clients.values() for operation in client.whole_history()]
     if not invariant:
         invariant, what = judge(history, clock)

@@ -15,6 +15,7 @@ from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import pack_requests
 from zraft.sim.faults.damage import DamageFaults
 from zraft.sim.faults.links import DOWN_US, SEEK_US, both_ways
+from zraft.sim.faults.overload import OverloadFaults
 from zraft.sim.faults.slowness import SlowFaults
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.violation import Violation
@@ -30,7 +31,7 @@ COUNTED_LATER = (  # counted when they take effect, not when they are injected
 KILLABLE = ("frontend", "transport", "consensus", "log_writer", "snapshot_writer", "applier", "election_timer")
 
 
-class SimFaults(DamageFaults, SlowFaults):
+class SimFaults(DamageFaults, SlowFaults, OverloadFaults):
     """The simulator's fault injector. `begin` starts the nodes and the schedule, and `end` heals all faults."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -85,6 +86,8 @@ class SimFaults(DamageFaults, SlowFaults):
             "slow-cluster": self._slow_cluster,
             "busy-leader": self._busy_leader,
             "slow-while-leading": self._slow_while_leading,
+            "burst": self._burst,
+            "long-outage": self._long_outage,
         }
         self._wiped_initial_members: set[str] = set()
 

@@ -21,6 +21,7 @@ from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.query_schema import WatchDetails
 from zraft.sim.checks.reference import KeyChange
 from zraft.sim.network import SimNetwork
+from zraft.sim.options import LARGE_VALUE_BYTES
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -30,6 +31,7 @@ from zraft.sim.workloads.leases import SimLease
 
 ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
 COUNTER_SHARE = 0.15  # the fraction of the others that use the counter, at feature level 4
+LARGE_SHARE = 0.8  # the fraction of values that are large, if the limits are small
 COUNTER = "counter"
 
 WATCH_INVARIANT = "a watch delivers every change once"
@@ -123,6 +125,7 @@ class SimClient:
         self._ready_us: list[int] = []  # when each idle slot of the window starts its next operation
         self._next_run_us = NEVER_US
         self._written = 0
+        self._acknowledged_write_us = 0  # when the latest acknowledged write began
         self._seen: dict[str, str | None] = {}  # the last observed value of each key
         for _ in range(self._options.client_window):
             self._schedule_next()
@@ -159,6 +162,10 @@ class SimClient:
     def stop(self) -> None:
         """Stop issuing operations. Those in progress continue until they complete or time out."""
         self.running = False
+
+    def has_written_since(self, time_us: int) -> bool:
+        """Return whether a write that began after this time has been acknowledged."""
+        return self._acknowledged_write_us > time_us
 
     def whole_history(self) -> list[RecordedOperation]:
         """Return `history` and the operations in progress, whose effects other operations may have seen."""
@@ -213,6 +220,8 @@ class SimClient:
         reads, dice = rng.random() < self._reads, rng.random()
         self._written += 1
         value = f"{self.name}:{self._written}"
+        if self._options.has_small_limits and rng.random() < LARGE_SHARE:
+            value = value.ljust(rng.randint(LARGE_VALUE_BYTES // 2, LARGE_VALUE_BYTES), ".")
         args: tuple[Value, ...] = ()
         if self._options.accounts and rng.random() < ACCOUNTS_SHARE:
             key = ACCOUNTS
@@ -266,6 +275,8 @@ class SimClient:
             result = value
         if outcome == "ok":
             self.acknowledged += 1
+            if op != "get":
+                self._acknowledged_write_us = max(self._acknowledged_write_us, called_us)
             if self._core.is_forwarding and self.name in self._shared.cut_from_leader:
                 self._shared.counts["forwarded-calls"] += 1
             if op == "set" or (op == "cas" and result):

@@ -1,0 +1,214 @@
+"""Records which limits a run reaches. A limit that no seed reaches is not tested, however small it is.
+
+A probe runs just before a method that enforces limits, and gets the same arguments. It returns whether each of its
+limits is reached, and changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from zraft.actors.applier.reads import Reads
+from zraft.actors.applier.watches import Result, Watches
+from zraft.actors.frontend import forwarder
+from zraft.actors.frontend.actor import Frontend
+from zraft.actors.frontend.pending import Request
+from zraft.client.core.link import Link
+from zraft.client.core.outbox import RequestOutbox
+from zraft.flow import limits
+from zraft.flow.admission import UnsentLimit
+from zraft.flow.costs import Estimate
+from zraft.flow.parts import PartSender
+from zraft.flow.scheduler import GroupCommit, WriteScheduler
+from zraft.flow.tunnel import Tunnel
+from zraft.flow.windows import ByteWindow, PeerWindow
+from zraft.messages import SnapshotRead
+from zraft.protocol.kinds import LimitClass
+from zraft.raft import Raft
+from zraft.sim.limits.shrinking import RANGES
+from zraft.sim.replaced import replaced
+from zraft.sim.slot import SimContext
+
+PROBED = (*RANGES, "SHARE_OF_FREE", "CREDIT_MESSAGES", "MAX_TAIL_BYTES")
+
+Reached = dict[str, bool]
+Probe = Callable[..., Reached]
+
+_PROBES: list[tuple[type, str, Probe]] = []
+_PENDING_LIMITS = {LimitClass.DATA: "MAX_PENDING", LimitClass.WATCH: "MAX_WATCHES", LimitClass.CONTROL: "MAX_CONTROL"}
+
+
+def recording_limits(reached: set[str]) -> AbstractContextManager[None]:
+    """Add the name of each limit that is reached during the block to `reached`."""
+
+    def probed(method: Callable[..., Any], probe: Probe) -> Callable[..., Any]:
+        def call(*arguments: Any) -> Any:
+            for name, is_reached in probe(*arguments).items():
+                if is_reached:
+                    reached.add(name)
+            return method(*arguments)
+
+        return call
+
+    return replaced(*((owner, name, probed(vars(owner)[name], probe)) for owner, name, probe in _PROBES))
+
+
+def _before(owner: type, method: str) -> Callable[[Probe], None]:
+    return lambda probe: _PROBES.append((owner, method, probe))
+
+
+# --- the client
+
+
+@_before(RequestOutbox, "pack")
+def _calls(outbox: RequestOutbox, *_: Any) -> Reached:
+    return {"MAX_IN_FLIGHT": outbox.session is not None and not outbox.session.room()}
+
+
+@_before(RequestOutbox, "pack_renewals")
+def _renewals(outbox: RequestOutbox, link: Link, *_: Any) -> Reached:
+    return {"RENEWAL_RESERVE": len(link.pending) + len(outbox.renewals) >= limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE}
+
+
+@_before(ByteWindow, "add")
+def _large_calls(window: ByteWindow, request_id: int, size_bytes: int) -> Reached:
+    in_flight_bytes = size_bytes + sum(size for each, size in window._sizes.items() if each in window._pending)
+    return {
+        "SMALL_BYTES": size_bytes > limits.SMALL_BYTES,
+        "MAX_IN_FLIGHT_BYTES": in_flight_bytes >= limits.MAX_IN_FLIGHT_BYTES,
+    }
+
+
+# --- the frontend
+
+
+@_before(Tunnel, "_has_room")
+def _packets(tunnel: Tunnel, window_bytes: int) -> Reached:
+    is_full = sum(map(len, tunnel._in_flight)) >= window_bytes
+    return {
+        "MAX_TUNNEL_PACKETS": len(tunnel._in_flight) >= limits.MAX_TUNNEL_PACKETS,
+        "MIN_TUNNEL_WINDOW": is_full and window_bytes == limits.MIN_TUNNEL_WINDOW,
+        "MAX_TUNNEL_WINDOW": is_full and window_bytes == limits.MAX_TUNNEL_WINDOW,
+    }
+
+
+@_before(Tunnel, "_take_items")
+def _items(tunnel: Tunnel, room_bytes: int) -> Reached:
+    items = sum(map(len, tunnel._queues.values()))
+    return {"MAX_TUNNEL_ITEMS": items > limits.MAX_TUNNEL_ITEMS and tunnel.total_queued_bytes < room_bytes}
+
+
+@_before(UnsentLimit, "has_room")
+def _unsent(limit: UnsentLimit, size: int, own_bytes: int, total_bytes: int) -> Reached:
+    if own_bytes + size <= limits.SMALL_QUEUE_BYTES:
+        return {}
+    is_connection_full = own_bytes >= limit.per_connection
+    is_node_full = not is_connection_full and own_bytes >= limit.total - total_bytes
+    if limit is forwarder._QUEUE_LIMIT:
+        return {"MAX_FORWARDING_PER_CONNECTION": is_connection_full, "MAX_FORWARDING_BYTES": is_node_full}
+    return {"SMALL_QUEUE_BYTES": True, "MAX_UNSENT_PER_CONNECTION": is_connection_full, "MIN_UNSENT_BYTES": is_node_full}
+
+
+@_before(Frontend, "admit")
+def _admission(frontend: Frontend, request: Request) -> Reached:
+    if len(request.body) > limits.MAX_REQUEST_BYTES:
+        return {"MAX_REQUEST_BYTES": True}
+    limit = frontend.pending.limits.get(request.kind.limit)
+    if limit is None or limit.has_room(request.connection, request.size_bytes):
+        return {}
+    name = _PENDING_LIMITS[request.kind.limit]
+    if limit.has_room(request.connection, 0):
+        return {f"{name}_BYTES": True}
+    return {name: True, "SHARE_OF_FREE": limit.count < limit._max_count}
+
+
+@_before(Frontend, "on_snapshot_read")
+def _backup(frontend: Frontend, sender: str, message: SnapshotRead) -> Reached:
+    return {"BACKUP_CHUNK_BYTES": len(message.data) == limits.BACKUP_CHUNK_BYTES}
+
+
+@_before(WriteScheduler, "remove_sent_before")
+def _overdue(writes: WriteScheduler, time_ms: int) -> Reached:
+    return {"OVERDUE_MS": any(command.sent_ms < time_ms for command in writes._sent.values())}
+
+
+@_before(WriteScheduler, "add")
+def _writes(writes: WriteScheduler, connection: bytes, token: int, estimate: Estimate, now_ms: int) -> Reached:
+    lane = writes._lanes.get((connection, estimate.is_renewal))
+    cost = estimate.cost + (lane.cost if lane else 0)
+    has_queue = bool(writes.queued)
+    return {
+        "LIGHT_COST": not estimate.is_renewal and cost > limits.LIGHT_COST,
+        "LIGHT_RENEWAL_COST": estimate.is_renewal and cost > limits.LIGHT_RENEWAL_COST,
+        "MIN_WRITE_WINDOW": has_queue and writes.window.size == limits.MIN_WRITE_WINDOW,
+        "MAX_WRITE_WINDOW": has_queue and writes.window.size == limits.MAX_WRITE_WINDOW,
+        "MAX_WRITE_QUEUING_MS": writes.window._shrunk_ms > 0,
+        "MAX_FIRST_COST": has_queue and lane is None and cost > limits.MAX_FIRST_COST,
+        "WRITE_QUANTUM": any(spent >= limits.WRITE_QUANTUM for spent in writes._turns._spent.values()),
+    }
+
+
+@_before(GroupCommit, "should_wait")
+def _groups(group: GroupCommit, waiting: int, in_progress: int, now_ms: int) -> Reached:
+    return {
+        "MIN_IN_PROGRESS": in_progress >= limits.MIN_IN_PROGRESS,
+        "FULL_GROUP": limits.FULL_GROUP <= waiting < in_progress,
+        "MAX_GROUP_DELAY_MS": group.due_ms is not None and now_ms >= group.due_ms,
+    }
+
+
+# --- the bus, the log and replication
+
+
+@_before(SimContext, "has_credit")
+def _credit(context: SimContext, to: str) -> Reached:
+    return {"CREDIT_MESSAGES": len(context._slots[to].mailbox.get(context.name, ())) >= limits.CREDIT_MESSAGES}
+
+
+@_before(Raft, "take_output")
+def _entries(raft: Raft, *_: Any) -> Reached:
+    return {
+        "MAX_TAIL_BYTES": raft.log.tail_bytes > limits.MAX_TAIL_BYTES,
+        "MAX_APPLYING_RUNS": len(raft.applying._runs) >= limits.MAX_APPLYING_RUNS,
+    }
+
+
+@_before(Raft, "on_applier_restarted")
+def _replay(raft: Raft, applied: int, *_: Any) -> Reached:
+    return {"LONG_REPLAY_ENTRIES": raft.leader is not None and raft.commit_index - applied > limits.LONG_REPLAY_ENTRIES}
+
+
+@_before(PeerWindow, "has_room")
+def _peer_messages(window: PeerWindow, min_bytes: int = 0) -> Reached:
+    is_full = window._bytes >= min_bytes and 2 * window._bytes > window.size_bytes
+    return {
+        "MAX_PEER_MESSAGES": len(window) >= limits.MAX_PEER_MESSAGES,
+        "MIN_PEER_ENTRY_BYTES": is_full and 2 * min_bytes > window.size_bytes,
+        "MIN_PEER_WINDOW": is_full and window.size_bytes == limits.MIN_PEER_WINDOW,
+        "INITIAL_PEER_WINDOW": is_full and window.size_bytes == limits.INITIAL_PEER_WINDOW,
+        "MAX_PEER_WINDOW": is_full and window.size_bytes == limits.MAX_PEER_WINDOW,
+        "MAX_PEER_QUEUING_MS": window._narrowed_ms >= 0,
+    }
+
+
+@_before(PartSender, "acknowledged")
+def _parts(sender: PartSender, *_: Any) -> Reached:
+    return {"LARGE_MESSAGE_BYTES": not sender.is_done, "MIN_PART_WINDOW": bool(sender._waiting)}
+
+
+# --- the applier
+
+
+@_before(Reads, "_start_queued")
+def _long_reads(reads: Reads, *_: Any) -> Reached:
+    return {"MAX_LONG_READS": bool(reads._queued) and len(reads._running) >= limits.MAX_LONG_READS}
+
+
+@_before(Watches, "_continues_after")
+def _streams(watches: Watches, token: int, result: Result) -> Reached:
+    stream = watches._streams.get(token)
+    if stream is None:
+        return {}
+    return {"STREAM_RESPONSES": stream.left_responses <= 1, "STREAM_BYTES": stream.left_bytes <= len(result.body)}
