@@ -26,6 +26,7 @@ deletes-free-no-quota: {profile: tenants, invariant: applied once}
 double-counted-votes: {profile: elections, invariant: elected by a majority}
 end-from-records-alone: {profile: lost-ends, invariant: durable data is recovered}
 epoch-from-the-backup: {profile: slow-links, invariant: a new history has new numbers}
+evicts-only-applied: {profile: limits, invariant: liveness}
 expiry-by-use: {profile: sessions, invariant: equal state}
 fence-of-anybody: {profile: recipes, invariant: no write with an older token follows one with a newer token}
 first-election-by-majority: {profile: elections, invariant: a wiped node does not participate}

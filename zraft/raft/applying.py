@@ -77,6 +77,18 @@ class ApplyQueue:
         if self._replay_until:
             self._note_replay(now_ms, output)
 
+    def make_room(self, commit_index: int, is_leader: bool) -> None:
+        """Evict entries from a full tail if only new entries could free them (a-quorum-serves).
+
+        A full tail blocks new entries, which is safe only while it waits for a disk, a quorum or a busy state machine.
+        But the state machine reports its progress only every few runs. And a follower's entries may not commit until it
+        has accepted a new leader's no-op, which follows them. They are read back from disk, as after a restart.
+
+        A leader keeps its uncommitted entries, so that it rejects commands while its followers lag.
+        """
+        if self.delivered_index >= commit_index:
+            self._log.forget(commit_index if is_leader else self._log.durable_index, KEEP_TAIL_BYTES)
+
     def _note_replay(self, now_ms: int, output: Output) -> None:
         """Log the progress of the startup replay about once a second."""
         if self.applied_index >= self._replay_until:

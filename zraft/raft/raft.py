@@ -565,6 +565,8 @@ class Raft(RaftState):
                 leader.begin_read_round()
         if may_apply and self.applying.delivered_index < self.commit_index:
             self.applying.deliver(self.commit_index, self.output)
+        if self.log.tail_bytes > limits.MAX_TAIL_BYTES:
+            self.applying.make_room(self.commit_index, is_leader=leader is not None)
         write = self.take_write()
         if write is None and self.output.is_empty():
             return NOTHING

@@ -1,5 +1,7 @@
 """Paper, section 5.3: log replication. The figures are in tests/simulation/scenarios."""
 
+import pytest
+
 from tests.unit.raft.cluster_harness import Cluster, Packet, elected_cluster, log_of_terms
 from zraft.messages import AppendEntries, AppendResponse, Entry, EntryKind, Heartbeat
 from zraft.raft import RaftRole
@@ -142,6 +144,50 @@ def test_a_follower_with_a_full_tail_drops_entries_but_answers_heartbeats(cluste
     assert cluster["n2"].raft.log.last_index == before and not cluster.network
     cluster.deliver(Packet("n1", "n2", Heartbeat(1, 1, 1)))
     assert cluster.network
+
+
+@pytest.fixture
+def small_tail(monkeypatch):
+    monkeypatch.setattr("zraft.flow.limits.MAX_TAIL_BYTES", 1_000)
+    monkeypatch.setattr("zraft.raft.applying.KEEP_TAIL_BYTES", 100)
+    monkeypatch.setattr("zraft.raft.log.MAX_RUN_BYTES", 1)
+
+
+def propose_large(cluster, count):
+    """Propose commands one at a time, and return how many n1 has accepted."""
+    accepted = 0
+    for _ in range(count):
+        accepted += bool(cluster.propose(cluster["n1"], bytes(200)))
+        cluster.run(10)
+    return accepted
+
+
+def test_a_quorum_serves_with_more_uncommitted_entries_than_fit_in_a_tail(cluster, small_tail):
+    cluster.stop(cluster["n3"])
+    assert propose_large(cluster, 12) == 12
+    cluster.stop(cluster["n1"])
+    cluster.stop(cluster["n2"])
+    cluster.start(cluster["n2"], tail=1)
+    cluster.start(cluster["n3"])
+    leader = cluster.elect("n2")
+    assert cluster.run(2_000, until=lambda: len(cluster["n3"].applied) == leader.raft.log.last_index)
+
+
+def test_a_full_tail_does_not_wait_for_a_report_that_needs_more_entries(cluster, small_tail, monkeypatch):
+    monkeypatch.setattr(cluster["n1"].raft, "on_applied", lambda index: None)
+    assert propose_large(cluster, 7) == 7
+
+
+def test_a_leader_rejects_commands_while_its_followers_write_nothing(cluster, small_tail):
+    cluster["n2"].disk.stalled = cluster["n3"].disk.stalled = True
+    assert propose_large(cluster, 7) == 4
+
+
+def test_a_follower_stops_accepting_entries_while_its_applier_takes_none(cluster, small_tail):
+    cluster.input(cluster["n2"], lambda raft: raft.on_applier_lost())
+    propose_large(cluster, 12)
+    cluster.run(500)
+    assert cluster["n2"].raft.log.last_index < 7 < cluster["n3"].raft.log.last_index
 
 
 def test_a_restarted_consensus_resumes_from_the_applied_index():

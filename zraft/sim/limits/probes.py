@@ -17,6 +17,7 @@ from zraft.actors.frontend.actor import Frontend
 from zraft.actors.frontend.pending import Request
 from zraft.client.core.link import Link
 from zraft.client.core.outbox import RequestOutbox
+from zraft.client.core.streams import Subscription
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
 from zraft.flow.costs import Estimate
@@ -69,7 +70,9 @@ def _calls(outbox: RequestOutbox, *_: Any) -> Reached:
 
 @_before(RequestOutbox, "pack_renewals")
 def _renewals(outbox: RequestOutbox, link: Link, *_: Any) -> Reached:
-    return {"RENEWAL_RESERVE": len(link.pending) + len(outbox.renewals) >= limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE}
+    return {
+        "RENEWAL_RESERVE": len(link.pending) + len(outbox.renewals) >= limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE
+    }
 
 
 @_before(ByteWindow, "add")
@@ -79,6 +82,12 @@ def _large_calls(window: ByteWindow, request_id: int, size_bytes: int) -> Reache
         "SMALL_BYTES": size_bytes > limits.SMALL_BYTES,
         "MAX_IN_FLIGHT_BYTES": in_flight_bytes >= limits.MAX_IN_FLIGHT_BYTES,
     }
+
+
+@_before(Subscription, "end")
+def _buffered_changes(subscription: Subscription, *_: Any) -> Reached:
+    buffered_bytes = subscription._total_bytes - subscription.read_bytes
+    return {"MAX_BUFFERED_WATCH_BYTES": buffered_bytes >= limits.MAX_BUFFERED_WATCH_BYTES}
 
 
 # --- the frontend
@@ -108,7 +117,11 @@ def _unsent(limit: UnsentLimit, size: int, own_bytes: int, total_bytes: int) -> 
     is_node_full = not is_connection_full and own_bytes >= limit.total - total_bytes
     if limit is forwarder._QUEUE_LIMIT:
         return {"MAX_FORWARDING_PER_CONNECTION": is_connection_full, "MAX_FORWARDING_BYTES": is_node_full}
-    return {"SMALL_QUEUE_BYTES": True, "MAX_UNSENT_PER_CONNECTION": is_connection_full, "MIN_UNSENT_BYTES": is_node_full}
+    return {
+        "SMALL_QUEUE_BYTES": True,
+        "MAX_UNSENT_PER_CONNECTION": is_connection_full,
+        "MIN_UNSENT_BYTES": is_node_full,
+    }
 
 
 @_before(Frontend, "admit")

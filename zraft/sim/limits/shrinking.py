@@ -16,7 +16,7 @@ from zraft.actors import log_writer
 from zraft.actors.applier import actor as applier
 from zraft.actors.applier import watches
 from zraft.actors.frontend import forwarder, handlers, responses
-from zraft.client.core import core, outbox, route, session
+from zraft.client.core import core, outbox, route, session, streams
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
 from zraft.flow.costs import LOGGED_BYTES_PER_UNIT
@@ -66,11 +66,12 @@ RANGES = {
     "MIN_PEER_ENTRY_BYTES": (200, 4_000),
     "LARGE_MESSAGE_BYTES": (1_000, 4_000),
     "MIN_PART_WINDOW": (1_000, 4_000),
-    "MAX_APPLYING_RUNS": (2, 16),
+    "MAX_APPLYING_RUNS": (2, 10),
     "LONG_REPLAY_ENTRIES": (1, 50),
     "MAX_LONG_READS": (1, 2),
     "STREAM_RESPONSES": (1, 6),
     "STREAM_BYTES": (200, 6_000),
+    "MAX_BUFFERED_WATCH_BYTES": (2_000, 12_000),
     "MAX_UNSENT_PER_CONNECTION": (4_001, 5_000),
     "MIN_UNSENT_BYTES": (10_000, 12_000),
 }
@@ -105,6 +106,7 @@ def _derived_values() -> list[tuple[Any, str, Any]]:
         (outbox, "RENEWAL_RESERVE", limits.RENEWAL_RESERVE),
         (outbox, "SMALL_BYTES", limits.SMALL_BYTES),
         (outbox, "MAX_BATCH_BYTES", LARGE_VALUE_BYTES),
+        (streams, "MAX_BUFFERED_WATCH_BYTES", limits.MAX_BUFFERED_WATCH_BYTES),
         (forwarder, "REPORTED_BYTES", limits.SMALL_QUEUE_BYTES // 2),
         (forwarder, "_QUEUE_LIMIT", UnsentLimit(limits.MAX_FORWARDING_BYTES, limits.MAX_FORWARDING_PER_CONNECTION)),
         (handlers, "BACKUP_CHUNK_BYTES", limits.BACKUP_CHUNK_BYTES),

@@ -9,6 +9,7 @@ from zraft.sim.mutants import (
     forwarding,
     histories,
     membership,
+    overload,
     recipes,
     replicated,
     slowness,
@@ -19,6 +20,6 @@ from zraft.sim.mutants import (
 from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
-    "MUTANTS", "consensus", "damage", "forwarding", "histories", "membership", "mutated", "recipes", "replicated",
-    "slowness", "snapshots", "transactions", "watches",
+    "MUTANTS", "consensus", "damage", "forwarding", "histories", "membership", "mutated", "overload", "recipes",
+    "replicated", "slowness", "snapshots", "transactions", "watches",
 ]  # fmt: skip

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple
@@ -34,6 +35,7 @@ COUNTER_SHARE = 0.15  # the fraction of the others that use the counter, at feat
 LARGE_SHARE = 0.8  # the fraction of values that are large, if the limits are small
 COUNTER = "counter"
 
+SLOW_READER_US = 20_000  # if the limits are small, a watch is read this late, so that its buffer fills
 WATCH_INVARIANT = "a watch delivers every change once"
 
 
@@ -57,10 +59,11 @@ def _increment(key: str) -> Request:
 class SimWatch:
     """Watches all keys, and checks that each committed change arrives once and in order. `delivered` counts them."""
 
-    def __init__(self, shared: Shared, name: str, core: ClientCore) -> None:
+    def __init__(self, shared: Shared, name: str, core: ClientCore, wake_client: Callable[[], None]) -> None:
         self._shared = shared
         self._name = name
         self._core = core
+        self._wake_client = wake_client
         self._details = Random(f"watch {shared.seed} {name}").choice(
             (None, WatchDetails(), WatchDetails(previous=True))
         )
@@ -86,8 +89,23 @@ class SimWatch:
                 )
             self._begin()
             return
+        if self._shared.options.has_small_limits and error is None:
+            scheduler = self._shared.scheduler
+            scheduler.at(scheduler.now_us + SLOW_READER_US, self._read_and_resume)
+            return
         if reader.subscription.has_ended:  # runs are too short to trigger history compaction
             raise Violation(WATCH_INVARIANT, f"{self._name} after {self.delivered} changes: {error}")
+        self._read()
+
+    def _read_and_resume(self) -> None:
+        self._read()
+        if self._reader.subscription.has_ended:
+            self._reader.subscription = self._reader.renew()
+            self._core.streams.add(self._reader.subscription)
+            self._wake_client()
+
+    def _read(self) -> None:
+        reader = self._reader
         changes = self._shared.invariants.reference.changes
         while (change := reader.next()) is not None:
             wanted = changes[self.delivered] if self.delivered < len(changes) else KeyChange(0, b"", None, None)
@@ -130,7 +148,7 @@ class SimClient:
         for _ in range(self._options.client_window):
             self._schedule_next()
         self._run_at(self._ready_us[0])
-        self.watch = SimWatch(shared, name, self._core) if watches else None
+        self.watch = SimWatch(shared, name, self._core, self._wake) if watches else None
         self._lease = SimLease(shared, name, self._core) if holds_leases else None
 
     def _schedule_next(self) -> None:
@@ -139,6 +157,9 @@ class SimClient:
 
     def take(self, node: str, frame: bytes) -> None:
         self._inbox.append((self._shared.endpoint_of[node], frame))
+        self._wake()
+
+    def _wake(self) -> None:
         self._run_at(self._scheduler.now_us)
 
     def known_nodes(self) -> list[str]:

@@ -1,0 +1,46 @@
+"""Every limit of `flow.limits` is reached: by the simulator's profile `limits`, or by a test that the manual lists."""
+
+import re
+import time
+from pathlib import Path
+
+import pytest
+
+from zraft.flow import costs, limits
+from zraft.protocol import limits as replicated_limits
+from zraft.sim.limits.probes import PROBED
+from zraft.sim.limits.shrinking import WORKLOAD_SIZES, draw_limits, small_limits
+from zraft.sim.runner import SimPlan, run
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_each_limit_has_a_probe_or_a_listed_test():
+    page = (ROOT / "docs/contributing/testing.md").read_text()
+    listed = re.findall(r"^\| `([A-Z_]+)` \| `(\S+)::(\w+)` \|$", page, re.MULTILINE)
+    others = {"KIB", "MIB", *vars(costs), *vars(replicated_limits), *WORKLOAD_SIZES}
+    assert set(filter(str.isupper, vars(limits))) - others == {*PROBED, *(name for name, _, _ in listed)}
+    for _, file, test in listed:
+        assert f"def {test}(" in (ROOT / "tests/unit" / file).read_text()
+
+
+def test_drawn_limits_are_smaller_keep_their_relations_and_are_restored():
+    before = dict(vars(limits))
+    for seed in range(100):
+        with small_limits(seed):
+            assert all(getattr(limits, name) == value <= before[name] for name, value in draw_limits(seed).items())
+    assert vars(limits) == before
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+def test_each_probed_limit_is_reached_and_progress_resumes():
+    unreached = set(PROBED)
+    for seed in range(600):  # a change to the code reshuffles the runs, but a few dozen usually suffice
+        result = run(SimPlan(seed, faults_ms=3_000, profile="limits"), time.monotonic)
+        assert not result.invariant, f"{result.what}\nreplay: {result.plan.command()}"
+        unreached -= result.counts.keys()
+        if not unreached:
+            break
+    assert not unreached
