@@ -22,7 +22,8 @@ with zraft.Client(sys.argv[1], timeout=20) as client:
 
 
 @pytest.mark.parametrize(
-    ("version", "prefix_watch"), [("0.1.0", "1"), ("0.2.0", "1"), ("0.3.0", "bulk/0000"), ("0.4.0", "bulk/0000")]
+    ("version", "prefix_watch"),
+    [("0.1.0", "1"), ("0.2.0", "1"), ("0.3.0", "bulk/0000"), ("0.4.0", "bulk/0000"), ("0.5.0", "bulk/0000")],
 )
 def test_clients_of_all_versions_follow_a_bulk_delete(cluster, releases, version, prefix_watch):
     """Clients before 0.3.0 cannot receive a revision in fragments, so their watch reports the revision it missed."""

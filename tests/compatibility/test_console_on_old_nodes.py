@@ -9,7 +9,13 @@ from zraft.local.cluster import eventually
 
 @pytest.mark.parametrize(
     ("version", "has_terms", "link_state"),
-    [("0.1.0", False, "unknown"), ("0.2.0", False, "unknown"), ("0.3.0", True, "up"), ("0.4.0", True, "up")],
+    [
+        ("0.1.0", False, "unknown"),
+        ("0.2.0", False, "unknown"),
+        ("0.3.0", True, "up"),
+        ("0.4.0", True, "up"),
+        ("0.5.0", True, "up"),
+    ],
 )
 def test_the_cluster_view_shows_released_nodes(releases, version, has_terms, link_state):
     with Cluster(releases[version], nodes=2) as cluster, Console(cluster.endpoints[:1]) as console:

@@ -1,4 +1,4 @@
-"""Gateways of 0.4.0 and current ones accept each other's tokens, so they can be upgraded one at a time."""
+"""Released and current gateways accept each other's tokens, so they can be upgraded one at a time."""
 
 from urllib.error import HTTPError, URLError
 
@@ -6,7 +6,7 @@ import pytest
 
 pytest.importorskip("google.protobuf")
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, cli
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, releases_since
 from tests.compatibility.warehouse_data import PASSWORD, gateway, log_in, post
 from zraft.auth import directory
 from zraft.local.cluster import eventually
@@ -25,7 +25,18 @@ def accepts(url, token):
     return True
 
 
-def test_mixed_gateways_share_tokens_before_and_after_a_rotation(releases):
+@pytest.mark.parametrize("version", releases_since("0.5.0"))
+def test_mixed_gateways_share_tokens(releases, version):
+    with Cluster(CURRENT_CODE, nodes=1, auth=True) as cluster:
+        folder = cluster.credentials.parent
+        directory.add(folder, "warehouse", Role.WRITE)
+        directory.set_password(folder, "warehouse", PASSWORD)
+        cluster.start()
+        with gateway(releases[version], cluster) as old, gateway(CURRENT_CODE, cluster) as new:
+            assert accepts(new, log_in(old)) and accepts(old, log_in(new))
+
+
+def test_gateways_of_0_4_0_share_tokens_before_and_after_a_rotation(releases):
     with Cluster(CURRENT_CODE, nodes=1, auth=True) as cluster:
         folder = cluster.credentials.parent
         directory.add(folder, "warehouse", Role.WRITE)

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 import pytest
 
 import zraft
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since
 from zraft.local.cluster import eventually
 from zraft.recipes import Counter, Lock, Queue
 
-LEVEL_4_VERSIONS = ("0.4.0", "current")
-PAIRS = [("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("current", "0.3.0"), ("0.4.0", "0.4.0")]
+LEVEL_4_VERSIONS = (*releases_since("0.4.0"), "current")
+PAIRS = [("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("current", "0.3.0"), ("0.4.0", "0.4.0"), ("0.5.0", "0.5.0")]
 """The version of the node, and that of the released client."""
 
 

@@ -24,6 +24,7 @@ from tests.compatibility.warehouse_data import (
     one_node,
     post,
 )
+from tests.sampling import sampled
 from tests.unit.cli.programs import run_cli
 from zraft import Client, QuotaExceeded
 from zraft.node.offline.backup_stamp import read_header
@@ -48,7 +49,7 @@ class Opened(NamedTuple):
         return cli(CURRENT_CODE, "-e", self.cluster.endpoints[0], "--credentials", self.cluster.credentials, *arguments)
 
 
-@pytest.fixture(scope="module", params=ARCHIVES)
+@pytest.fixture(scope="module", params=sampled(ARCHIVES, usual=list(ARCHIVES)[-1:]))
 def version(request):
     """The release that wrote the data."""
     return request.param
@@ -124,7 +125,9 @@ def test_unchanged_code_has_the_same_code_id(opened, releases, version):
     with Replicated(opened.client, "warehouse/ids", warehouse.Stock) as stock:
         assert stock.call.receive(warehouse.parcel(2)) == 2
         first, second = (code_of(entry.key) for entry in opened.client.range("warehouse/ids/live/log/"))
-    assert first == second.partition(b"~")[0] != b""
+    if version == "0.4.0":  # it writes only the first part of an id
+        second = second.partition(b"~")[0]
+    assert first == second != b""
 
 
 @only_the_directory

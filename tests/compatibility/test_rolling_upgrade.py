@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from tests.compatibility import old_data
+from tests.compatibility import bank_data, old_data
 from tests.compatibility.released import (
     CURRENT_CODE,
     RELEASES,
@@ -184,6 +184,28 @@ def test_level_4_features_work_through_an_upgrade_and_a_rollback(releases: dict[
                         assert program("warehouse.work(client, stock)") == [count, count, too_large, not_a_number]
             assert old("repr(stock.call.listed())") == new("repr(stock.call.listed())")
         assert {status["feature_level"] for status in cluster.wait_converged().values()} == {LEVEL_4}
+        assert cluster.complaints() == []
+
+
+@pytest.mark.parametrize("version", releases_since("0.5.0"))
+def test_verification_and_queue_states_survive_an_upgrade_and_a_rollback(
+    releases: dict[str, Path], version: str
+) -> None:
+    """Each version counts the other's queue, and refuses changed code beside the other's running replica."""
+    with Cluster(releases[version]) as cluster:
+        cluster.start()
+        with interpreter(cluster.code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+            for program in (old, new):
+                program("(bank := import_module('bank')).__name__")
+            for name, writer, reader, code in (("old", old, new, CURRENT_CODE), ("new", new, old, cluster.code)):
+                writer(f"bank.fill_queue(client, '{name}/queue')")
+                writer(f"(account := bank.open_account(client, '{name}/account')).position")
+                for count, node in enumerate(cluster.nodes.values(), 1):
+                    replace(cluster, node, code)
+                    writer("account.call.deposit(100)")
+                    assert reader(f"bank.balance(client, '{name}/account', bank.AccountWithFee)") == "Diverged"
+                    assert reader(f"bank.balance(client, '{name}/account', bank.RefactoredAccount)") == 100 * count
+                    assert reader(f"bank.counts(client, '{name}/queue')") == bank_data.COUNTS
         assert cluster.complaints() == []
 
 

@@ -14,7 +14,9 @@ LOCKS = {
 }
 
 
-@pytest.fixture(scope="module", params=["0.2.0 on its nodes", "0.2.0 on new nodes", "0.4.0 on new nodes"])
+@pytest.fixture(
+    scope="module", params=["0.2.0 on its nodes", "0.2.0 on new nodes", "0.4.0 on new nodes", "0.5.0 on new nodes"]
+)
 def programs(releases, request):
     released_code = releases[request.param.split()[0]]
     with Cluster(CURRENT_CODE if "new nodes" in request.param else released_code, nodes=1) as cluster:
