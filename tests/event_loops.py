@@ -1,6 +1,6 @@
 """Runs the asynchronous tests twice: on asyncio's own event loop and, with `bin/test --all`, on uvloop.
 
-That covers every `async def` test, and the unit tests that start a loop themselves. Tests in virtual time have no real
+That covers the `async def` tests, and the unit tests that start a loop themselves. Tests in virtual time have no real
 loop. Cluster tests that start one mostly use it to generate load, and take too long to repeat.
 """
 
@@ -11,9 +11,13 @@ from pathlib import Path
 import pytest
 
 UNIT_TESTS = Path(__file__).parent / "unit"
+ASYNCIO_ONLY = {"test_node_resources.py"}
+"""Heavy tests of the node, for which the loop of the clients makes no difference."""
 
 
 def pytest_generate_tests(metafunc):
+    if metafunc.definition.path.name in ASYNCIO_ONLY:
+        return
     test = metafunc.function
     if inspect.iscoroutinefunction(test) or (UNIT_TESTS in metafunc.definition.path.parents and _starts_loop(test)):
         loops = ["asyncio", pytest.param("uvloop", marks=pytest.mark.thorough)]
