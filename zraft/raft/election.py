@@ -62,9 +62,10 @@ def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> No
 
 
 def hasten_election(node: RaftState) -> None:
-    """Campaign soon, because the leader is gone, and the first node to notice has too short a log to replace it.
+    """Campaign now, because the leader is gone, and the first node to notice has too short a log to replace it.
 
-    That is usual for a follower outside the preferred quorum. Any further voters spread out, to avoid a split vote.
+    That is usual for a follower outside the preferred quorum. Of three voters, only this one is left to win. With more,
+    several would react to the same request and split the vote, so they keep their random timeouts.
     """
-    spread_ms = max(0, len(node.peers) - 2) * node.settings.heartbeat_ms // 2
-    node.election_deadline_ms = min(node.election_deadline_ms, node.now_ms + int(node.rng.random() * spread_ms))
+    if len(node.peers) == 2:
+        node.election_deadline_ms = node.now_ms

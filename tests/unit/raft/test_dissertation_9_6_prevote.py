@@ -1,6 +1,8 @@
 """Dissertation, sections 9.6 and 4.2.3: pre-vote and leader stickiness."""
 
-from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SETTINGS, Packet, elected_cluster
+import pytest
+
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Packet, elected_cluster
 from zraft.messages import RequestVote, VoteResponse
 from zraft.raft import RaftRole
 
@@ -80,14 +82,14 @@ def test_a_candidate_with_too_short_a_log_makes_a_leaderless_voter_campaign(clus
     assert voter.raft.role is RaftRole.PRE_CANDIDATE
 
 
-def test_several_voters_that_could_replace_such_a_candidate_campaign_at_different_times():
-    cluster = elected_cluster(5)
-    voters = [cluster[name] for name in ("n2", "n3", "n4")]
-    for voter in voters:
-        voter.raft.last_leader_contact_ms = None
-        cluster.deliver(Packet("n5", voter.id, RequestVote(2, 0, 0, True, False)))
-    delays_ms = {voter.raft.election_deadline_ms - voter.raft.now_ms for voter in voters}
-    assert len(delays_ms) == 3 and max(delays_ms) < SETTINGS.heartbeat_ms
+@pytest.mark.parametrize("size", [4, 5])
+def test_several_voters_that_could_replace_such_a_candidate_keep_their_random_timeouts(size):
+    cluster = elected_cluster(size)
+    voter = cluster["n2"].raft
+    voter.last_leader_contact_ms = None
+    deadline_ms = voter.election_deadline_ms
+    cluster.deliver(Packet("n4", "n2", RequestVote(2, 0, 0, True, False)))
+    assert voter.election_deadline_ms == deadline_ms
 
 
 def test_a_voter_does_not_compete_with_a_candidate_that_it_supports(cluster):
@@ -104,11 +106,3 @@ def test_a_candidate_with_too_short_a_log_does_not_disturb_an_election_in_progre
     deadline_ms = voter.election_deadline_ms
     cluster.deliver(Packet("n3", "n2", RequestVote(3, 0, 0, True, False)))
     assert voter.election_deadline_ms == deadline_ms
-
-
-def test_a_candidate_with_too_short_a_log_never_postpones_a_campaign():
-    cluster = elected_cluster(5)
-    voter = cluster["n2"].raft
-    voter.last_leader_contact_ms, voter.election_deadline_ms = None, voter.now_ms
-    cluster.deliver(Packet("n5", "n2", RequestVote(2, 0, 0, True, False)))
-    assert voter.election_deadline_ms == voter.now_ms
