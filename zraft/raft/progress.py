@@ -120,14 +120,14 @@ class Progress:
             self.last_round_ms = now_ms - self.round_began_ms
             self.round_end, self.round_began_ms = last_index, now_ms
 
-    def is_caught_up(self, now_ms: int, election_timeout_ms: int) -> bool:
+    def is_caught_up(self, now_ms: int, max_round_ms: int, max_silence_ms: int) -> bool:
         """Whether this learner has caught up enough to be promoted (learner-before-voter).
 
-        Its previous round, its current round and its silence must each be within an election timeout.
+        `max_round_ms` limits both its previous round and its current one.
         """
-        if self.last_round_ms is None or self.last_round_ms > election_timeout_ms:
+        if self.last_round_ms is None or self.last_round_ms > max_round_ms:
             return False
-        return now_ms - min(self.round_began_ms, self.last_contact_ms) <= election_timeout_ms
+        return now_ms - self.round_began_ms <= max_round_ms and now_ms - self.last_contact_ms <= max_silence_ms
 
     def begin_snapshot(self, index: int, term: int, size: int, now_ms: int) -> None:
         """Start sending a snapshot from offset 0."""

@@ -111,6 +111,23 @@ def test_a_node_that_lost_its_last_segment_is_repaired_twice_and_keeps_one_copy(
     scene.finish()
 
 
+@pytest.mark.thorough
+def test_a_repaired_voter_with_a_slow_disk_regains_its_vote_under_steady_writes(monkeypatch):
+    scene = started(NO_SNAPSHOTS._replace(think_ms=20, read_ratios=(0.0,), segment_bytes=512 * 1024), writes=5)
+    machine = scene.pick("follower")
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: replaced(scene))
+    sync = machine.disk.sync
+
+    def slow_sync(handle):
+        machine.disk.elapsed_us += 200_000  # longer than the shortest election timeout
+        sync(handle)
+
+    monkeypatch.setattr(machine.disk, "sync", slow_sync)
+    wait_until_repaired(scene, machine)
+    scene.finish()
+
+
 def test_a_damaged_node_keeps_its_files_and_is_silent_without_a_quorum():
     """The damaged node and the leader hold writes that the third node lacks, so those two must not form a quorum."""
     scene = started()

@@ -63,7 +63,7 @@ def test_learner_before_voter__promotion_requires_short_catch_up_rounds():
         progress.last_contact_ms = now_ms
         progress.matched(match_index, now_ms)
         progress.follow_round(last_index, now_ms)
-        return progress.is_caught_up(now_ms, 150)
+        return progress.is_caught_up(now_ms, max_round_ms=150, max_silence_ms=150)
 
     assert not holds(999, 1_500, 50), "the first round has not ended"
     assert not holds(1_000, 2_000, 400), "it took longer than an election"

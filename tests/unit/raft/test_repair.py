@@ -8,6 +8,7 @@ from tests.unit.raft.membership_scenes import elected_cluster
 from zraft.messages import RepairApproved, RepairRequest
 from zraft.raft import Address, Membership
 from zraft.raft.change import ChangeRejected, first_step, next_step, parse_change, replacement
+from zraft.raft.reconfiguration import caught_up_learners
 
 NEW = 999
 
@@ -37,6 +38,22 @@ def test_the_node_becomes_a_learner_and_is_approved_once_that_is_committed(clust
     assert request(raft)
     raft.leader.progress["n3"].match_index = 1
     assert not request(raft), "the new store exists, so this is a copy of the damaged one"
+
+
+@pytest.mark.parametrize(
+    ("returning", "round_ms", "silence_ms", "expected"),
+    [(("n3",), 1_500, 150, {"n3"}), (("n3",), 1_501, 0, set()), (("n3",), 0, 151, set()), ((), 151, 0, set())],
+    ids=["slow", "stalled", "silent", "slow and new"],
+)
+def test_only_a_repaired_voter_may_catch_up_slowly(cluster, returning, round_ms, silence_ms, expected):
+    raft = cluster["n1"].raft
+    request(raft)
+    raft.configs[-1] = raft.config_index, raft.membership._replace(returning=returning)
+    progress = raft.leader.progress["n3"]
+    progress.last_round_ms = round_ms
+    progress.round_began_ms = raft.now_ms - round_ms
+    progress.last_contact_ms = raft.now_ms - silence_ms
+    assert caught_up_learners(raft.leader) == expected
 
 
 def test_a_voter_is_never_told_to_create_its_store(cluster):

@@ -135,7 +135,7 @@ class Configurations:
         if before is not None and after is not None:
             self._check_transition(name, before, after, now_us)
             for node in sorted(after.voters.keys() - before.electorate.keys()):
-                self._check_promotion(raft, node, after, now_us)
+                self._check_promotion(raft, node, before, after, now_us)
 
     def _check_transition(self, name: str, before: Membership, after: Membership, now_us: int) -> None:
         joint = after.outgoing and not before.outgoing
@@ -163,12 +163,13 @@ class Configurations:
                     "a joining node has the expected identity", f"{name} adds {node} with another node's store ID"
                 )
 
-    def _check_promotion(self, raft: Raft, node: str, after: Membership, now_us: int) -> None:
-        """Check that a new voter has every entry that the leader had two election timeouts ago (learner-before-voter).
+    def _check_promotion(self, raft: Raft, node: str, before: Membership, after: Membership, now_us: int) -> None:
+        """Check that a new voter has every entry that the leader had two catch-up rounds ago (learner-before-voter).
 
-        The last completed catch-up round and the current one each take at most one timeout.
+        Each takes at most an election timeout, or `disk_stall_ms` for a repaired voter.
         """
-        then_ms = raft.now_ms - 2 * raft.settings.election_timeout_ms[0] - raft.settings.heartbeat_ms
+        round_ms = raft.settings.disk_stall_ms if node in before.returning else raft.settings.election_timeout_ms[0]
+        then_ms = raft.now_ms - 2 * round_ms - raft.settings.heartbeat_ms
         known = max([index for at_ms, index in self._grown.get(raft.id, ()) if at_ms <= then_ms], default=0)
         disk = self.disk_of(node, after)
         if disk is not None:
@@ -183,7 +184,7 @@ class Configurations:
     def on_leader_log(self, raft: Raft) -> None:
         grown = self._grown.setdefault(raft.id, deque())
         grown.append((raft.now_ms, raft.log.last_index))
-        while len(grown) > 1 and grown[1][0] < raft.now_ms - 4 * raft.settings.election_timeout_ms[0]:
+        while len(grown) > 1 and grown[1][0] < raft.now_ms - 4 * raft.settings.disk_stall_ms:
             grown.popleft()
 
     def on_led(self, name: str) -> None:
