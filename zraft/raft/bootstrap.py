@@ -27,6 +27,12 @@ MIN_CLOCK_US = 1_700_000_000_000_000  # November 2023; a clock before that was n
 MAX_CLOCK_US = 1 << 52  # the year 2112; leaves half of the integers that JSON parsers keep exact
 FALLBACK_GAP = 1_000_000_000
 
+INDEX_JUMP = 1_000_000_000
+"""How far a new cluster's log index jumps ahead of the state that it starts from.
+
+This makes the new cluster appear more recent to scripts that compare the `index` of backups or nodes.
+"""
+
 SMALL_UNIT_US = 50  # MAX_CLOCK_US is then revision 5.6e13
 MAX_SMALL_REVISION = 9 * 10**13
 """The highest revision from which small revisions continue. Lua writes numbers exactly only below 10^14."""

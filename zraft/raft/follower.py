@@ -96,10 +96,10 @@ def check_history(node: RaftState, index: int, term: int) -> None:
 
 
 def rolled_back(node: RaftState, evidence: str) -> SafetyStop:
-    """Return the error for something that is only possible if other members have forgotten their promises."""
+    """Return the error for something that is only possible if some members have forgotten their promises."""
     return SafetyStop(
-        f"{evidence}, so other members have lost committed writes, as after a rollback to older copies of their disks. "
-        f"{node.id} may hold the only copy of those, up to entry {node.log.last_index}"
+        f"{evidence}, so some members have lost committed writes, as after a rollback to older copies of their disks. "
+        f"{node.id} cannot tell whether it is one of them; its log ends with entry {node.log.last_index}"
     )
 
 

@@ -19,6 +19,7 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
+from zraft.raft.bootstrap import INDEX_JUMP
 from zraft.raft.change import SET_ASIDE
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
@@ -41,7 +42,9 @@ def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
         if not is_bootstrap_election(node, message):
             return False
     elif meant_for and node.store_id and meant_for != node.store_id:
-        on_other_store(node, sender, meant_for)
+        # A response only echoes the store id of a request, which a misconfigured node may have sent under this name.
+        if type(message) not in PEER_RESPONSES:
+            on_other_store(node, sender, meant_for)
         return False
     membership = node.membership
     if type(message) in PEER_RESPONSES:
@@ -95,9 +98,9 @@ def on_claimed(node: RaftState, sender: str) -> None:
     therefore raises SafetyStop (wiped-disk-does-not-vote).
     """
     if node.membership.members.keys() == {node.id}:
-        # The epoch is the time of the bootstrap. A restored or recovered cluster begins with a snapshot.
+        # The epoch is the time of the bootstrap. Only a restore or a recovery makes the index jump.
         is_new = not node.log.last_index or abs(node.unix_us - node.membership.epoch) < FOUNDING_US
-        if is_new and not node.snapshot.index:
+        if is_new and node.log.last_index < INDEX_JUMP:
             raise SafetyStop(
                 f"the data directory was empty, but {sender} belongs to a cluster that includes {node.id}, so this "
                 "node does not serve as a new one. Its volume may not be mounted"

@@ -69,6 +69,9 @@ def on_append_response(node: RaftState, peer: str, progress: Progress, response:
         ours = node.log.last_index_of_term(response.conflict_term)
         if ours and node.log.term(ours) == response.conflict_term:
             retry = ours + 1
+    if not progress.match_index and retry - 1 > node.log.base_index:
+        # Rolled-back nodes can reuse a term, so let the follower compare an entry that it has (committed-entries-stay).
+        retry -= 1
     if progress.rejected(response.at_index, retry):
         node.note(f"{peer} rejected entries after {response.at_index}: retrying from {progress.next_index}")
 

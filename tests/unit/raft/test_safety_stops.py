@@ -45,7 +45,8 @@ def test_a_leader_that_contradicts_a_committed_entry_causes_a_safety_stop(cluste
     before = list(cluster["n2"].disk.entries)
     cluster.deliver(Packet("n1", "n2", message))
     reason = cluster["n2"].stop_reason
-    assert is_safety_stop(reason) and mentions(reason, f"n1 ... committed entry {index}, ... lost ... n2 ... entry 5")
+    assert is_safety_stop(reason) and mentions(reason, f"n1 ... committed entry {index}, ... entry 5")
+    assert mentions(reason, "some members have lost ... n2 cannot tell")
     assert cluster["n2"].disk.entries == before and not cluster.network
 
 
@@ -68,6 +69,19 @@ def test_another_entry_with_the_same_index_and_term_causes_a_safety_stop(cluster
     assert cluster["n2"].running
     cluster.deliver(Packet("n1", "n2", AppendEntries(3, 3, 2, 0, (held._replace(data=b"other"),))))
     assert mentions(cluster["n2"].stop_reason, "safety stop: n1 has another entry 4 of term 2")
+
+
+def test_a_new_leader_exposes_a_reused_term_in_a_shorter_log():
+    cluster = Cluster(3, check=False)
+    cluster.write_log("n1", [1, 2, 2, 2, 3], term=3)
+    for name in ("n2", "n3"):
+        cluster.write_log(name, [1, 2, 2], term=2)
+    cluster.deliver(Packet("n3", "n2", AppendEntries(2, 3, 2, 4, (command(2, b"after the rollback"),))))
+    cluster.settle()
+    cluster.elect("n1")
+    cluster.run(200)
+    assert mentions(cluster["n2"].stop_reason, "safety stop: n1 has another entry 4 of term 2")
+    assert cluster["n3"].disk.entries == cluster["n1"].disk.entries
 
 
 def test_a_second_leader_of_a_term_causes_a_safety_stop():

@@ -113,7 +113,7 @@ def test_health_points_out_a_founder_without_changing_its_verdict():
     assert not Scene().health().notices
 
 
-@pytest.mark.parametrize("when", ["at once", "after its election", "after a restart"])
+@pytest.mark.parametrize("when", ["at once", "after its election", "after a snapshot", "after a restart"])
 def test_a_founder_without_its_data_does_not_serve_even_after_a_restart(when):
     scene = Scene(founders=1)
     scene.lose_volume("n1")
@@ -122,6 +122,12 @@ def test_a_founder_without_its_data_does_not_serve_even_after_a_restart(when):
     scene.start("n1")
     if when != "at once":
         scene.wait("n1 founds a cluster", lambda: scene.cluster_id("n1"))
+    if when == "after a snapshot":
+        for peer in ALL[1:]:
+            scene.network.cut_link("writer", peer, hold=False)
+        revision = scene.call("writer", requests.set_key("k", "in the wrong cluster"))
+        scene.call("writer", requests.snapshot(revision))
+        scene.wait("a snapshot", lambda: raft_of(scene.machines["n1"]).snapshot.index)
     if when == "after a restart":
         scene.machines["n1"].crash(power=False)
         scene.start("n1")

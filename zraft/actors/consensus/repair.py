@@ -147,8 +147,9 @@ class Repair(Inactive):
         replace = f"run `zraft-cli members replace {self.node}`"
         if self.is_safety_stop:
             return (
-                "it keeps its files until you decide. To keep its data, stop it, and save that with `zraft-cli "
-                f"salvage`. To give the data up, {replace}. See 'Resolve a safety stop' in docs/guides/recovery.md"
+                "it keeps its files until you decide which data to keep. Save each node's with `zraft-cli salvage` "
+                f"first. To give up this node's while a quorum is running, {replace}. See 'Resolve a safety stop' in "
+                "docs/guides/recovery.md"
             )
         if self.has_timed_out:
             return (

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from zraft.errors import StorageError
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft import Membership
-from zraft.raft.bootstrap import MAX_SMALL_REVISION
+from zraft.raft.bootstrap import INDEX_JUMP, MAX_SMALL_REVISION
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage.disk import Disk, RealDisk
@@ -30,12 +30,6 @@ from zraft.storage.snapshots.store import SnapshotStore
 from zraft.system.paths import exists
 
 READ_BYTES = 1024 * 1024
-
-INDEX_JUMP = 1_000_000_000
-"""How far a new cluster's log index jumps ahead of the state that it starts from.
-
-This makes the new cluster appear more recent to scripts that compare the `index` of backups or nodes.
-"""
 
 MARK_NAME = "restore.unfinished"
 """The marker file of an incomplete directory. The process writing the directory holds a lock on it."""

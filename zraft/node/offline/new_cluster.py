@@ -14,7 +14,6 @@ from typing import NamedTuple
 from zraft.errors import StorageError
 from zraft.messages import EntryKind
 from zraft.node.offline.data_directory import (
-    INDEX_JUMP,
     READ_BYTES,
     Progress,
     Restored,
@@ -28,7 +27,7 @@ from zraft.node.offline.replacement import replace_store
 from zraft.protocol.wire.peers import unpack_entries
 from zraft.protocol.wire.values import WireError
 from zraft.raft import Address, Membership
-from zraft.raft.bootstrap import choose_base_revision, choose_epoch
+from zraft.raft.bootstrap import INDEX_JUMP, choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage.disk import RealDisk
