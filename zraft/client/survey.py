@@ -11,6 +11,7 @@ from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
 from zraft.client.endpoints import is_endpoint
 from zraft.diagnosis import most_authoritative
+from zraft.diagnosis.view import strays_among
 from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.wire.clients import LEADER_ONLY
 
@@ -138,17 +139,20 @@ class StatusSurvey:
                 self._ask(endpoint)
 
     def _deduplicated(self) -> list[dict[str, Any]]:
-        # A node can appear under two endpoints: the configured one and the advertised one.
-        responded = {report.get("node") for report in self._reports.values()} - {None}
+        # A node can appear under two endpoints: the configured one and the advertised one. Two nodes can also
+        # have one name, after a recovery or by mistake.
+        strays = strays_among(list(self._reports.values()))
+        responded = {report.get("node") for report in self._reports.values() if report not in strays} - {None}
         nodes: set[Any] = set()
         reports = []
         for endpoint, report in self._reports.items():
             node = report.get("node")
             if node is None and self._node_at.get(endpoint) in responded:
                 continue
-            if node is None or node not in nodes:
+            identity = node, report.get("store_id")
+            if node is None or identity not in nodes:
                 reports.append(report)
-                nodes.add(node)
+                nodes.add(identity)
         return reports
 
 

@@ -52,6 +52,7 @@ class ClusterView:
         reports: The same in typed form, without failures of members that responded at another address.
         responding: The reports of the nodes that responded.
         failed: The other reports.
+        strays: The responses from clusters that do not work, if another one does.
         best: The report that the membership comes from. Empty if no node knows the membership.
         leader: The leader's report. Empty if the leader did not respond. Of two leaders, the higher term wins.
         members: The members, by id.
@@ -64,6 +65,7 @@ class ClusterView:
         self.statuses = statuses
         reports = [_typed(status) for status in statuses]
         self.responding = [report for report in reports if not isinstance(report, FailedReport)]
+        self.strays = strays_among(self.responding)
         self.best: Report = most_authoritative(self.responding) or {}
         self.leader: Report = self.best if self.best.get("role") == "leader" else {}
         self.members: dict[str, MemberStatus] = {member["id"]: member for member in self.best.get("members", ())}
@@ -79,7 +81,7 @@ class ClusterView:
 
         A node that cannot campaign keeps reporting a dead leader, so it counts only if that one was not queried.
         """
-        deposed = {report.get("node") for report in self.responding if report.get("role", "leader") != "leader"}
+        deposed = {report.get("node") for report in self._without_strays if report.get("role", "leader") != "leader"}
         claims = [
             (report.get("term", 0), leader)
             for report in self.responding
@@ -92,8 +94,12 @@ class ClusterView:
     def term(self) -> int | None:
         """The term of `leader_id` or, without a leader, the highest one."""
         leader = self.leader_id
-        terms = [each["term"] for each in self.responding if "term" in each and leader in (None, each.get("leader"))]
-        return max(terms, default=None)
+        reports = [each for each in self._without_strays if leader in (None, each.get("leader"))]
+        return max((each["term"] for each in reports if "term" in each), default=None)
+
+    @property
+    def _without_strays(self) -> list[Report]:
+        return [report for report in self.responding if report not in self.strays]
 
     @property
     def missing(self) -> list[str]:
@@ -102,8 +108,8 @@ class ClusterView:
 
     @property
     def responding_members(self) -> list[Report]:
-        """The responses without those of removed nodes, which a configuration file may still list."""
-        return [report for report in self.responding if report["node"] in self.members] or self.responding
+        """The responses without those of strays and removed nodes, which a configuration file may still list."""
+        return [report for report in self._without_strays if report["node"] in self.members] or self.responding
 
     @property
     def names(self) -> list[str]:
@@ -112,8 +118,9 @@ class ClusterView:
 
     @property
     def responses(self) -> dict[str, Report]:
-        """The reports of the nodes that responded, by id."""
-        return {report["node"]: report for report in sorted(self.responding, key=self.name_of)}
+        """The reports of the nodes that responded, by id. Of two with one id, the first that is not a stray counts."""
+        by_id = {report["node"]: report for report in reversed([*self._without_strays, *self.strays])}
+        return dict(sorted(by_id.items()))
 
     def name_at(self, endpoint: str) -> str:
         """Return the id of the member with this client address, or ""."""
@@ -150,13 +157,35 @@ def holds_only_a_backup(report: Mapping[str, Any]) -> bool:
     return report.get("restore_blocked_by") is not None
 
 
+def is_working(reports: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether these nodes of one cluster have a leader, or are enough to elect one."""
+    names = [report.get("node") for report in reports]
+    for report in reports:
+        voters = [member["id"] for member in report.get("members", ()) if member["role"] == "voter"]
+        if report.get("leader") or 2 * sum(voter in names for voter in voters) > len(voters):
+            return True
+    return False
+
+
+def strays_among(reports: Sequence[AnyReport]) -> list[AnyReport]:
+    """Return the reports from clusters that do not work, provided that another one does."""
+    clusters: dict[str, list[AnyReport]] = defaultdict(list)
+    for report in reports:
+        if (report.get("cluster_id") or "").strip("0") and not holds_only_a_backup(report):
+            clusters[report["cluster_id"]].append(report)
+    if len(clusters) < 2 or not any(map(is_working, clusters.values())):
+        return []
+    return [report for nodes in clusters.values() if not is_working(nodes) for report in nodes]
+
+
 def most_authoritative(reports: Sequence[AnyReport]) -> AnyReport | None:
     """Return the most authoritative report of the membership, or None if no report has one.
 
     Leaders come first, then the highest term, then the highest commit index. Restored nodes that are not admitted yet
-    come last, because their terms are random.
+    come last, because their terms are random. Strays do not count.
     """
-    candidates = [report for report in reports if report.get("members")]
+    strays = strays_among(reports)
+    candidates = [report for report in reports if report.get("members") and report not in strays]
     candidates = [report for report in candidates if not holds_only_a_backup(report)] or candidates
     leaders = [report for report in candidates if report["role"] == "leader"]
     return max(leaders or candidates, key=lambda report: (report["term"], report["commit_index"]), default=None)

@@ -6,12 +6,14 @@ from typing import NamedTuple
 
 from tests.unit.client.batches import singles
 from zraft.client import requests
+from zraft.client.core.cluster_round import ASK_STATUS
 from zraft.client.core.core import ClientCore
 from zraft.protocol.codec import Op, ResultCode, decode_command, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
     ResponseStatus,
     TermReport,
+    cluster_text,
     pack_responses,
     pack_term_report,
     unpack_requests,
@@ -71,6 +73,8 @@ class Script:
         held: If this is a list, it collects discovery requests as (endpoint, id), and no response is sent.
         asked: The endpoints that received discovery requests.
         cluster_at: The cluster id that each endpoint reports. 0 means unknown, and None means no response.
+        leaderless: The endpoints that report no leader to the cluster check. A, B and C are every cluster's voters.
+        examined: The endpoints whose status the cluster check has requested.
         spare: The endpoints closed right after a cluster check. They are not listed in `dropped`.
         leader_probes: The requests to report leadership, which are not counted as frames or pings.
         causes: Why each endpoint has no leader, unknown by default.
@@ -92,6 +96,8 @@ class Script:
         self.frontend_id = {A: 1, B: 2, C: 3}
         self.sessions = iter(range(1000, 9000))
         self.cluster_at = {}
+        self.leaderless = set()
+        self.examined = []
         self.spare = []
         self.leader_probes = []
         self.causes = {}
@@ -133,6 +139,17 @@ class Script:
     def _turn(self):
         self.core.tick(self.now)
         self.dropped += self.core.dropped_endpoints()
+        attempts = self._send()
+        # A runner sends again after it has received frames, but this script responds while it is sending.
+        while self.core._cluster.round is not None and self._has_unsent_status_request():
+            attempts += self._send()
+        return attempts
+
+    def _has_unsent_status_request(self):
+        links = [link for link in self.core._route.links.values() if self.now >= link.may_send_pinned_at()]
+        return any(call.request is ASK_STATUS for link in links for call in link.pinned)
+
+    def _send(self):
         attempts = []
         for outgoing in self.core.frames_to_send(self.now):
             items = unpack_requests(outgoing.frame)
@@ -155,6 +172,9 @@ class Script:
                 continue
             if self.core._cluster.round is not None and [kind for _, kind, _ in items] == [RequestKind.TERM]:
                 self._answer_cluster(outgoing.endpoint, items[0][0])
+                continue
+            if [call.request for call in outgoing.calls] == [ASK_STATUS]:
+                self._answer_status(outgoing.endpoint, items[0][0])
                 continue
             self.frames += 1
             for request_id, kind, body in singles(items):
@@ -191,6 +211,18 @@ class Script:
             )
             self.core.on_frame(endpoint, frame, self.now)
             self.spare += self.core.dropped_endpoints()
+
+    def _answer_status(self, endpoint, request_id):
+        self.examined.append(endpoint)
+        status = {
+            "node": endpoint,
+            "cluster_id": cluster_text(self.cluster_at.get(endpoint, CLUSTER) or 0),
+            "leader": None if endpoint in self.leaderless else A,
+            "members": [{"id": voter, "role": "voter"} for voter in (A, B, C)],
+        }
+        attempt = SentAttempt(endpoint, request_id, RequestKind.STATUS, b"", 0)
+        if (status := self.status_at.get(endpoint, status)) is not None:
+            self.response(attempt, body=json.dumps(status).encode())
 
     def _answer_endpoints(self, endpoint, request_id):
         self.asked.append(endpoint)

@@ -174,6 +174,7 @@ def switch_with_a_write_in_flight(script):
     script.sent(after=0.1)
     script.replace_cluster()
     script.cluster_at[C] = None  # the client waits a moment for C, and retries meanwhile
+    script.status_at[B] = None  # this response cannot overtake that to the retry
     outcome = script.set(b"v")
     assert script.is_refused(script.next_attempt())
     in_flight = script.next_attempt()

@@ -55,3 +55,12 @@ def test_a_survey_can_wait_for_all_nodes():
     assert reports == []
     script.sent(after=0.2)
     assert len(reports) == 2
+
+
+@pytest.mark.parametrize(("stores", "expected"), [("11", [A]), ("12", [A, B])])
+def test_two_nodes_with_one_name_are_both_reported(stores, expected):
+    script = Script(A, B)
+    reports = survey(script, timeout=1)
+    for attempt, store_id in zip(script.sent(), stores, strict=True):
+        script.response(attempt, body=json.dumps({"node": "n2", "store_id": store_id}).encode())
+    assert [report["endpoint"] for report in reports] == expected

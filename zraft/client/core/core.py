@@ -466,12 +466,12 @@ class ClientCore:
         if status == ResponseStatus.NOT_LEADER and text and link.forwarding_error:
             self._last_error += f", and {link.forwarding_error}"
         if status == ResponseStatus.OTHER_CLUSTER:
-            self._cluster.doubt()
+            self._cluster.doubt(link.endpoint)
         if call.pinned:
             return self._calls.give_up(call, self._last_error)
         if status == ResponseStatus.NOT_LEADER and not text:
             self._leaderless.ask(link.endpoint, now)
-        else:
+        elif status != ResponseStatus.OTHER_CLUSTER:
             self._leaderless.clear()
         self._outbox.add(call)
         if status == ResponseStatus.NOT_LEADER:
@@ -645,6 +645,7 @@ class ClientCore:
     def _on_leader_found(self, link: Link, now: float) -> None:
         self._discovery.due_at = now
         self._leaderless.clear()
+        self._cluster.on_leader_found()
         self._log.on_leader_found(link.endpoint, now)
 
     def _look_for_leader(self, now: float) -> None:
