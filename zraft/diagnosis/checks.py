@@ -111,6 +111,8 @@ def no_leader(_: Report, cluster: ClusterView) -> Finding:
 def quorum_lost(_: Report, cluster: ClusterView) -> Finding:
     if not (survivors := survivors_of_lost_quorum(cluster)):
         return None
+    if any(map(is_safety_stopped, cluster.responding)):  # after a rollback, the newest log may lack the most writes
+        return "no quorum is running", "start any missing members, and resolve the safety stop"
     if damaged_members(cluster):  # `recover` cannot use a damaged log, which may be the newest
         action = "run `zraft-cli salvage` on each remaining data directory and restore the newest result"
     else:
@@ -125,7 +127,7 @@ def quorum_lost(_: Report, cluster: ClusterView) -> Finding:
 def read_only(_: Report, cluster: ClusterView) -> Finding:
     if not cluster.leader or not cluster.covers(cluster.voters):
         return None
-    storing = {report["node"] for report in cluster.responding if not report.get("disk_full")}
+    storing = {report["node"] for report in cluster.responding_members if not report.get("disk_full")}
     storing.update(filter(cluster.leader_hears, cluster.missing))  # behind a load balancer, most members are missing
     if 2 * len(storing.intersection(cluster.voters)) > len(cluster.voters):
         return None
@@ -271,6 +273,16 @@ def not_a_member(node: Report, cluster: ClusterView) -> Finding:
     in_same_cluster = cluster.members and node.get("cluster_id") == cluster.best.get("cluster_id")
     is_unlisted = in_same_cluster and node["node"] not in cluster.members and node.get("role") != "joining"
     return ("is not a member", "stop it") if node.get("role") == "removed" or is_unlisted else None
+
+
+@check("node", unready=True, symptom=True, exported=False)
+def stray(node: Report, cluster: ClusterView) -> Finding:
+    if node not in cluster.strays:
+        return None
+    return (
+        f"has the data of another cluster, which has no leader, at {node.get('endpoint', 'its address')}",
+        "if a recovery or restore has replaced that data, stop the node, and run `zraft-cli -c CONFIG set-aside` there",
+    )
 
 
 @check("node", unready=True, symptom=True, exported=False)

@@ -151,6 +151,7 @@ class FakeNode:
             time.sleep(0.002 * (kind == RequestKind.WATCH))  # a node may send an empty batch at any time
             return request_id, ResponseStatus.OK, self.store.read(body)
         if kind == RequestKind.STATUS:
-            report = {"node": self.name, "role": "leader", "term": 1}
+            report = {"node": self.name, "role": "leader", "term": 1, "leader": self.name, "members": []}
+            report["cluster_id"] = cluster_text(self.store.cluster_id)
             return request_id, ResponseStatus.OK, json.dumps(report).encode()
         return request_id, ResponseStatus.OK, b""

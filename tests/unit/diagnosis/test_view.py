@@ -1,6 +1,6 @@
 """Responses, failures and the leader in a survey."""
 
-from tests.unit.diagnosis.survivor_reports import address, down, survivor
+from tests.unit.diagnosis.survivor_reports import address, damaged, down, survivor
 from zraft.diagnosis import ClusterView, FailedReport, assess
 
 
@@ -56,3 +56,11 @@ def test_a_stray_degrades_the_cluster_and_is_named():
 def test_no_node_is_a_stray_if_both_clusters_work_or_neither_does():
     for leader in (None, "n2"):
         assert not ClusterView([recovered("n1", leader=leader), survivor("n3", 5, 2, leader=leader)]).strays
+
+
+def test_no_survivor_is_recommended_after_a_safety_stop():
+    stopped = damaged("n2")
+    stopped["repair"]["safety_stop"] = True
+    cluster = ClusterView([survivor("n1", 5, 2, voters=("n1", "n2")), stopped])
+    [problem] = [str(each) for each in assess(cluster, "").problems if each.name == "quorum_lost"]
+    assert "resolve the safety stop" in problem and "n1" not in problem

@@ -47,7 +47,7 @@ def _require_finalized(cluster: ClusterView, level: int) -> None:
     """Raise Failure if a member supports a higher level. A leader that was not upgraded reports success at its own."""
     supported = {
         member["id"]: member.get("feature_level", level)
-        for report in cluster.responding
+        for report in cluster.responding_members
         for member in report.get("members", ())
         if member["id"] == report["node"]
     }
