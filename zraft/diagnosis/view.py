@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar, cast
 
 from zraft.protocol.rejections import Reason, classify
-from zraft.protocol.status import MemberStatus, NodeStatus
+from zraft.protocol.status import MemberStatus, NodeStatus, is_working
 
 NO_RESPONSE = "is not responding"
 NON_VOTING_ROLES = ("learner", "removed")
@@ -155,16 +155,6 @@ def _typed(status: Mapping[str, Any]) -> Report | FailedReport:
 def holds_only_a_backup(report: Mapping[str, Any]) -> bool:
     """Return whether a node was restored and is not admitted yet. Its log index says nothing about the others'."""
     return report.get("restore_blocked_by") is not None
-
-
-def is_working(reports: Sequence[Mapping[str, Any]]) -> bool:
-    """Return whether these nodes of one cluster have a leader, or are enough to elect one."""
-    names = [report.get("node") for report in reports]
-    for report in reports:
-        voters = [member["id"] for member in report.get("members", ()) if member["role"] == "voter"]
-        if report.get("leader") or 2 * sum(voter in names for voter in voters) > len(voters):
-            return True
-    return False
 
 
 def strays_among(reports: Sequence[AnyReport]) -> list[AnyReport]:

@@ -6,7 +6,7 @@ may be disabled, still starting or stalled. Clients receive the field names as J
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
 from zraft.protocol.quotas import UsageStatus
@@ -230,3 +230,13 @@ def drop_counters(status: NodeStatus) -> dict[str, int]:
     """Return the counters of dropped frames and undecodable messages, by field name."""
     counters = {name: value for name, value in status.items() if isinstance(value, int)}
     return {name: count for name, count in counters.items() if "_dropped_" in name or "undecodable" in name}
+
+
+def is_working(reports: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether these nodes of one cluster have a leader, or are enough to elect one."""
+    names = [report.get("node") for report in reports]
+    for report in reports:
+        voters = [member["id"] for member in report.get("members", ()) if member["role"] == "voter"]
+        if report.get("leader") or 2 * sum(voter in names for voter in voters) > len(voters):
+            return True
+    return False

@@ -6,12 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Script, ok
+from tests.unit.client.two_clusters import NEXT, Clusters
 from zraft.client import requests, txn, writes
 from zraft.client.core.carry_over import REJECTION_SECONDS
 from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
 from zraft.client.core.link import SEND_RETRY_SECONDS
-from zraft.client.core.position import WatchPosition
-from zraft.client.watch import select
 from zraft.errors import Compacted, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
@@ -19,48 +18,6 @@ from zraft.protocol.limits import MAX_SIGNED
 from zraft.protocol.wire.clients import ResponseStatus, cluster_text
 
 D = "tcp://127.0.0.1:7104"
-NEXT = 8
-"""The id of the cluster that replaces `CLUSTER`."""
-
-
-class Clusters(Script):
-    """A script whose nodes reject requests meant for another cluster."""
-
-    def replace_cluster(self, *endpoints):
-        """Bootstrap a new cluster at these endpoints."""
-        for endpoint in endpoints or (A, B, C):
-            self.cluster_at[endpoint] = NEXT
-            self.frontend_id[endpoint] = self.frontend_id.setdefault(endpoint, 9) + 10
-
-    def is_refused(self, attempt):
-        there = self.cluster_at.get(attempt.endpoint, CLUSTER)
-        if attempt.cluster == there:
-            return False
-        self.response(attempt, ResponseStatus.OTHER_CLUSTER, cluster_text(there or 0).encode())
-        return True
-
-    def next_accepted(self, within=0.5):
-        """Return the next attempt whose cluster id matches that of the receiving node."""
-        while self.is_refused(attempt := self.next_attempt(within)):
-            pass
-        return attempt
-
-    def notice(self):
-        """Complete a read, which makes the client notice a replaced cluster."""
-        read = self.get()
-        while read.times == 0:
-            for attempt in self.sent(after=0.01):
-                if not self.is_refused(attempt) and attempt.kind == RequestKind.READ:
-                    self.response(attempt, body=ok(None, 9))
-
-    def begin_watching(self, since):
-        position = WatchPosition(select(b"k", False), since)
-        return position, self.submit(position.next_request(), inf)
-
-    def read_revision(self, revision):
-        outcome = self.submit(requests.get_at_revision(b""))
-        self.response(self.next_accepted(), body=ok(None, revision))
-        assert outcome.value == (None, revision)
 
 
 # ---- learning the cluster ------------------------------------------------------------------------------------------

@@ -189,7 +189,7 @@ def test_restores_do_not_mix__an_uncommitted_bootstrap_entry_is_replaced(scene):
 
 def test_replacing_a_bootstrap_entry_relies_on_random_terms(scene, monkeypatch):
     monkeypatch.setattr(backups, "TERM_SPREAD", 1)
-    with pytest.raises(Violation, match="equal state"):
+    with pytest.raises(Violation, match="safety stop: .* has another entry"):
         survive_an_unfinished_bootstrap(scene)
 
 

@@ -11,9 +11,9 @@ from zraft.client.core.discovery import ASK_CLUSTER
 from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
 from zraft.client.core.requests import Request
 from zraft.client.core.route import Route, last_error
-from zraft.diagnosis.view import is_working
 from zraft.errors import ZraftError
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.status import is_working
 from zraft.protocol.wire.clients import ResponseStatus, cluster_text
 
 RESPONSE_SECONDS = 1.0
