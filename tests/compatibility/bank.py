@@ -55,6 +55,15 @@ class AccountWithFee(Account):
         return f"{self.cents} {CURRENCY}"
 
 
+class InvertedAccount(Account):
+    """Other code with the same results but another state, which only a checksum or a mark reveals."""
+
+    @command
+    def deposit(self, cents: int) -> str:
+        self.cents -= cents
+        return f"{-self.cents} {CURRENCY}"
+
+
 def open_account(client: Client, name: str, cls: type[Account] = Account) -> Replicated[Account]:
     _held.append(account := Replicated(client, name, cls, checkpoint_every=NO_CHECKPOINTS))
     return account

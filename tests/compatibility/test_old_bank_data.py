@@ -92,13 +92,13 @@ def drain(queue: Queue) -> list[tuple[bytes, int]]:
 
 
 def test_a_checksum_refuses_changed_code_and_admits_a_refactoring(opened):
-    assert bank.balance(opened.client, "closed", bank.AccountWithFee) == "Diverged"
+    assert bank.balance(opened.client, "closed", bank.InvertedAccount) == "Diverged"
     assert bank.balance(opened.client, "closed", bank.RefactoredAccount) == 100
 
 
 @only_the_directory
 def test_a_mark_refuses_changed_code_and_the_same_code_opens_the_tail(opened, expected):
-    assert bank.balance(opened.client, "busy", bank.AccountWithFee) == "Diverged"
+    assert bank.balance(opened.client, "busy", bank.InvertedAccount) == "Diverged"
     assert bank.balance(opened.client, "busy") == 100 * expected["busy_deposits"]
 
 

@@ -203,7 +203,7 @@ def test_verification_and_queue_states_survive_an_upgrade_and_a_rollback(
                 for count, node in enumerate(cluster.nodes.values(), 1):
                     replace(cluster, node, code)
                     writer("account.call.deposit(100)")
-                    assert reader(f"bank.balance(client, '{name}/account', bank.AccountWithFee)") == "Diverged"
+                    assert reader(f"bank.balance(client, '{name}/account', bank.InvertedAccount)") == "Diverged"
                     assert reader(f"bank.balance(client, '{name}/account', bank.RefactoredAccount)") == 100 * count
                     assert reader(f"bank.counts(client, '{name}/queue')") == bank_data.COUNTS
         assert cluster.complaints() == []
