@@ -69,8 +69,9 @@ def on_append_response(node: RaftState, peer: str, progress: Progress, response:
         ours = node.log.last_index_of_term(response.conflict_term)
         if ours and node.log.term(ours) == response.conflict_term:
             retry = ours + 1
-    if not progress.match_index and retry - 1 > node.log.base_index:
+    if not progress.match_index and retry - 1 > max(1, node.log.base_index):
         # Rolled-back nodes can reuse a term, so let the follower compare an entry that it has (committed-entries-stay).
+        # Entry 1 defines the cluster, so it cannot differ, and a compacted entry would cost a snapshot transfer.
         retry -= 1
     if progress.rejected(response.at_index, retry):
         node.note(f"{peer} rejected entries after {response.at_index}: retrying from {progress.next_index}")

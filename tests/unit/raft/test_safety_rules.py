@@ -357,8 +357,9 @@ def test_wiped_disk_does_not_vote__a_node_without_hard_state_waits_when_a_peer_s
 
 def test_wiped_disk_does_not_vote__a_response_to_a_node_with_the_same_name_does_not_prevent_the_first_election():
     cluster = Cluster(3)
-    other_store = cluster["n2"].raft.store_id + 1000
-    cluster.deliver(Packet("n1", "n2", VoteResponse(1, True, True), meant_for=other_store))
+    cluster["n2"].store_id = 2
+    cluster["n2"].begin()
+    cluster.deliver(Packet("n1", "n2", VoteResponse(1, True, True), meant_for=3))
     assert cluster.run(10 * MAX_TIMEOUT_MS, until=cluster.leaders)
 
 

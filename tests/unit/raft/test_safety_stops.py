@@ -84,6 +84,17 @@ def test_a_new_leader_exposes_a_reused_term_in_a_shorter_log():
     assert cluster["n3"].disk.entries == cluster["n1"].disk.entries
 
 
+def test_a_compacted_entry_is_not_repeated_for_comparison():
+    cluster = Cluster(3, check=False)
+    for name, length in (("n1", 5), ("n2", 3), ("n3", 5)):
+        cluster.write_log(name, [1] * length, term=1)
+    cluster.deliver(Packet("n3", "n1", Heartbeat(1, 5, 0)))
+    cluster.settle()
+    cluster["n1"].raft.log.compact(3)
+    cluster.elect("n1")
+    assert cluster["n2"].log_terms == [1, 1, 1, 1, 1, 2]
+
+
 def test_a_second_leader_of_a_term_causes_a_safety_stop():
     cluster = elected_cluster(3)
     cluster.deliver(Packet("n2", "n1", Heartbeat(cluster["n1"].raft.current_term, 0, 0)))
