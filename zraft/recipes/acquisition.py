@@ -34,6 +34,7 @@ from zraft.client.requests import Request
 from zraft.errors import Compacted, LeaseNotFound, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.contenders import Position, read_position
+from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.waiting import Deadline, retrying
 
 READER, WRITER = b"reader", b"writer"
@@ -87,6 +88,7 @@ class Acquisition:
     """
 
     def __init__(self, client: RecipeClient, terms: Terms, value: bytes) -> None:
+        self._unpicklable = Unpicklable(self)
         self.key = b""
         self.token = 0
         self._client = client

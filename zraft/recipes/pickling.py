@@ -14,5 +14,8 @@ class Unpicklable:
     def __init__(self, owner: object) -> None:
         self._name = type(owner).__name__
 
+    def __deepcopy__(self, memo: object) -> Unpicklable:
+        return self  # `copy.deepcopy` would fall back to `__reduce__`
+
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"cannot pickle {self._name}: pass the client to the other process, and create it there")

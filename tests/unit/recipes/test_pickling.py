@@ -77,3 +77,14 @@ def test_the_other_recipes_say_to_pass_the_client(client, name, arguments):
 
 def test_a_queue_can_still_be_copied(client):
     assert copy.copy(Queue(client, "jobs")).size() == 0
+
+
+def test_a_queue_can_still_be_deep_copied(client):
+    new_client, queue = copy.deepcopy((client, Queue(client, "jobs")))  # as `dataclasses.asdict` does
+    with new_client:
+        assert queue.size() == 0
+
+
+def test_an_acquisition_says_to_pass_the_client(client):
+    with Lock(client, "name") as lock, pytest.raises(TypeError, match="Acquisition: pass the client"):
+        pickle.dumps(lock.acquisition)
