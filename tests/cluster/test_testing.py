@@ -45,6 +45,7 @@ def test_mine(namespace, async_namespace):
             assert Queue(namespace, "jobs").take(0.2) is None
             asyncio.run(wait_longer_than_the_ttl())
             assert datetime.date.today().year == 2030
+            assert namespace.transact(lambda _: datetime.datetime.now()).year == 2030
             namespace.set("k", "v", fence=during)
         namespace.set("k", "v", fence=before)
 """
