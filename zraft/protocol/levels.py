@@ -6,7 +6,7 @@ not support it can neither open the data nor take part. A new cluster starts at 
 members support.
 
 A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 4 are released, so
-the next change to any of those must open level 5 (see docs/contributing/releasing.md).
+the next change to any of those belongs in level 5 (see docs/contributing/releasing.md).
 """
 
 LEVEL_1 = 1
@@ -24,5 +24,9 @@ LEVEL_4 = 4
 owners, the processes of leases, and a default quota that follows the volume. Like level 3, an upgraded cluster reaches
 it only by `zraft-cli finalize-upgrade`."""
 
-HIGHEST_LEVEL = LEVEL_4
+LEVEL_5 = 5
+"""Not released, so it may still change: the cluster chooses the item that a queue's worker claims. An upgraded cluster
+reaches it only by `zraft-cli finalize-upgrade`."""
+
+HIGHEST_LEVEL = LEVEL_5
 """The highest level that this version supports."""

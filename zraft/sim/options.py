@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5
 
 FAULTS = (
     "kill-actor",
@@ -210,7 +210,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         spares=rng.choice([1, 2, 3]),
         burst=burst.choice([2, 3, 5]) if burst.random() < 0.2 else 1,
         quota_bytes=rng_for("quota").choice([0, 1 << 30]),  # replicated, but never reached
-        bootstrap_level=rng_for("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4]),
+        bootstrap_level=rng_for("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5]),
         finalizes_upgrade=rng_for("upgrade").random() < 0.4,
         watchers=rng_for("watchers").choice([0, 0, 1, 2]),
         forwarded_clients=rng_for("forwarding").choice([0, 0, 1, 2]) if nodes > 1 else 0,
@@ -244,7 +244,7 @@ def with_replicas(options: Options, seed: int) -> Options:
     quota_bytes = rng.choice([0, 0, SMALL_QUOTA_BYTES])
     return options._replace(
         replicas=rng.choice([1, 3, 3, 4]), clients=0, programs=0, accounts=0, former_ms=0, calm_ms=30_000,
-        quota_bytes=quota_bytes, bootstrap_level=rng.choice([LEVEL_3 if quota_bytes else LEVEL_2, LEVEL_4]),
+        quota_bytes=quota_bytes, bootstrap_level=rng.choice([LEVEL_3 if quota_bytes else LEVEL_2, LEVEL_4, LEVEL_5]),
         snapshot_entries=max(options.snapshot_entries, 100), chunk_bytes=max(options.chunk_bytes, 10_000),
     )  # fmt: skip
 

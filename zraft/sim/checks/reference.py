@@ -198,7 +198,7 @@ class Reference:
                 self._transact(parse_transaction(tuple(arguments), self.level))
         elif op == Op.GRANT:
             wanted, ttl_ms, *options = arguments
-            if len(options) > {LEVEL_3: 1, LEVEL_4: 2}.get(self.level, 0):
+            if len(options) > {LEVEL_3: 1, LEVEL_4: 2}.get(min(self.level, LEVEL_4), 0):
                 return
             auto_revoke = bool(options and options[0])
             if wanted in self.leases or (self._quota.is_active and not self._quota.grant(self._stored(), auto_revoke)):
