@@ -10,7 +10,8 @@ from zraft.auth import directory
 from zraft.cli import main
 from zraft.cli.client_commands import queues
 from zraft.protocol.kinds import Role
-from zraft.recipes import Queue, queue_admin
+from zraft.recipes import Queue
+from zraft.recipes.queue import admin as queue_admin
 from zraft.testing import Cluster
 
 

@@ -58,7 +58,7 @@ SCOPE = {
     # the etcd gateway
     "etcd/auth/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
     # queues
-    "recipes/queue_line.py": "recipes/test_queue_line.py recipes/test_full_quotas.py",
+    "recipes/queue/line.py": "recipes/test_queue_line.py recipes/test_full_quotas.py",
     # replicated objects
     "recipes/replicated/*.py recipes/replicated/*/*.py": """
         recipes/test_replicated_inspection.py recipes/test_replicated_lagging.py

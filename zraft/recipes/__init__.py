@@ -20,7 +20,7 @@ from zraft.recipes.locks import (
 from zraft.recipes.mirror import AsyncMirror, Mirror
 from zraft.recipes.party import AsyncParty, Party
 from zraft.recipes.queue import AsyncItem, AsyncQueue, Item, Queue
-from zraft.recipes.queue_admin import QueueCounts
+from zraft.recipes.queue.admin import QueueCounts
 from zraft.recipes.replicated.api import AsyncReplicated, Replicated
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, ResultLost, VersionMismatch
 from zraft.recipes.replicated.machine.classes import register_type

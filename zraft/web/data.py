@@ -16,8 +16,8 @@ from zraft.client.adapters import AsyncAdapter
 from zraft.client.leases import LeaseState
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
-from zraft.recipes import queue_admin
 from zraft.recipes.holders import Line
+from zraft.recipes.queue import admin as queue_admin
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
 from zraft.web.data_history import Version, read_versions

@@ -9,9 +9,10 @@ from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import QuotaExceeded, Unavailable
 from zraft.client.waiting import finish
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
-from zraft.recipes import AsyncQueue, Queue, QueueCounts, queue_admin
+from zraft.recipes import AsyncQueue, Queue, QueueCounts
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue_admin import count_items, find_queues, list_items, read_leases, requeue
+from zraft.recipes.queue import admin as queue_admin
+from zraft.recipes.queue.admin import count_items, find_queues, list_items, read_leases, requeue
 
 JOBS = [b"%03d" % number for number in range(300)]
 

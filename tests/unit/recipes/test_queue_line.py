@@ -8,8 +8,10 @@ import pytest
 
 import zraft
 from tests.unit.recipes.virtual_node import ENDPOINT, in_virtual_time
-from zraft.recipes import AsyncQueue, queue_line, queue_search
+from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited
+from zraft.recipes.queue import line as queue_line
+from zraft.recipes.queue import search as queue_search
 from zraft.recipes.waiting import Deadline
 
 pytestmark = pytest.mark.slow

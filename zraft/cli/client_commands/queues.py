@@ -30,8 +30,8 @@ def queues_group(context: click.Context) -> None:
 def list_command(session: CliSession, prefix: str) -> None:
     """Count the items of each queue under PREFIX. Restricted credentials need a permitted prefix."""
     from zraft.client.waiting import finish
-    from zraft.recipes import queue_admin
     from zraft.recipes.adapters import awaited
+    from zraft.recipes.queue import admin as queue_admin
 
     names: set[bytes] = set()
     start = os.fsencode(prefix)
@@ -62,8 +62,8 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
     or until a claim expires unless it is renewed. JSON has the whole values.
     """
     from zraft.client.waiting import finish
-    from zraft.recipes import queue_admin
     from zraft.recipes.adapters import awaited
+    from zraft.recipes.queue import admin as queue_admin
 
     queue, start = os.fsencode(name), b""
     data: list[dict[str, object]] = []
@@ -114,8 +114,8 @@ def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str,
     if one cannot be moved; the others are still requeued.
     """
     from zraft.client.waiting import finish
-    from zraft.recipes import queue_admin
     from zraft.recipes.adapters import awaited
+    from zraft.recipes.queue import admin as queue_admin
 
     if every == bool(ids):
         raise click.UsageError("pass either the ids of dead letters or --all")

@@ -10,8 +10,8 @@ from zraft.client.aio import AsyncClient
 from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS
 from zraft.protocol.txn_schema import Field
-from zraft.recipes import queue
 from zraft.recipes.lock_base import LockBase
+from zraft.recipes.queue import api as queue
 from zraft.sim.mutants.mutant import instead_of, mutant
 
 

@@ -11,7 +11,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from zraft.client import aio, processes
-from zraft.recipes import queue, queue_line, queue_search, waiting
+from zraft.recipes import waiting
+from zraft.recipes.queue import api as queue
+from zraft.recipes.queue import line as queue_line
+from zraft.recipes.queue import search as queue_search
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 

@@ -1,7 +1,7 @@
 """Finds an unclaimed queue item at a cost that does not grow with the number of workers on a client.
 
 The workers of one client share a search: they claim one at a time, and only one of the idle ones watches the queue, or
-waits for that in the line of idle clients (`queue_line`). The search only proposes candidates. The transaction that
+waits for that in the line of idle clients (`line`). The search only proposes candidates. The transaction that
 claims an item decides who gets it.
 """
 
@@ -24,7 +24,7 @@ from zraft.errors import Compacted
 from zraft.protocol.codec import prefix_end
 from zraft.protocol.key_layout import CLAIMS
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue_line import Line
+from zraft.recipes.queue.line import Line
 from zraft.recipes.waiting import Deadline
 
 T = TypeVar("T")

@@ -1,0 +1,156 @@
+"""A claimed item, and the ways to end its claim."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from zraft.client.adapters import AnyLease, abandon, full_key, unguard
+from zraft.client.durations import Duration, to_seconds
+from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
+from zraft.client.values import KeyValue
+from zraft.client.waiting import finish
+from zraft.errors import OutcomeUnknown, QuotaExceeded, Unavailable
+from zraft.protocol.key_layout import ITEMS
+from zraft.protocol.limits import MAX_TTL_MS
+from zraft.recipes.adapters import sync_method
+from zraft.recipes.queue.admin import DEAD, deliveries
+
+if TYPE_CHECKING:
+    from zraft.recipes.queue.api import _Queue
+
+log = logging.getLogger("zraft.recipes.queue")
+
+MAX_TTL = MAX_TTL_MS / 1000
+
+
+class _Item:
+    def __init__(self, queue: _Queue[Any, Any], lease: AnyLease, claim: bytes, token: int, entry: KeyValue) -> None:
+        self._queue = queue
+        self._lease: AnyLease | None = lease
+        self._claim = claim
+        self._fence = full_key(lease, claim)
+        self._entry = entry
+        self._pid = os.getpid()
+        self.attempts = deliveries(entry) + 1
+        self.token = token
+        self.value = entry.value
+
+    @property
+    def held(self) -> Comparison:
+        """A comparison for transactions that is true while this worker holds the item. `fence=item` uses it."""
+        # Revisions can repeat in a cluster that has replaced this one, so a lost claim must never match again.
+        return Held(
+            self._fence.create_revision == (-1 if self._lease is None or self.lost else self.token), lambda: self.lost
+        )
+
+    @property
+    def lost(self) -> bool:
+        """Whether the claim expired or was deleted, so that another worker may have the item."""
+        return (lease := self._lease) is not None and lease.lost
+
+    async def _done(self) -> bool:
+        """Acknowledge the item, which removes it from the queue.
+
+        Returns:
+            Whether this worker still held the item. If not, nothing changes.
+
+        Raises:
+            Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
+        """
+        return await self._release([delete(self._entry.key)])
+
+    async def _give_back(self, *, delay: Duration | None = None) -> bool:
+        """End this attempt as failed: schedule a retry or, after `max_attempts`, move the item to `dead_letters`.
+
+        Args:
+            delay: The time until the retry. Defaults to the queue's `retry_delay`.
+
+        Returns:
+            Whether this worker still held the item. If not, nothing changes.
+
+        Raises:
+            InvalidRequest: `delay` is not a valid duration.
+            Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
+        """
+        queue = self._queue
+        seconds = None if delay is None else to_seconds(delay, "delay", maximum=MAX_TTL)
+        if queue._is_exhausted(self.attempts):
+            dead_key = queue._name + DEAD + ITEMS + queue._new_name()
+            if moved := await self._move([put(dead_key, self._entry.value)]):
+                log.warning("moved a queue item to %r after %d attempts", dead_key, self.attempts)
+            return moved
+        if seconds is None:
+            seconds = queue._delay_after(self.attempts)
+        if self.attempts == 1 and not seconds:
+            return await self._release([])
+        try:
+            return await queue._schedule(self._entry.value, seconds, self.attempts, self._move)
+        except QuotaExceeded:  # a delay needs space, and without one the queue can still drain
+            return await queue._schedule(self._entry.value, 0.0, self.attempts, self._move)
+
+    async def _move(self, insert: list[Operation]) -> bool:
+        # The comparison keeps an item that an operator has deleted from coming back.
+        item_key = self._entry.key
+        return await self._release([txn([key(item_key).version > 0], then=[delete(item_key), *insert])])
+
+    async def _release(self, operations: list[Operation]) -> bool:
+        if (lease := self._lease) is None:
+            return False
+        unguard(lease)  # deleting the claim must not cost the lease, which the next item reuses
+        # Not `held`: after an outage the claim may have survived although its lease counts as lost here.
+        is_ours = [key(self._claim).create_revision == self.token, key(self._claim).lease == lease.id]
+        result = await self._queue._client.txn(is_ours, then=[*operations, delete(self._claim)])
+        if result.succeeded:
+            self._lease = None
+            self._queue._idle_leases.append(lease)
+        elif self._lease is not None:
+            abandon(lease)
+        return result.succeeded
+
+    async def _exit(self, error_type: type[BaseException] | None) -> None:
+        if error_type is not None and self._pid != os.getpid():
+            return  # a forked child is unwinding, while its parent still works on the item
+        try:
+            if error_type is None:
+                await self._done()
+            elif issubclass(error_type, Exception) and self._lease is not None:
+                with suppress(Unavailable, OutcomeUnknown):  # the caller's exception matters more
+                    await self._give_back()
+        finally:
+            if self._lease is not None:  # nobody can settle the item after the block, so let other workers have it
+                await self._queue._revoke([self._lease])
+
+
+class Item(_Item):
+    """A claimed job. As a context manager it calls `done` on success and `give_back` after an exception.
+
+    Attributes:
+        value: The payload.
+        attempts: How often the item has been delivered, including this time.
+        token: A fencing token, which increases with each delivery.
+    """
+
+    done = sync_method(_Item._done)
+    give_back = sync_method(_Item._give_back)
+
+    def __enter__(self) -> Item:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        finish(self._exit(kind))
+
+
+class AsyncItem(_Item):
+    """`Item` for `AsyncClient`."""
+
+    done = _Item._done
+    give_back = _Item._give_back
+
+    async def __aenter__(self) -> AsyncItem:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self._exit(kind)
