@@ -14,6 +14,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from weakref import finalize
 
 from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
 from zraft.client.core.leases import GuardedKey, Loss
 from zraft.client.core.position import Selection
@@ -44,6 +45,10 @@ class _Adapter(Generic[ClientT]):
     @property
     def turns(self) -> Turns:
         return self._client._turns
+
+    @property
+    def level(self) -> ClusterLevel:
+        return self._client._level
 
     @property
     def prefix(self) -> bytes:

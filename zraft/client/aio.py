@@ -28,6 +28,7 @@ from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
 from zraft.client.pages import AsyncScan
+from zraft.client.processes import grant_to_process
 from zraft.client.requests import Data, Request, checked_key
 from zraft.client.txn import Keys, read
 from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
@@ -268,7 +269,7 @@ class AsyncClient(BaseClient):
         """
         loop = asyncio.get_running_loop()
         sent_at = loop.time() + suspended_seconds()
-        granted = await self._run(self._grants.grant(ttl, sent_at), timeout)
+        granted = await self._run(grant_to_process(ttl, self._level), timeout)
         lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
         kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
         lease = AsyncLease(kept, self)

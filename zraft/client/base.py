@@ -7,11 +7,11 @@ from math import inf
 from os import PathLike
 from typing import Any, ClassVar
 
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.processes import ProcessGrants
 from zraft.client.waiting import Waiting
 
 
@@ -32,11 +32,13 @@ class BaseClient:
         self._credentials = find_credentials(credentials, key)
         self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
         self._turns = Turns(self._waiting)
-        self._grants = ProcessGrants()
+        self._level = ClusterLevel(self._waiting.now)
         self._closed = False
 
     def _init_namespace(self, root: BaseClient, prefix: bytes) -> None:
-        self._namespace_prefix, self._timeout, self._grants = prefix, root._timeout, root._grants
+        self._namespace_prefix = prefix
+        self._timeout = root._timeout
+        self._level = root._level
         self._turns = Turns(self._waiting)  # its subjects are relative keys
 
     def __reduce__(self) -> tuple[Any, tuple[Any, ...]]:

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import os
 import socket
-from math import inf
 
 from zraft.client import leases
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.durations import Duration
 from zraft.client.requests import Request
 from zraft.client.writes import Steps
 from zraft.errors import InvalidRequest
+from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.limits import MAX_PROCESS_BYTES
 from zraft.protocol.rejections import Reason, reason_of
-
-RECHECK_SECONDS = 10.0
-"""How often a client of a cluster below feature level 4 tries to record its process, to notice `finalize-upgrade`."""
 
 
 def this_process() -> str:
@@ -31,22 +29,17 @@ def parse_process(text: str) -> tuple[str | None, int | None]:
     return (host, int(pid)) if host and pid.isdecimal() else (text or None, None)
 
 
-class ProcessGrants:
-    """Grants the leases that one client renews. Below feature level 4, they do not record the process."""
-
-    def __init__(self) -> None:
-        self._unsupported_until = -inf
-
-    def grant(self, ttl: Duration, now: float) -> Steps[leases.LeaseState]:
-        request = leases.grant(ttl, 0)
-        if now >= self._unsupported_until:
-            try:
-                return (yield from _send(request._replace(arguments=(*request.arguments, False, this_process()))))
-            except InvalidRequest as error:
-                if reason_of(error) not in (Reason.NO_AUTO_REVOKE, Reason.NO_PROCESS):
-                    raise
-                self._unsupported_until = now + RECHECK_SECONDS
-        return (yield from _send(request))
+def grant_to_process(ttl: Duration, level: ClusterLevel) -> Steps[leases.LeaseState]:
+    """Grant a lease that this process renews. Below feature level 4, it does not record the process."""
+    request = leases.grant(ttl, 0)
+    if level.may_have(LEVEL_4):
+        try:
+            return (yield from _send(request._replace(arguments=(*request.arguments, False, this_process()))))
+        except InvalidRequest as error:
+            if reason_of(error) not in (Reason.NO_AUTO_REVOKE, Reason.NO_PROCESS):
+                raise
+            level.note_below(LEVEL_4)
+    return (yield from _send(request))
 
 
 def _send(request: Request) -> Steps[leases.LeaseState]:

@@ -27,6 +27,7 @@ from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
 from zraft.client.pages import BlockingScan
+from zraft.client.processes import grant_to_process
 from zraft.client.requests import Data, Request, checked_key
 from zraft.client.txn import Keys, read
 from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
@@ -270,7 +271,7 @@ class Client(BaseClient):
             The lease, which is also a context manager.
         """
         sent_at = time.monotonic() + suspended_seconds()
-        granted = self._run(self._grants.grant(ttl, sent_at), timeout)
+        granted = self._run(grant_to_process(ttl, self._level), timeout)
         lost = (lambda: None) if on_lost is None else partial(run_in_thread, on_lost)
         kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
         self._serving().act(lambda core: core.leases.add(kept))

@@ -15,6 +15,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from zraft.client.adapters import AnyLease, AsyncAdapter, BlockingAdapter, BlockingWatch
 from zraft.client.aio import AsyncClient, AsyncWatch
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
 from zraft.client.operations import Step
 from zraft.client.requests import Data
@@ -42,6 +43,10 @@ class RecipeClient(Protocol):
     @property
     def turns(self) -> Turns:
         """The lines in which all callers of the client take turns."""
+
+    @property
+    def level(self) -> ClusterLevel:
+        """Which feature levels are worth trying."""
 
     @property
     def prefix(self) -> bytes:

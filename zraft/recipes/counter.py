@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-from math import inf
 from operator import index
 from typing import SupportsIndex
-from weakref import WeakKeyDictionary
 
 from zraft.client.aio import AsyncClient
-from zraft.client.contention import Backoff, Turn, Turns
+from zraft.client.contention import Backoff, Turn
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.txn import get, increment, key, put
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
 from zraft.protocol.integers import is_signed_64, parse_integer
+from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import awaited, check_client, sync_method
-
-RECHECK_SECONDS = 10.0
-"""How often a client of a cluster below feature level 4 tries an increment, to notice `finalize-upgrade`."""
-
-_unsupported_until: WeakKeyDictionary[Turns, float] = WeakKeyDictionary()
-"""By client, because programs often create a `Counter` per call. Its `Turns` identifies a client behind a proxy too."""
 
 
 class _Counter:
@@ -59,14 +52,14 @@ class _Counter:
                     return int(result.results[0])
             except InvalidRequest as error:
                 if reason_of(error) is Reason.NO_INCREMENT:
-                    _unsupported_until[self._client.turns] = self._client.waiting.now() + RECHECK_SECONDS
+                    self._client.level.note_below(LEVEL_4)
                 elif reason_of(error) is not Reason.NOT_AN_INTEGER:
                     raise
         return await self._compare_and_swap(amount, fence)
 
     def _may_increment(self, amount: int) -> bool:
         """Whether an increment is worth trying. A wrong guess costs a request, but does not change the result."""
-        is_supported = self._client.waiting.now() >= _unsupported_until.get(self._client.turns, -inf)
+        is_supported = self._client.level.may_have(LEVEL_4)
         return is_supported and is_signed_64(amount) and parse_integer(self._last_seen) is not None
 
     async def _compare_and_swap(self, amount: int, fence: Fence | None) -> int:

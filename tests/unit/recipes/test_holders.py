@@ -12,6 +12,7 @@ from tests.unit.client.batches import count_commands
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from zraft.client import processes
+from zraft.client.cluster_level import ClusterLevel
 from zraft.protocol.rejections import Reason, with_reason
 from zraft.recipes import AsyncLock, Holder, Lock, ReadWriteLock, Semaphore
 from zraft.statemachine import leases
@@ -91,11 +92,16 @@ def test_below_level_4_the_process_is_unknown_and_costs_one_command_once(level):
 
 
 def test_a_client_notices_that_the_level_was_raised():
-    grants = processes.ProcessGrants()
-    steps = grants.grant(10, now=0)
+    now = 0
+    level = ClusterLevel(lambda: now)
+    steps = processes.grant_to_process(10, level)
     next(steps)
     steps.throw(with_reason(zraft.InvalidRequest("rejected"), Reason.NO_PROCESS))
-    assert [len(next(grants.grant(10, now)).arguments) for now in (9, 10)] == [2, 4]
+    now = 9
+    assert len(next(processes.grant_to_process(10, level)).arguments) == 2
+    assert level.may_have(3) and not level.may_have(5)
+    now = 10
+    assert len(next(processes.grant_to_process(10, level)).arguments) == 4
 
 
 @pytest.mark.parametrize(("name", "shown"), [("\u00f6" * 200, "\u00f6" * 30), ("a\udcff", "a?"), ("::1", "::1")])

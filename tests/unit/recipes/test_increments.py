@@ -7,8 +7,9 @@ from tests.unit.client.batches import count_commands
 from tests.unit.client.fake_node import Store
 from tests.unit.recipes.virtual_node import in_virtual_time
 from tests.wording import facts
+from zraft.client.cluster_level import RECHECK_SECONDS
 from zraft.protocol.limits import MAX_SIGNED
-from zraft.recipes import AsyncCounter, Counter, Lock, counter
+from zraft.recipes import AsyncCounter, Counter, Lock
 from zraft.txn import increment, key, put
 
 
@@ -102,5 +103,5 @@ async def test_counters_try_increments_rarely_until_the_upgrade_is_finalized(nod
         await client.increment("n")
     assert [await add() for _ in range(3)] == [(1, 2), (2, 2), (3, 2)]  # from the second on, both are swaps
     machine.skip(machine.last_applied + 1, 0, 4)
-    node.block(counter.RECHECK_SECONDS)
+    node.block(RECHECK_SECONDS)
     assert await add() == (4, 1)
