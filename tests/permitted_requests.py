@@ -62,6 +62,11 @@ OPERATIONS = READS | {
     Operation.INCREMENT: [((key + b"/count", 1), access == WRITE) for key, access in KEYS.items() if key != b"app"],
 }
 OPERATIONS[Operation.TRANSACTION] = transactions(OPERATIONS)
+OPERATIONS[Operation.CLAIM] = [  # it cannot be nested
+    *[((queue, OWN), queue in (b"app", b"app/q")) for queue in (b"app", b"app/q", b"ap", b"app0", b"cfg/q", b"")],
+    *[((b"app/q", OWN, place), access == WRITE) for place, access in KEYS.items()],
+    *[((b"app/q", lease), False) for lease in (FOREIGN, UNOWNED)],
+]
 COMMANDS = {
     Op.SET: [*keys(WRITE, b"v"), ((b"", b"v"), False)],
     Op.DELETE: keys(WRITE),

@@ -115,6 +115,11 @@ def _with_key(prefix: bytes, fields: Sequence[Any]) -> Arguments:
     return _full("key", MAX_KEY_BYTES, prefix, fields[0]), *fields[1:]
 
 
+def _with_claim(prefix: bytes, fields: Sequence[Any]) -> Arguments:
+    queue, lease, place = _with_key(prefix, fields)
+    return queue, lease, None if place is None else _full("key", MAX_KEY_BYTES, prefix, place)
+
+
 def _with_range(prefix: bytes, fields: Sequence[Any]) -> Arguments:
     start, end, *others = fields
     if end == start + b"\0":  # a single key, which the caller knows as such
@@ -140,6 +145,7 @@ _Rule = Callable[[bytes, Sequence[Any]], Arguments]
 _OPERATIONS: dict[int, _Rule] = {
     Operation.PUT: _with_key,
     Operation.INCREMENT: _with_key,
+    Operation.CLAIM: _with_claim,
     Operation.DELETE: _with_range,
     Operation.READ: _with_range,
     Operation.TRANSACTION: _with_transaction,

@@ -271,7 +271,20 @@ def put(
     """
     given = None if value is None else checked_value(value)
     fields = txn_schema.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
-    return Operation(fields, lambda result, revision: None if result[0] is None else key_value(result[0]))
+    return Operation(fields, _previous_entry)
+
+
+def claim(name: Data, lease: LeaseId, place: Data | None = None) -> Operation:
+    """Claim the oldest unclaimed item of a queue (see `txn_schema.Claim`). Internal, and requires feature level 5.
+
+    The result is the item's `KeyValue` from before the claim, or None if no item is available.
+    """
+    fields = txn_schema.Claim(checked_key(name), lease_id(lease), None if place is None else checked_key(place))
+    return Operation(fields, _previous_entry)
+
+
+def _previous_entry(result: Sequence[Any], revision: int) -> KeyValue | None:
+    return None if result[0] is None else key_value(result[0])
 
 
 def increment(key: Data, amount: int = 1) -> Operation:

@@ -74,6 +74,8 @@ def _operation_cost(operation: Any) -> int:
     kind = operation[0]
     if kind == Operation.TRANSACTION:
         return OPERATION_UNITS + _transaction_cost(*operation[1:])
+    if kind == Operation.CLAIM:  # a search, two puts and a delete
+        return 4 * OPERATION_UNITS
     if kind in (Operation.PUT, Operation.INCREMENT) or _is_one_key(*operation[1:3]):
         return OPERATION_UNITS
     if kind == Operation.READ:

@@ -8,6 +8,11 @@ CLAIMS = b"/claims/"
 ITEMS = b"/items/"
 
 
+def claim_of(queue: bytes, item: bytes) -> bytes:
+    """Return the key that claims the item with this key."""
+    return queue + CLAIMS + item[len(queue) + len(ITEMS) :]
+
+
 def claimed_item(claim: bytes) -> bytes:
     """Return the key of the item for a key that contains `CLAIMS`. The name of a queue may contain that too."""
     queue, _, name = claim.rpartition(CLAIMS)

@@ -10,7 +10,7 @@ from types import NoneType
 from typing import Any, NamedTuple
 
 from zraft.protocol.enums import direct_members
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_4
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_4, LEVEL_5
 from zraft.protocol.limits import (
     MAX_LIST,
     MAX_NESTING,
@@ -54,13 +54,14 @@ class Operator(IntEnum):
 
 @direct_members
 class Operation(IntEnum):
-    """The code of an operation in a transaction. INCREMENT requires feature level 4."""
+    """The code of an operation in a transaction. INCREMENT requires feature level 4, and CLAIM level 5."""
 
     PUT = 1
     DELETE = 2
     READ = 3
     TRANSACTION = 4
     INCREMENT = 5
+    CLAIM = 6
 
 
 class Condition(NamedTuple):
@@ -106,6 +107,18 @@ class Increment(NamedTuple):
     amount: int
 
 
+class Claim(NamedTuple):
+    """Claim the first unclaimed item of `queue` under `lease`. If there is one, also delete the key `place`.
+
+    A transaction changes a key at most once, but the keys of a claim are not known in advance. So it must be the last
+    operation to run, and it leaves alone whatever the transaction has already changed.
+    """
+
+    queue: bytes
+    lease: int
+    place: bytes | None = None
+
+
 class Delete(NamedTuple):
     """Delete the keys in [start, end), unbounded if `end` is None. With `previous`, their entries are returned."""
 
@@ -137,7 +150,7 @@ class Transaction(NamedTuple):
     otherwise: tuple[Any, ...]
 
 
-AnyOperation = Put | Increment | Delete | Read | Transaction
+AnyOperation = Put | Increment | Claim | Delete | Read | Transaction
 
 _COMPARED = frozenset(map(int, Field)) - {int(Field.KEY)}
 _CONDITIONS = _COMPARED - {int(Field.COUNT)}
@@ -150,6 +163,7 @@ _SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {
     Comparison: ((*_BOUNDS, *_CONDITION), "a comparison is [start, end or nil, field, operator, operand]"),
     Put: (((bytes,), (bytes, NoneType), (int, NoneType), (bool,)), "a put is [1, key, value, lease, previous]"),
     Increment: (((bytes,), (int,)), "an increment is [5, key, amount]"),
+    Claim: (((bytes,), (int,), (bytes, NoneType)), "a claim is [6, queue, lease, place or nil]"),
     Delete: ((*_BOUNDS, (bool,)), "a delete is [2, start, end or nil, previous]"),
     Read: (
         (*_BOUNDS, (int, NoneType), (int,), (bool,), (bool,), (tuple,)),
@@ -225,6 +239,8 @@ class _Parser:
             for each in branch:
                 operation, written = self._operation(each, depth - 1)
                 operations.append(operation)
+                if type(operation) is Claim and (depth < MAX_NESTING or len(operations) < len(branch)):
+                    raise CodecError("a claim must be the last operation of its branch, and cannot be nested")
                 branch_writes.add(written)
             branches.append(tuple(operations))
             writes.puts.update(branch_writes.puts)
@@ -256,6 +272,13 @@ class _Parser:
             check_key(increment.key)
             check_integer("amount", increment.amount, MIN_SIGNED, MAX_SIGNED)
             return increment, _Writes({increment.key}, [])
+        if kind == Operation.CLAIM and self._level >= LEVEL_5:
+            claim = _shaped(Claim, rest)
+            check_key(claim.queue)
+            check_lease(claim.lease)
+            if claim.place is not None:
+                check_key(claim.place)
+            return claim, _Writes(set(), [])
         raise CodecError(f"unknown operation {kind} in a transaction")
 
 
@@ -291,7 +314,7 @@ def _check_condition(fields: frozenset[int], field: int, operator: int, operand:
         raise CodecError("values are compared with bytes, all other fields with integers")
 
 
-_NUMBERS: dict[type, int] = {Put: 1, Delete: 2, Read: 3, Transaction: 4, Increment: 5}
+_NUMBERS: dict[type, int] = {Put: 1, Delete: 2, Read: 3, Transaction: 4, Increment: 5, Claim: 6}
 
 
 def fields_of_operation(operation: AnyOperation) -> Arguments:

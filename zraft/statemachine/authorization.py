@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from zraft.protocol.codec import Arguments, Op, Query, prefix_end
+from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.protocol.permissions import Denied, Permissions
-from zraft.protocol.txn_schema import Comparison, Delete, Increment, Put, Read, Transaction
+from zraft.protocol.txn_schema import Claim, Comparison, Delete, Increment, Put, Read, Transaction
 from zraft.statemachine.write_set import WriteSet
 
 
@@ -21,7 +22,7 @@ def authorize_command(permissions: Permissions, writes: WriteSet, op: int, argum
     elif op == Op.TRANSACTION:
         for element in _elements(Transaction(*arguments)):
             _check_element(permissions, element)
-            if isinstance(element, Put) and element.lease and _is_foreign(permissions, writes, element.lease):
+            if isinstance(element, (Put, Claim)) and element.lease and _is_foreign(permissions, writes, element.lease):
                 raise not_owner(permissions, element.lease)
     elif op in (Op.RENEW, Op.REVOKE):
         # Clients renew all their leases in one command, so one forbidden lease must not make the others expire. The
@@ -100,6 +101,11 @@ def _check_element(permissions: Permissions, element: object) -> None:
         permissions.write.check_key(element.key)
     elif isinstance(element, Delete):
         permissions.write.check_range(element.start, element.end)
+    elif isinstance(element, Claim):
+        for prefix in (element.queue + ITEMS, element.queue + CLAIMS):
+            permissions.write.check_range(prefix, prefix_end(prefix))
+        if element.place is not None:
+            permissions.write.check_key(element.place)
     elif isinstance(element, (Read, Comparison)):
         permissions.read.check_range(element.start, element.end)
     else:

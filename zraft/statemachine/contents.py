@@ -6,6 +6,7 @@ from zraft.protocol.levels import LEVEL_1
 from zraft.statemachine.key_order import KeyOrder
 from zraft.statemachine.leases import Leases
 from zraft.statemachine.prefix_quotas import PrefixQuotas
+from zraft.statemachine.queue_index import QueueIndex
 from zraft.statemachine.range_bounds import RangeBounds
 
 
@@ -37,6 +38,7 @@ class Contents:
         self.order = KeyOrder()
         self.leases = Leases()
         self.bounds = RangeBounds()
+        self.queues = QueueIndex(self.records, self.order)
         self.prefix_quotas = PrefixQuotas(self.records, self.order)
         self.reserve_bases: dict[str, int] = {}
 

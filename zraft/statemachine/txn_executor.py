@@ -7,8 +7,9 @@ from typing import Any
 
 from zraft.protocol.codec import Rejected, ResultCode
 from zraft.protocol.integers import incremented
+from zraft.protocol.key_layout import claim_of
 from zraft.protocol.limits import MAX_RESCANNED_KEYS, LimitExceeded
-from zraft.protocol.txn_schema import AnyOperation, Delete, Increment, Put, Read, Transaction
+from zraft.protocol.txn_schema import AnyOperation, Claim, Delete, Increment, Put, Read, Transaction
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.quota import admit_transaction, admit_under_prefixes
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
@@ -81,7 +82,25 @@ class _Execution:
             return self._writes.read(operation, self._capacity, whole=True)
         if isinstance(operation, Increment):
             return self._increment(*operation)
+        if isinstance(operation, Claim):
+            return self._claim(*operation)
         return self.run(operation)
+
+    def _claim(self, queue: bytes, lease: int, place: bytes | None) -> Result:
+        writes = self._writes
+        if writes.find_lease(lease) is None:
+            raise Rejected(ResultCode.LEASE_UNKNOWN, lease)
+        item = writes.first_available(queue, self._changes.changed_keys())
+        if item is None:
+            return (None,)
+        old = writes.find(item)
+        assert old is not None
+        self._write(claim_of(queue, item), b"", lease, None)
+        # The version counts deliveries. An overdue lease of the item must not reject the claim and block the queue.
+        self._write(item, value_of(old), lease_of(old), old)
+        if place is not None and place not in self._changes.changed_keys():
+            self._changes.delete_all([place])
+        return (self._entry(item, old),)
 
     def _increment(self, key: bytes, amount: int) -> Result:
         old = self._writes.find(key)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
@@ -23,6 +23,7 @@ from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.leases import Lease, in_order
 from zraft.statemachine.prefix_quotas import Growth
+from zraft.statemachine.queue_index import QueueCursor
 from zraft.statemachine.record import (
     RECORD_OVERHEAD_BYTES,
     begin_digest,
@@ -76,8 +77,8 @@ class WriteSet(View):
     """
 
     __slots__ = (
-        "_tally", "capacity", "created_keys", "digest_change", "granted", "has_deleted", "has_leased", "index",
-        "last_id", "leases", "now_ms", "oldest", "permissions", "revision", "size_change", "steps",
+        "_cursors", "_tally", "capacity", "created_keys", "digest_change", "granted", "has_deleted", "has_leased",
+        "index", "last_id", "leases", "now_ms", "oldest", "permissions", "revision", "size_change", "steps",
     )  # fmt: skip
 
     def __init__(
@@ -102,6 +103,7 @@ class WriteSet(View):
         self.capacity: Capacity | None = _FULL_CAPACITY
         self.permissions = permissions
         self._tally: tuple[int, Growth] | None = None  # a number of steps, and their growth
+        self._cursors: dict[bytes, QueueCursor] | None = None
         if contents.leases.by_id:
             self._expire_leases(max_expired if contents.level >= LEVEL_3 else MAX_CHANGED_KEYS)
 
@@ -124,6 +126,17 @@ class WriteSet(View):
         created = sorted([key for key in self.created_keys if key >= start and (end is None or key < end)])
         staged = self.records.get
         return [key for key in (merge(stored, created) if created else stored) if staged(key, b"") is not None]
+
+    def first_available(self, queue: bytes, changed: Container[bytes]) -> bytes | None:
+        """Return the key of a queue's first unclaimed item, except those whose key or claim is in `changed`."""
+        if self._cursors is None:
+            self._cursors = {}
+        if queue not in self._cursors:
+            self._cursors[queue] = QueueCursor(self.contents.queues, queue)
+        cursor = self._cursors[queue]
+        for step in self.steps[cursor.steps_seen :]:
+            cursor.on_staged(step.keys)
+        return cursor.first(self.find, changed)
 
     def release(self) -> None:
         """Drop the replaced records after the commit, one by one: freeing gigabytes in one call would hold the GIL."""
@@ -298,6 +311,10 @@ class AtomicChanges:
         if old is not None:
             self._change(key, old, b"")
         return old
+
+    def changed_keys(self) -> set[bytes]:
+        """Return the keys that have been put or deleted. None of them may be changed again."""
+        return set(self._keys)
 
     def prefix_growth(self) -> Growth:
         """Return how these changes alone alter the usage of each prefix quota."""

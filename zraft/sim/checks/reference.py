@@ -14,10 +14,11 @@ from typing import Any, NamedTuple
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import CodecError, Op, decode_command, prefix_end
 from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
-from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
+from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP, MAX_KEY_BYTES
 from zraft.protocol.permissions import Permissions, split_header
 from zraft.protocol.quotas import QUOTA_HEADER, decode_quota_entry
 from zraft.protocol.txn_schema import (
+    Claim,
     Comparison,
     Delete,
     Field,
@@ -277,11 +278,27 @@ class Reference:
                 if total is None:
                     return False
                 changed[operation.key] = total, old.lease
+            elif isinstance(operation, Claim):
+                if not self._is_live(operation.lease):
+                    return False
+                self._claim(operation, changed)
             elif isinstance(operation, Delete):
                 changed.update(dict.fromkeys(self._keys(operation.start, operation.end)))
             elif isinstance(operation, Transaction) and not self._run(operation, changed):
                 return False
         return True
+
+    def _claim(self, operation: Claim, changed: Changed) -> None:
+        queue, lease, place = operation
+        for item in self._keys(queue + b"/items/", queue + b"/items0"):
+            claim = queue + b"/claims/" + item.removeprefix(queue + b"/items/")
+            if claim in self._values or claim in changed or item in changed or len(claim) > MAX_KEY_BYTES:
+                continue
+            changed[claim] = b"", lease
+            changed[item] = self._values[item].value or b"", self._values[item].lease
+            if place is not None and place in self._values:
+                changed.setdefault(place, None)
+            return
 
     def _holds(self, comparison: Comparison) -> bool:
         start, end, field, operator, operand = comparison
@@ -320,6 +337,9 @@ def _is_permitted(permissions: Permissions, op: int, arguments: Sequence[Any], f
             return element.key.startswith(permissions.write.prefixes) and element.lease not in foreign_leases
         if isinstance(element, Increment):
             return element.key.startswith(permissions.write.prefixes)
+        if isinstance(element, Claim):
+            keys = (element.queue + b"/items/", element.queue + b"/claims/", element.place)
+            return all(allows(Put(key, b"", element.lease)) for key in keys if key is not None)
         space = permissions.write if isinstance(element, Delete) else permissions.read
         start, end = element.start, element.end
         return (end is not None and end <= start) or any(

@@ -28,7 +28,7 @@ of the log would look like a torn tail. It has its own block, although that adds
 that is lost must not take the evidence with it. Versions before 0.4.0 instead leave an end marker after the last
 record: the header of a record that is too long to exist, whose `durable` is its own offset.
 
-Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1-3: feature levels 2-4), payload.
+Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1-4: feature levels 2-5), payload.
 Body of a hard state: term 8, length of the vote 2 (0xFFFF: none), vote in UTF-8. Body of a reset: index 8, term 8. A
 reset empties the log, which then begins after the entry of this index and term.
 
