@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from tests.wording import mentions
+from zraft.protocol.levels import HIGHEST_LEVEL
 
 
 @pytest.fixture
@@ -197,5 +198,6 @@ def test_a_new_cluster_has_all_features_from_its_first_write(make_cluster):
     with cluster.client() as client:
         assert [client.set("colour", colour) for colour in ("red", "blue")] == [1, 2]
         assert client.get("colour", revision=1) == b"red"
-        assert cluster.run("zraft-cli", "finalize-upgrade").stdout == "the cluster is at feature level 4\n"
+        finalized = cluster.run("zraft-cli", "finalize-upgrade")
+        assert finalized.stdout == f"the cluster is at feature level {HIGHEST_LEVEL}\n"
         assert client.revision() == 2

@@ -316,8 +316,8 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         assert len(cluster.wait_converged()) == 3
 
 
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
-def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Path], version: str) -> None:
+@pytest.mark.parametrize(("version", "level"), [("0.2.0", LEVEL_2), ("0.3.0", LEVEL_3), ("0.5.0", LEVEL_4)])
+def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Path], version: str, level: int) -> None:
     with Cluster(releases[version]) as cluster, cluster.client(15.0) as client:
         cluster.start()
         n1, n2, n3 = cluster.nodes.values()
@@ -327,8 +327,8 @@ def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Pat
             replace(cluster, n1, CURRENT_CODE)
             replace(cluster, n2, CURRENT_CODE)
             cluster.lead("n3")
-            if version == "0.3.0":
-                assert client.finalize_upgrade() == LEVEL_3, "this leader knows no higher level"
+            if level >= LEVEL_3:
+                assert client.finalize_upgrade() == level, "this leader knows no higher level"
             else:
                 with pytest.raises(InvalidRequest, match="older version"):
                     client.finalize_upgrade()

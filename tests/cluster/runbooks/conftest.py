@@ -38,6 +38,6 @@ def site(tmp_path, operator, cleanup):
 @pytest.fixture(scope="session")
 def previous_release(tmp_path_factory):
     """A checkout of the last release with a lower feature level, so that there is an upgrade to finalize."""
-    checkout = unpack_released_code("0.3.0", tmp_path_factory.mktemp("released"))
+    checkout = unpack_released_code("0.5.0", tmp_path_factory.mktemp("released"))
     (checkout / "deploy").symlink_to(DEPLOY)
     return checkout

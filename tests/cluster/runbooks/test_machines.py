@@ -8,6 +8,7 @@ import pytest
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT
 from zraft import __version__
+from zraft.protocol.levels import HIGHEST_LEVEL
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -67,7 +68,7 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
 
     operator.follow(site.own, backup, again="exists")
     operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT))
-    wait_for(lambda: "0.3.0.dev0 on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
+    wait_for(lambda: "0.5.0.dev0 on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
     # Unlike an upgraded leader, an old one sees no reason to refuse.
     transfer = "zraft-cli leader transfer n1"
     wait_for(lambda: "already the leader" in operator.run(site.own, transfer).output, "n1 as the leader")
@@ -78,7 +79,7 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
         operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
     site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it
     versions = operator.run(site.own, compare).output
-    assert __version__ in versions and "0.3.0.dev0" not in versions
+    assert __version__ in versions and "0.5.0.dev0" not in versions
     operator.follow(site.own, finalize)
 
     for machine in machines:
@@ -87,7 +88,7 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
         assert machine.node is not before
     site.expect_voters(n1=m1, n2=m2, n3=m3)
     operator.follow(site.own, check)
-    assert {report["feature_level"] for report in site.writer.client.status()} == {4}
+    assert {report["feature_level"] for report in site.writer.client.status()} == {HIGHEST_LEVEL}
     site.writer.verify()
 
 

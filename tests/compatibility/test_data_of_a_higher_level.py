@@ -1,12 +1,14 @@
-"""0.3.0 opens what this version writes at feature level 3, and refuses level 4 without changing it."""
+"""A release opens what this version writes at its feature level, and refuses a higher level without changing it."""
 
 from __future__ import annotations
 
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3, LEVEL_4
 
 
 def cli(code: Path, *arguments: object) -> tuple[int, str]:
@@ -14,8 +16,11 @@ def cli(code: Path, *arguments: object) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
-def test_a_restore_does_not_end_rollback_but_finalizing_does(releases: dict[str, Path], tmp_path: Path) -> None:
-    released_code = releases["0.3.0"]
+@pytest.mark.parametrize(("version", "level"), [("0.3.0", LEVEL_3), ("0.5.0", LEVEL_4)])
+def test_a_restore_does_not_end_rollback_but_finalizing_does(
+    releases: dict[str, Path], tmp_path: Path, version: str, level: int
+) -> None:
+    released_code = releases[version]
     with Cluster(released_code, 1) as cluster, cluster.client(20.0) as client:
         (node,) = cluster.nodes.values()
 
@@ -37,23 +42,23 @@ def test_a_restore_does_not_end_rollback_but_finalizing_does(releases: dict[str,
 
         cluster.start()
         client.set("key", "value")
-        assert cli(CURRENT_CODE, "-e", node.endpoint, "backup", tmp_path / "level-3")[0] == 0
-        assert cli(released_code, "inspect", tmp_path / "level-3")[0] == 0
-        restore("level-3")
+        assert cli(CURRENT_CODE, "-e", node.endpoint, "backup", tmp_path / "before")[0] == 0
+        assert cli(released_code, "inspect", tmp_path / "before")[0] == 0
+        restore("before")
         for code in (CURRENT_CODE, released_code):
             start(code)
-            assert client.status()[0]["feature_level"] == LEVEL_3
+            assert client.status()[0]["feature_level"] == level
             assert node.stop() == 0
 
         start(CURRENT_CODE)
-        assert client.finalize_upgrade() == LEVEL_4
-        assert cli(released_code, "-e", node.endpoint, "backup", tmp_path / "level-4")[0] == 0
-        status, message = cli(released_code, "inspect", tmp_path / "level-4")
-        assert status == 1 and "feature level is 4" in message
+        assert client.finalize_upgrade() == HIGHEST_LEVEL
+        assert cli(released_code, "-e", node.endpoint, "backup", tmp_path / "finalized")[0] == 0
+        status, message = cli(released_code, "inspect", tmp_path / "finalized")
+        assert status == 1 and f"feature level is {HIGHEST_LEVEL}" in message
         assert node.stop() == 0
         assert_refused()
 
         start_of_log = len(node.log())
-        restore("level-4")  # leaves an empty log, so only the snapshot has the level
+        restore("finalized")  # leaves an empty log, so only the snapshot has the level
         assert_refused()
-        assert "level 4" in node.log()[start_of_log:]
+        assert f"level {HIGHEST_LEVEL}" in node.log()[start_of_log:]
