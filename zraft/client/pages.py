@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from zraft.client.contention import Turn, Turns
-from zraft.client.core.requests import Request, query
+from zraft.client.core.requests import Request, checked_query, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.client.waiting import finish
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
@@ -35,7 +35,6 @@ def read_pages(
     current revision, unless `revision` or `strict` is set: then it raises `RevisionCompacted`. Nodes that do not
     support the READ query get the older RANGE query. For `stale`, see `Operations.get`.
     """
-    is_plain = read == Read(read.start, read.end) and not revision and not stale
     whole = read
     build, at, size = page_request, revision, PAGE_BYTES
     first: Entries | None = None
@@ -54,10 +53,13 @@ def read_pages(
                 raise
             return (yield from read_pages(whole, 0, stale, clock))
         except Unsupported:
+            is_plain = whole == Read(whole.start, whole.end) and not revision and not stale
             if not is_plain or build is _old_page:
                 raise
             build = _old_page
             continue
+        if first is None and not page.more and build is not _old_page:
+            return page
         size = _next_size(size, clock() - sent_at)
         at = at or page.revision
         first = page if first is None else first
@@ -146,13 +148,14 @@ def _rest(read: Read, page: Entries) -> Read:
 
 def page_request(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
     """Return the request for the next page of `read`, of which `found` entries have arrived."""
+    start, end, limit, *options = read
     if read.order:
         max_bytes = MAX_RESPONSE_BYTES  # only key order can be resumed, so the result must fit in one page
     else:
-        left = PAGE_ENTRIES if read.limit is None else read.limit - found
-        read = read._replace(limit=min(left, PAGE_ENTRIES))
-    request = query(_name(read), _to_entries, Query.READ, revision, max_bytes, *read)
-    return request._replace(kind=RequestKind.READ_HERE if stale else RequestKind.READ, returns_revision=True)
+        limit = PAGE_ENTRIES if limit is None else min(limit - found, PAGE_ENTRIES)
+    name = _name(read)
+    body = checked_query(name, Query.READ, revision, max_bytes, start, end, limit, *options)
+    return Request(name, RequestKind.READ_HERE if stale else RequestKind.READ, _to_entries, body, returns_revision=True)
 
 
 def _name(read: Read) -> str:

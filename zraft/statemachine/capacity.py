@@ -27,6 +27,15 @@ class Capacity:
         self.response_bytes = response_bytes
         self.lookups = MAX_SCANNED_KEYS
 
+    def copy(self) -> Capacity:
+        """Return an equal budget. `copy.copy` would add a tenth to the time of a small transaction."""
+        other = Capacity(self.response_bytes)
+        other.changed_keys = self.changed_keys
+        other.changed_bytes = self.changed_bytes
+        other.deleted_keys = self.deleted_keys
+        other.lookups = self.lookups
+        return other
+
     @property
     def is_untouched(self) -> bool:
         """Whether none of the budget has been spent."""

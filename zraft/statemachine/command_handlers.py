@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import copy
 from typing import Any
 
 from zraft.protocol.codec import Rejected, ResultCode
@@ -106,7 +105,7 @@ def _within_capacity(writes: WriteSet, act: Callable[[Capacity], Any]) -> Any:
     """
     if writes.capacity is None or writes.is_crowded:
         raise RetryLater
-    available, capacity = writes.capacity, copy(writes.capacity)
+    available, capacity = writes.capacity, writes.capacity.copy()
     charges_rejections = writes.contents.level >= LEVEL_3
     if charges_rejections:
         writes.capacity = capacity

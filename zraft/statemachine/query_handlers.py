@@ -118,6 +118,8 @@ def _read(store: Store, step: int, revision: int, max_bytes: int, read: Read) ->
         return encode_result(_OK, *View(store, {}).read(read, capacity, whole=False), present)
     view = PinnedView(store, revision or present, read.start, read.end)
     entries, total, more = yield from view.run(view.read_in_steps(read, capacity, False, step), step)
+    if len(entries) <= step:  # encoding them in parts would copy every value three more times
+        return encode_result(_OK, entries, total, more, present)
     return pack_array(_OK, (yield from pack_rows(entries, step)), total, more, present)
 
 

@@ -131,25 +131,30 @@ class View:
         chunks = self._matching(read, step)
         entries: list[FullEntry] = []
         for keys, records, units in _sorted(chunks, read, step) if is_sorted else chunks:
-            count, free_bytes = len(entries), capacity.response_bytes
-            is_full = _fill_page(entries, keys, records, read, capacity, whole)
-            yield units + ROW_UNITS * (len(entries) - count) + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
-            if is_full:
+            free_bytes = capacity.response_bytes
+            count = _take_room(len(entries), keys, records, read, capacity, whole)
+            # Report the cost first: a read that turns out to be long may be restarted, which would waste the entries.
+            yield units + ROW_UNITS * count + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
+            entries += map(keys_only_entry_of if read.keys_only else full_entry_of, keys[:count], records)
+            if count < len(keys):
                 return Page(entries, total, True)
         return Page(entries, total, False)
 
     def _matching(self, read: Read, step: int) -> Iterator[Chunk]:
         """Iterate over the keys that satisfy the conditions of a read."""
         start, end, limit, order, descending, _, conditions = read
-        if end == start + b"\0" and not conditions:  # fast path
-            if (record := self.find(start)) is not None:
+        descending = descending and order == _KEY
+        wanted = step if limit is None else min(step, limit + 1)
+        if not conditions:
+            if end != start + b"\0":
+                yield from self.chunks(start, end, descending, wanted, step)
+            elif (record := self.find(start)) is not None:
                 yield [start], [record], 1
             return
         groups = grouped(conditions)
         weight = 1 + sum([max(map(match_units, operands)) for operands in groups.values()])
         size = max(1, step // weight)
-        first_size = min(size, _FIRST_CHUNK_KEYS, size if limit is None else limit + 1)
-        for keys, records, units in self.chunks(start, end, descending and order == _KEY, first_size, size):
+        for keys, records, units in self.chunks(start, end, descending, min(size, _FIRST_CHUNK_KEYS, wanted), size):
             for (field, operator), operands in groups.items():
                 selected = list(matches_all(records, field, operator, operands))
                 keys, records = list(compress(keys, selected)), list(compress(records, selected))
@@ -188,24 +193,27 @@ def _sorted(chunks: Iterator[Chunk], read: Read, step: int) -> Iterator[Chunk]:
         yield [key for _, key, _ in rows], [record for _, _, record in rows], ROW_UNITS * len(rows)
 
 
-def _fill_page(
-    entries: list[FullEntry], keys: list[bytes], records: list[bytes], read: Read, capacity: Capacity, whole: bool
-) -> bool:
-    """Append keys to the entries of a page, and return whether one had to be omitted."""
-    limit, keys_only = read.limit, read.keys_only
-    for key, record in zip(keys, records, strict=True):
-        size_bytes = ENTRY_OVERHEAD_BYTES + len(key) + (0 if keys_only else len(record))
-        if len(entries) == limit:
-            return True
+def _take_room(
+    found: int, keys: list[bytes], records: list[bytes], read: Read, capacity: Capacity, whole: bool
+) -> int:
+    """Return how many of these keys fit into a page that has `found` entries, and charge `capacity` for them."""
+    count = len(keys) if read.limit is None else min(len(keys), read.limit - found)
+    size_bytes = ENTRY_OVERHEAD_BYTES * count + sum(map(len, keys[:count]))
+    if not read.keys_only:
+        size_bytes += sum(map(len, records[:count]))
+    if size_bytes <= capacity.response_bytes:
+        capacity.response_bytes -= size_bytes
+        return count
+    for at in range(count):
+        size_bytes = ENTRY_OVERHEAD_BYTES + len(keys[at]) + (0 if read.keys_only else len(records[at]))
         if whole:
             capacity.respond(size_bytes)
-        elif size_bytes > capacity.response_bytes and entries:
+        elif size_bytes > capacity.response_bytes and found + at:
             if read.order == _KEY:
-                return True
+                return at
             raise LimitExceeded(
                 "a read sorted by another field than the key must fit into one answer: it needs a limit"
             )
         else:
             capacity.response_bytes -= size_bytes  # below 0 if the first entry is larger than a page
-        entries.append(keys_only_entry_of(key, record) if keys_only else full_entry_of(key, record))
-    return False
+    return count

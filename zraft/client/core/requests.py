@@ -126,13 +126,18 @@ def command(name: str, op: Op, arguments: tuple[Any, ...], convert: Callable[[tu
         check_arguments(op, arguments)
     except CodecError as error:
         raise invalid(name, str(error)) from None
-    return Request(name, RequestKind.COMMAND, convert, op=op, arguments=arguments)
+    return Request(name, RequestKind.COMMAND, convert, b"", op, arguments)
 
 
 def query(name: str, convert: Callable[[tuple[Any, ...]], Any], kind: Query, *arguments: Any) -> Request:
     """Build a linearizable query. Raises `InvalidRequest` if the arguments are invalid."""
+    return Request(name, RequestKind.READ, convert, checked_query(name, kind, *arguments))
+
+
+def checked_query(name: str, kind: Query, *arguments: Any) -> bytes:
+    """Encode a query. Raises `InvalidRequest` if the arguments are invalid."""
     try:
-        return Request(name, RequestKind.READ, convert, encode_query(kind, *arguments))
+        return encode_query(kind, *arguments)
     except CodecError as error:
         raise invalid(name, str(error)) from None
 
