@@ -45,6 +45,7 @@ from zraft.messages import (
     TransferLeadership,
     VoteResponse,
 )
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
 from zraft.raft import Membership, RaftRole, Settings
 
@@ -314,6 +315,7 @@ def test_status_describes_the_role_and_the_members(scene):
     fields = response.fields
     assert {"role": "leader", "term": 1, "leader": "n1", "commit_index": 1, "last_index": 1}.items() <= fields.items()
     member = {"id": "n1", "client": "client 1", "peer": "peer 1", "role": "voter", "outgoing": False}
-    member |= {"store_id": f"{77:016x}", "match_index": 1, "active": True, "feature_level": 4, "admitted": True}
+    member |= {"store_id": f"{77:016x}", "match_index": 1, "active": True, "admitted": True}
+    member["feature_level"] = HIGHEST_LEVEL
     assert fields["members"][0] == member
     assert (fields["members_index"], fields["change"], fields["feature_level"]) == (1, None, 1)

@@ -18,6 +18,7 @@ from tests.unit.raft.membership_scenes import (
 )
 from tests.wording import mentions
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft.change import ChangeRejected, requested_revision
 
 
@@ -151,11 +152,11 @@ def test_a_node_stops_on_an_unsupported_level(cluster):
     )
 
 
-@pytest.mark.parametrize("oldest", [1, 2, 3, 4])
+@pytest.mark.parametrize("oldest", range(1, HIGHEST_LEVEL + 1))
 def test_a_new_cluster_starts_at_the_highest_level_that_all_founders_support(oldest):
     cluster = Cluster(3)
-    cluster["n1"].raft.settings = SETTINGS._replace(bootstrap_level=4)
-    announce(cluster, 4)
+    cluster["n1"].raft.settings = SETTINGS._replace(bootstrap_level=HIGHEST_LEVEL)
+    announce(cluster, HIGHEST_LEVEL)
     announce(cluster, oldest, "n3")
     cluster.elect("n1")
     cluster.settle()
@@ -167,22 +168,22 @@ def finalize(cluster):
 
 
 def test_the_highest_level_is_reached_only_on_request_and_once(cluster):
-    announce(cluster, 4)
+    announce(cluster, HIGHEST_LEVEL)
     propose(cluster, b"a")
     cluster.run(1_000)
     assert members(cluster["n1"]).level == 2
     index = finalize(cluster)
     cluster.settle()
     assert finalize(cluster) == index
-    assert [config.level for config in config_entries(cluster["n3"])] == [1, 2, 4]
+    assert [config.level for config in config_entries(cluster["n3"])] == [1, 2, HIGHEST_LEVEL]
 
 
 def test_an_upgrade_is_not_finalized_while_a_member_is_old_or_down(cluster):
-    announce(cluster, 4)
+    announce(cluster, HIGHEST_LEVEL)
     announce(cluster, 3, "n2")
     with pytest.raises(ChangeRejected, match="n2 runs an older version"):
         finalize(cluster)
-    announce(cluster, 4)
+    announce(cluster, HIGHEST_LEVEL)
     cluster.stop(cluster["n3"])
     cluster.run(1_000)
     with pytest.raises(ChangeRejected, match="no response from n3"):
@@ -284,7 +285,7 @@ def advance(cluster, revision):
 
 
 def test_the_revision_advances_only_at_level_4_and_one_change_at_a_time(cluster):
-    announce(cluster, 4)
+    announce(cluster, HIGHEST_LEVEL)
     with pytest.raises(ChangeRejected, match="finalize-upgrade"):
         advance(cluster, 50)
     finalize(cluster)
