@@ -120,15 +120,17 @@ def test_piped_status_is_one_tab_separated_line_per_node(client):
     result = run("status")
     lines = [line.split("\t") for line in result.stdout.splitlines()]
     assert result.exit_code == 0
-    columns = ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "LAST", "REVISION", "STATE", "PID", "VERSION"]
-    first = ["n1", "leader", "3", "n1", "12", "12", "12", "7", "00ff00ff00ff00ff", "101", "0.6.0.dev0"]
-    assert lines[:2] == [columns, first]
+    columns = ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "LAST", "REVISION", "STATE", "PID"]
+    first = ["n1", "leader", "3", "n1", "12", "12", "12", "7", "00ff00ff00ff00ff", "101"]
+    expected = [[*columns, "NOTE", "VERSION"], [*first, "-", "0.6.0.dev0"]]
+    assert lines[:2] == expected
     client.reports[1]["disk_full"] = True
     client.reports.append(silent(3))
     lines = [line.split("\t") for line in run("status").stdout.splitlines()]
-    assert lines[:2] == [[*columns, "NOTE"], [*first, "-"]]
-    assert lines[2][-1] == "n2 has a full disk"
-    assert lines[3][:-1] == ["tcp://127.0.0.1:7103", "no answer", *["-"] * 9]
+    assert lines[:2] == expected
+    assert lines[2][10] == "n2 has a full disk"  # where released versions print it
+    assert lines[3][:10] == ["tcp://127.0.0.1:7103", "no answer", *["-"] * 8]
+    assert lines[3][10:] == ["tcp://127.0.0.1:7103 is not the address of a member", "-"]
 
 
 @pytest.mark.parametrize(("width", "last"), [(99, ["00ff00", "0.6.0"]), (100, ["101", "0.6.0"])])

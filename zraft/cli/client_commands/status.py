@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from zraft.client.sync import Client
 
 
+# Scripts select columns by position, so new ones go last.
 COLUMNS = {
     "NODE": "node",
     "ROLE": "role",
@@ -33,6 +34,7 @@ COLUMNS = {
     "REVISION": "revision",
     "STATE": "state_hash",
     "PID": "pid",
+    "NOTE": "note",
     "VERSION": "version",
 }
 FULL_TABLE_WIDTH = 100
@@ -50,13 +52,15 @@ def status_command(session: CliSession) -> None:
         cluster = session.survey(client)
     problems = diagnose(cluster)
     columns = list(COLUMNS)
-    if sys.stdout.isatty() and shutil.get_terminal_size().columns < FULL_TABLE_WIDTH:
-        columns.remove("PID")
-    rows = [_row(report, cluster, columns) for report in cluster.reports]
-    names = map(cluster.name_of, cluster.reports)
-    notes = ["; ".join(each.message for each in problems if each.node == name) for name in names]
-    if any(notes) and not sys.stdout.isatty():  # so that grepping for a node also shows its problems
-        columns, rows = [*columns, "NOTE"], [[*row, text or "-"] for row, text in zip(rows, notes, strict=True)]
+    if sys.stdout.isatty():
+        columns.remove("NOTE")  # it exists so that grepping for a node also shows its problems
+        if shutil.get_terminal_size().columns < FULL_TABLE_WIDTH:
+            columns.remove("PID")
+    rows = []
+    for report in cluster.reports:
+        cells = _cells(report, cluster)
+        cells["note"] = "; ".join(each.message for each in problems if each.node == cluster.name_of(report)) or None
+        rows.append([output.shown(cells.get(COLUMNS[column])) for column in columns])
     session.print_table(cluster.statuses, columns, rows)
     require_response(cluster)
     for problem in problems:
@@ -70,16 +74,16 @@ def status_command(session: CliSession) -> None:
         )
 
 
-def _row(report: Report | FailedReport, cluster: ClusterView, columns: list[str]) -> list[str]:
-    """Return a node's table row, abbreviated on a terminal to fit 80 columns."""
+def _cells(report: Report | FailedReport, cluster: ClusterView) -> dict[str, object]:
+    """Return a node's table cells by field, abbreviated on a terminal to fit 80 columns."""
     on_terminal = sys.stdout.isatty()
     if isinstance(report, FailedReport):
-        return [cluster.name_of(report) if on_terminal else report.endpoint, "no answer", *["-"] * (len(columns) - 2)]
+        return {"node": cluster.name_of(report) if on_terminal else report.endpoint, "role": "no answer"}
     cells = dict(report)
     if on_terminal:
         cells["state_hash"] = (report.get("state_hash") or "")[:6]
         cells["version"] = (report.get("version") or "").removesuffix(".dev0")
-    return [output.shown(cells.get(COLUMNS[column])) for column in columns]
+    return cells
 
 
 @click.group("leader", cls=SessionGroup)
