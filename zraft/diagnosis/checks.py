@@ -14,7 +14,9 @@ from zraft.diagnosis.survivors import (
     NO_CLUSTER_ID,
     damaged_members,
     describe_choice,
+    is_safety_stopped,
     is_without_data,
+    recommended_survivor,
     survivors_of_lost_quorum,
 )
 from zraft.diagnosis.usage import describe_cause, describe_prefix, first_few, how_to_raise_quota
@@ -111,7 +113,7 @@ def no_leader(_: Report, cluster: ClusterView) -> Finding:
 def quorum_lost(_: Report, cluster: ClusterView) -> Finding:
     if not (survivors := survivors_of_lost_quorum(cluster)):
         return None
-    if any(map(is_safety_stopped, cluster.responding)):  # after a rollback, the newest log may lack the most writes
+    if not recommended_survivor(cluster):
         return "no quorum is running", "start any missing members, and resolve the safety stop"
     if damaged_members(cluster):  # `recover` cannot use a damaged log, which may be the newest
         action = "run `zraft-cli salvage` on each remaining data directory and restore the newest result"
@@ -210,10 +212,6 @@ def safety_stop(node: Report, _: ClusterView) -> Finding:
     if not is_safety_stopped(node):
         return None
     return f"has made a {node['repair']['reason']}", node["repair"]["waiting"]
-
-
-def is_safety_stopped(node: Report) -> bool:
-    return "repair" in node and node["repair"].get("safety_stop", False)
 
 
 @check("node", unready=True)

@@ -87,6 +87,18 @@ def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
     return [] if is_quorum(cluster, running) else survivors_in(cluster.responding, cluster_id)
 
 
+def recommended_survivor(cluster: ClusterView) -> str | None:
+    """Return the best survivor of a lost quorum, except after a safety stop: a rolled-back log can be the newest."""
+    survivors = survivors_of_lost_quorum(cluster)
+    if not survivors or any(map(is_safety_stopped, cluster.responding)):
+        return None
+    return best_survivor(survivors)["node"]
+
+
+def is_safety_stopped(node: Report) -> bool:
+    return "repair" in node and node["repair"].get("safety_stop", False)
+
+
 def damaged_members(cluster: ClusterView) -> list[str]:
     return [report["node"] for report in cluster.responding_members if report.get("role") == "damaged"]
 

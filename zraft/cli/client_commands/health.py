@@ -11,7 +11,7 @@ from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand, require_response
 from zraft.diagnosis import ClusterView, assess, diagnose, why_not_stop
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
-from zraft.diagnosis.survivors import best_survivor, survivors_of_lost_quorum
+from zraft.diagnosis.survivors import recommended_survivor
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.protocol.permissions import quoted
 from zraft.protocol.query_schema import MAX_USAGE_GROUPS
@@ -126,7 +126,6 @@ def _check_health(session: CliSession) -> None:
     well = ", ".join(report["node"] for report in cluster.responding if report["node"] not in troubled)
     only_out_of_reach = all(name in cluster.missing and cluster.leader_hears(name) for name in troubled & others)
     lines = [f"all is well: {well}" if only_out_of_reach else f"no problems on {well}"] if is_healthy else messages
-    survivors = survivors_of_lost_quorum(cluster)
     result = {
         "serves": not health.outage,
         "healthy": is_healthy,
@@ -134,7 +133,7 @@ def _check_health(session: CliSession) -> None:
         "problems": [problem._asdict() for problem in health.problems],
         "notices": notes,
         "leader": cluster.leader.get("node"),
-        "best_survivor": best_survivor(survivors)["node"] if survivors else None,
+        "best_survivor": recommended_survivor(cluster),
     }
     session.print(result, "\n".join(lines + [f"note: {text}" for text in notes]) or None)
     if health.outage:

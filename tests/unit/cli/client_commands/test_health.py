@@ -8,6 +8,7 @@ import pytest
 from tests.unit.cli.fake_client import member, report, silent
 from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
+from tests.unit.diagnosis.survivor_reports import damaged, survivor
 from tests.wording import mentions
 from zraft.errors import Unavailable
 
@@ -300,3 +301,11 @@ def test_older_nodes_are_named_by_their_own_quota_if_they_vote(three):
     three.reports[2].update(volume_quota_bytes=900)
     three.reports.append(report("n4", 4, role="learner", own_quota_bytes=900))
     assert only_problem().endswith("or raise `quota_bytes` on n2 and enlarge the volume of n3")
+
+
+@pytest.mark.parametrize(("is_safety_stop", "expected"), [(False, "n1"), (True, None)])
+def test_scripts_get_no_best_survivor_after_a_safety_stop(three, is_safety_stop, expected):
+    stopped = damaged("n2")
+    stopped["repair"]["safety_stop"] = is_safety_stop
+    three.reports[:] = [survivor("n1", 5, 2, voters=("n1", "n2")), stopped]
+    assert json.loads(run("health", "-o", "json").stdout)["best_survivor"] == expected
