@@ -79,7 +79,7 @@ class ClusterView:
     def leader_id(self) -> str | None:
         """The leader that the nodes follow, even if this client cannot reach it.
 
-        A node that cannot campaign keeps reporting a dead leader, so it counts only if that one was not queried.
+        Up to 0.5.0, a learner keeps reporting a dead leader, so it counts only if that one was not queried.
         """
         deposed = {report.get("node") for report in self._without_strays if report.get("role", "leader") != "leader"}
         claims = [

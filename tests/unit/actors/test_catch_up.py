@@ -113,6 +113,9 @@ def test_a_node_that_cannot_campaign_notices_the_loss_of_its_leader():
     for _ in range(20):
         follower.tick(STEP_MS)
     assert (follower.raft.leader_id, follower.caught_up) == ("n2", False)
+    assert follower.actor.status()["leader"] is None  # or clients would take its cluster for a working one
+    follower.wait(STEP_MS)
+    assert follower.actor.status()["leader"] == "n2"
 
 
 def test_an_older_leader_that_sends_no_entries_has_none_to_send():

@@ -59,7 +59,7 @@ def report_of(
     return {
         "role": role_of(raft),
         "term": raft.current_term,
-        "leader": raft.leader_id,
+        "leader": raft.leader_id if raft.has_live_leader() else None,
         "commit_index": raft.commit_index,
         "last_index": raft.log.last_index,
         "last_term": raft.log.last_term,
