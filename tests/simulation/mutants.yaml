@@ -64,6 +64,7 @@ overwrites-committed: {profile: slow-links, invariant: a committed entry stays}
 part-missing: {profile: lossy, invariant: no unexpected actor crash}
 promotes-at-once: {profile: members, invariant: a new voter is caught up}
 queries-without-the-head: {profile: slow-links, invariant: no query is stale}
+put-grants-half-the-ttl: {profile: tenants, invariant: applied once}
 range-keeps-a-key: {profile: transactions, invariant: the sum of all accounts stays the same}
 read-before-noop: {profile: slow-links, invariant: a read sees what was committed}
 read-without-round: {profile: stale-leader, invariant: a read sees what was committed}

@@ -58,6 +58,9 @@ class _Adapter(Generic[ClientT]):
     def root(self) -> Client | AsyncClient:
         return getattr(self._client, "_root_client", self._client)
 
+    def plan_lease(self, ttl: float, on_lost: Callable[[], object] | None, wanted_id: int) -> AnyLease:
+        return self._client._plan_lease(ttl, on_lost, wanted_id)
+
 
 def _forwarded(select: Callable[[AsyncClient], Callable[P, T]]) -> Callable[Concatenate[AsyncAdapter, P], T]:
     def method(self: AsyncAdapter, /, *args: P.args, **kwargs: P.kwargs) -> T:

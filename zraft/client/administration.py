@@ -353,9 +353,6 @@ class AllOperations(Operations):
         yield _at(endpoint, requests.record_backup())
 
 
-ALL_OPERATIONS = AllOperations()
-
-
 def _at(endpoint: str, request: Request) -> At:
     (address,) = resolve_endpoints([endpoint])
     return At(address, request)

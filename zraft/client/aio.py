@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from zraft.client.administration import ALL_OPERATIONS, AllOperations
+from zraft.client.administration import AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.base import BaseClient
 from zraft.client.core.core import ClientCore
@@ -23,7 +23,7 @@ from zraft.client.core.streams import Subscription
 from zraft.client.durations import Duration
 from zraft.client.io.event_loop import EventLoopRunner, Waiters
 from zraft.client.io.sockets import Sockets
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, lease_id
+from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, checked_ttl, lease_id, planned
 from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
@@ -50,7 +50,7 @@ def awaited(
 
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         timeout: Any = kwargs.get("timeout")
-        return await self._run(operation(ALL_OPERATIONS, *args, **kwargs), timeout)
+        return await self._run(operation(self._operations, *args, **kwargs), timeout)
 
     describe(method, operation)
     return method
@@ -267,14 +267,16 @@ class AsyncClient(BaseClient):
         Returns:
             The lease, which is also an async context manager.
         """
-        loop = asyncio.get_running_loop()
-        sent_at = loop.time() + suspended_seconds()
-        granted = await self._run(grant_to_process(ttl, self._level), timeout)
-        lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
-        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
-        lease = AsyncLease(kept, self)
+        lease = self._plan_lease(checked_ttl(ttl, "grant lease"), on_lost)
+        lease._kept.id = (await self._run(grant_to_process(ttl, self._level), timeout)).id
         lease._keep()
         return lease
+
+    def _plan_lease(self, ttl: float, on_lost: Callable[[], object] | None, wanted_id: int = 0) -> AsyncLease:
+        """Return a lease that is about to be granted. Its TTL counts from now, and `_keep` starts its renewals."""
+        loop = asyncio.get_running_loop()
+        lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
+        return AsyncLease(planned(wanted_id, ttl, loop.time(), lost, suspended_seconds), self)
 
     async def transact(
         self,
@@ -309,7 +311,7 @@ class AsyncClient(BaseClient):
                 raise TypeError("transact: an AsyncClient requires an async function")
             return attempt, await result
 
-        return await until_committed(call, self._run, self._turns, fence, deadline)
+        return await until_committed(call, self._run, self._turns, self._level, fence, deadline)
 
     async def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
         loop = asyncio.get_running_loop()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from zraft.client import txn
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Backoff, Turn, Turns
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId
@@ -112,14 +113,14 @@ class Attempt:
         """The keys and ranges that were both read and written. Taking turns only helps with conflicts on these."""
         return [bounds for bounds in self._comparisons if any(_contains(bounds, key) for key in self._written)]
 
-    def _commit(self, fence: Fence | None) -> Steps[list[Bounds] | None]:
+    def _commit(self, fence: Fence | None, level: ClusterLevel) -> Steps[list[Bounds] | None]:
         """Commit the writes and return None. After a conflict, return those of `_updated` that have changed."""
         if not self._operations:
             return None
         comparisons = [each for unchanged in self._comparisons.values() for each in unchanged]
         updated = self._updated()
         probes = [txn.txn(self._comparisons[bounds]) for bounds in updated]
-        result = yield from commit("transact", txn.txn(comparisons, self._operations.values(), probes), fence)
+        result = yield from commit("transact", txn.txn(comparisons, self._operations.values(), probes), fence, level)
         if result.succeeded:
             return None
         return [bounds for bounds, probe in zip(updated, result.results, strict=True) if not probe.succeeded]
@@ -129,6 +130,7 @@ async def until_committed(
     call: Callable[[], Awaitable[tuple[Attempt, T]]],
     run: Callable[[Steps[Any], float], Awaitable[Any]],
     turns: Turns,
+    level: ClusterLevel,
     fence: Fence | None,
     deadline: float,
 ) -> T:
@@ -143,7 +145,7 @@ async def until_committed(
                 attempt, result = await call()
                 # A newcomer that committed ahead of a line would starve the callers in it.
                 conflicts = [] if is_retry else list(filter(turns.is_contended, attempt._updated()))
-                conflicts = conflicts or await run(attempt._commit(fence), deadline - now())
+                conflicts = conflicts or await run(attempt._commit(fence, level), deadline - now())
                 if conflicts is None:
                     return result
                 await backoff.after_conflict(started)

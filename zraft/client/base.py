@@ -7,6 +7,7 @@ from math import inf
 from os import PathLike
 from typing import Any, ClassVar
 
+from zraft.client.administration import AllOperations
 from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
 from zraft.client.credentials import find_credentials
@@ -33,12 +34,14 @@ class BaseClient:
         self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
         self._turns = Turns(self._waiting)
         self._level = ClusterLevel(self._waiting.now)
+        self._operations = AllOperations(self._level)
         self._closed = False
 
     def _init_namespace(self, root: BaseClient, prefix: bytes) -> None:
         self._namespace_prefix = prefix
         self._timeout = root._timeout
         self._level = root._level
+        self._operations = root._operations
         self._turns = Turns(self._waiting)  # its subjects are relative keys
 
     def __reduce__(self) -> tuple[Any, tuple[Any, ...]]:

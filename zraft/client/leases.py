@@ -106,6 +106,14 @@ def revoke_if_live(lease: int) -> Request:
 # ---- holders -----------------------------------------------------------------------------------------------------
 
 
+def planned(
+    lease: int, ttl: float, now: float, on_lost: Callable[[], object], suspended_seconds: Callable[[], float]
+) -> KeptLease:
+    """Return the state of a lease whose grant is sent after `now`."""
+    granted_ttl = round(ttl * 1000) / 1000
+    return KeptLease(lease, granted_ttl, now + granted_ttl, on_lost, suspended_seconds)
+
+
 class HeldLease:
     """The holder's view of a lease. `clock` is the clock of its client."""
 

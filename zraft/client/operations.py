@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, NamedTuple, TypeVar
 
 from zraft.client import leases, requests, txn
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, LeaseState, lease_id
 from zraft.client.pages import read_pages
@@ -50,6 +51,9 @@ SET_MANY_KEYS = 256
 class Operations:
     """The methods for keys and leases that both clients expose."""
 
+    def __init__(self, level: ClusterLevel | None = None) -> None:
+        self._level = level
+
     def set(
         self,
         key: Data,
@@ -81,7 +85,7 @@ class Operations:
         """
         if lease or ttl is not None or fence is not None:
             put = txn.put(key, value, lease=txn.checked_expiry("set", lease, ttl))
-            return (yield from commit("set", txn.txn(then=[put]), fence)).revision
+            return (yield from commit("set", txn.txn(then=[put]), fence, self._level)).revision
         revision: int = yield requests.set_key(key, value)
         return revision
 
@@ -273,7 +277,7 @@ class Operations:
         puts = [txn.put(key, requests.checked_value(value), lease=expiry) for key, value in values.items()]
         for start in range(0, len(puts), SET_MANY_KEYS):
             transactions = [txn.txn(then=[put]) for put in puts[start : start + SET_MANY_KEYS]]
-            results = yield from commit_each("set_many", transactions, fence)
+            results = yield from commit_each("set_many", transactions, fence, self._level)
             if None in results:
                 written = start + len(results) - results.count(None)
                 raise LockLost(f"set_many: the lock was lost; {written} of {len(puts)} keys were written before that")
@@ -364,7 +368,7 @@ class Operations:
             return bool((yield requests.compare_and_set(key, expected, new)))
         matches = txn.key(key).version == 0 if expected is None else txn.key(key).value == expected
         put = txn.put(key, requests.checked_value(new), lease=txn.checked_expiry("cas", lease or 0, ttl))
-        return (yield from commit("cas", txn.txn([matches], [put]), fence)).succeeded
+        return (yield from commit("cas", txn.txn([matches], [put]), fence, self._level)).succeeded
 
     def increment(
         self, key: Data, amount: int = 1, *, fence: Fence | None = None, timeout: Duration | None = None
@@ -490,7 +494,7 @@ class Operations:
             LeaseNotFound: A put refers to a lease that does not exist.
             LockLost: `fence` is no longer held; neither branch was executed.
         """
-        return (yield from read_or_commit(txn.txn(compare, then, otherwise), fence, stale))
+        return (yield from read_or_commit(txn.txn(compare, then, otherwise), fence, stale, self._level))
 
     # ---- leases --------------------------------------------------------------------------------------------------
 

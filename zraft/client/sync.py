@@ -13,7 +13,7 @@ from functools import partial
 from os import PathLike
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from zraft.client.administration import ALL_OPERATIONS, AllOperations
+from zraft.client.administration import AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.base import BaseClient
 from zraft.client.core.core import ClientCore
@@ -22,7 +22,7 @@ from zraft.client.core.position import Selection
 from zraft.client.core.streams import Subscription
 from zraft.client.durations import Duration
 from zraft.client.io.thread import ChangeSignal, ClientThread, run_in_thread
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, lease_id
+from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, checked_ttl, lease_id, planned
 from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
@@ -51,7 +51,7 @@ def blocking(operation: Callable[Concatenate[AllOperations, P], Steps[T]]) -> Ca
 
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         timeout: Any = kwargs.get("timeout")
-        return self._run(operation(ALL_OPERATIONS, *args, **kwargs), timeout)
+        return self._run(operation(self._operations, *args, **kwargs), timeout)
 
     describe(method, operation)
     return method
@@ -270,12 +270,15 @@ class Client(BaseClient):
         Returns:
             The lease, which is also a context manager.
         """
-        sent_at = time.monotonic() + suspended_seconds()
-        granted = self._run(grant_to_process(ttl, self._level), timeout)
+        lease = self._plan_lease(checked_ttl(ttl, "grant lease"), on_lost)
+        lease._kept.id = self._run(grant_to_process(ttl, self._level), timeout).id
+        lease._keep()
+        return lease
+
+    def _plan_lease(self, ttl: float, on_lost: Callable[[], object] | None, wanted_id: int = 0) -> Lease:
+        """Return a lease that is about to be granted. Its TTL counts from now, and `_keep` starts its renewals."""
         lost = (lambda: None) if on_lost is None else partial(run_in_thread, on_lost)
-        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - suspended_seconds(), lost, suspended_seconds)
-        self._serving().act(lambda core: core.leases.add(kept))
-        return Lease(kept, self)
+        return Lease(planned(wanted_id, ttl, time.monotonic(), lost, suspended_seconds), self)
 
     def transact(
         self, function: Callable[[Transaction], T], *, fence: Fence | None = None, timeout: Duration | None = None
@@ -314,7 +317,7 @@ class Client(BaseClient):
             return attempt, result
 
         try:
-            return finish(until_committed(call, self._run_blocking, self._turns, fence, deadline))
+            return finish(until_committed(call, self._run_blocking, self._turns, self._level, fence, deadline))
         except RuntimeError as error:
             if error.args == ("coroutine raised StopIteration",) and error.__cause__ is not None:
                 raise error.__cause__ from None  # the function's own exception, which Python wrapped (PEP 479)

@@ -1,8 +1,10 @@
 """`ttl=` and `fence=` for all writes, which are sent as transactions when they have either.
 
-A put with a TTL needs a lease, which is granted first. From feature level 3 on the cluster revokes that lease when its
-last key is overwritten or deleted. Below that level it stays until it expires: a client cannot revoke it safely,
-because it cannot check atomically that no key is attached.
+A put with a TTL needs a lease. At feature level 5 the put carries the grant. Below that level, or if the caller passes
+no `ClusterLevel`, the lease is granted first, and revoked if it gets no key.
+
+From level 3 on the cluster revokes the lease when its last key is overwritten or deleted. Below that level it stays
+until it expires: a client cannot revoke it safely, because it cannot check atomically that no key is attached.
 """
 
 from __future__ import annotations
@@ -14,14 +16,16 @@ from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from zraft.client import leases, txn
+from zraft.client.cluster_level import ClusterLevel
 from zraft.client.core.requests import Request, command, query, rejection
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, OutcomeUnknown, Unsupported, ZraftError
 from zraft.protocol.codec import Op, Query, ResultCode
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.levels import LEVEL_5
 from zraft.protocol.query_schema import is_read_only
 from zraft.protocol.rejections import Reason, reason_of
-from zraft.protocol.txn_schema import Put, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Grant, Put, Transaction, fields_of_transaction
 
 T = TypeVar("T")
 Steps = Generator[Request | list[Request], Any, T]
@@ -35,7 +39,9 @@ class Fence(Protocol):
         """A comparison that is true only while the caller holds the claim."""
 
 
-def read_or_commit(transaction: Operation, fence: Fence | None, stale: bool) -> Steps[TxnResult]:
+def read_or_commit(
+    transaction: Operation, fence: Fence | None, stale: bool, level: ClusterLevel | None = None
+) -> Steps[TxnResult]:
     """Execute a transaction, as a query that skips the log if it cannot write."""
     fields = transaction.fields
     assert isinstance(fields, Transaction)
@@ -51,21 +57,25 @@ def read_or_commit(transaction: Operation, fence: Fence | None, stale: bool) -> 
         with suppress(Unsupported):  # nodes before 0.3.0 have only the command
             result: TxnResult = yield request._replace(kind=kind, returns_revision=True, arguments=arguments)
             return result
-    return (yield from commit("txn", transaction, fence))
+    return (yield from commit("txn", transaction, fence, level))
 
 
-def commit(name: str, transaction: Operation, fence: Fence | None) -> Steps[TxnResult]:
+def commit(
+    name: str, transaction: Operation, fence: Fence | None, level: ClusterLevel | None = None
+) -> Steps[TxnResult]:
     """Execute a transaction, labeled `name` in error messages. Raises `LockLost` if the fence does not hold."""
-    (result,) = yield from commit_each(name, [transaction], fence)
+    (result,) = yield from commit_each(name, [transaction], fence, level)
     if result is None:
         raise LockLost(f"{name}: the lock was lost, so nothing was written")
     return result
 
 
-def commit_each(name: str, transactions: Sequence[Operation], fence: Fence | None) -> Steps[Sequence[TxnResult | None]]:
+def commit_each(
+    name: str, transactions: Sequence[Operation], fence: Fence | None, level: ClusterLevel | None
+) -> Steps[Sequence[TxnResult | None]]:
     """Execute independent transactions concurrently. The result of one that the fence rejected is None."""
     if fence is None:
-        return (yield from _execute(name, transactions, lambda each: each))
+        return (yield from _execute(name, transactions, lambda each: each, level))
     held = getattr(fence, "held", None)
     if not isinstance(held, Comparison):
         raise TypeError(f"{name}: fence must be a lock, an election or a queue item, not {type(fence).__name__}")
@@ -77,23 +87,48 @@ def commit_each(name: str, transactions: Sequence[Operation], fence: Fence | Non
         return txn.txn([held.keys.create_revision < 0])
 
     check = held if isinstance(held, Held) else Held(held)
-    results = yield from _execute(name, [txn.txn([check], [each]) for each in transactions], still_held)
+    results = yield from _execute(name, [txn.txn([check], [each]) for each in transactions], still_held, level)
     return [result.results[0] if result.succeeded else None for result in results]
 
 
 def _execute(
-    name: str, transactions: Sequence[Operation], after_grant: Callable[[Operation], Operation]
+    name: str,
+    transactions: Sequence[Operation],
+    after_grant: Callable[[Operation], Operation],
+    level: ClusterLevel | None,
 ) -> Steps[list[TxnResult]]:
     """Execute transactions, and retry each that had no effect because the lease for one of its TTLs expired first."""
-    no_leases = [dict.fromkeys(_ttls(each.fields), 0) for each in transactions]
-    validated = [_request(name, each, ids) for each, ids in zip(transactions, no_leases, strict=True)]
-    if not any(no_leases):
-        return (yield from _send(validated))
+    grants = [{ttl: Grant(0, int(ttl), auto_revoke=True) for ttl in _ttls(each.fields)} for each in transactions]
+    # This also validates the transactions before any lease is granted for them.
+    requests = [_with_grants(name, each, its) for each, its in zip(transactions, grants, strict=True)]
+    if not any(grants):
+        return (yield from _send(requests))
     results: dict[int, TxnResult] = {}
+    if level is not None and level.may_have(LEVEL_5):
+        results = yield from _attempt_with_grants(requests, level)
     while pending := {at: each for at, each in enumerate(transactions) if at not in results}:
         outcomes = yield from _attempt(name, list(pending.values()), after_grant)
         results |= {at: result for at, result in zip(pending, outcomes, strict=True) if result is not None}
     return [results[at] for at in range(len(transactions))]
+
+
+def _with_grants(name: str, transaction: Operation, grants: Mapping[Ttl, Grant]) -> Request:
+    if grants:
+        transaction = transaction._replace(fields=_with_leases(transaction.fields, grants))
+    return txn.transaction(transaction, name)
+
+
+def _attempt_with_grants(requests: list[Request], level: ClusterLevel) -> Steps[dict[int, TxnResult]]:
+    """Return the results by position, without those rejected for the feature level. It may rise between two of them."""
+    results = {}
+    for at, outcome in enumerate((yield from _settle(requests))):
+        if not isinstance(outcome, ZraftError):
+            results[at] = outcome
+        elif reason_of(outcome) is Reason.NO_GRANT_IN_PUT:
+            level.note_below(LEVEL_5)
+        else:
+            raise outcome
+    return results
 
 
 def _attempt(
@@ -160,7 +195,7 @@ def _ttls(fields: object, result: TxnResult | None = None) -> Iterator[Ttl]:
                 yield from _ttls(each, its_result)
 
 
-def _with_leases(fields: Any, lease_ids: Mapping[Ttl, int]) -> Any:
+def _with_leases(fields: Any, lease_ids: Mapping[Ttl, int | Grant]) -> Any:
     if isinstance(fields, Put) and isinstance(fields.lease, Ttl):
         return fields._replace(lease=lease_ids[fields.lease])
     if isinstance(fields, Transaction):

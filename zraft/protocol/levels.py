@@ -25,8 +25,8 @@ owners, the processes of leases, and a default quota that follows the volume. Li
 it only by `zraft-cli finalize-upgrade`."""
 
 LEVEL_5 = 5
-"""Not released, so it may still change: the cluster chooses the item that a queue's worker claims. An upgraded cluster
-reaches it only by `zraft-cli finalize-upgrade`."""
+"""Not released, so it may still change: the cluster chooses the item that a queue's worker claims, and a put can
+grant its lease. An upgraded cluster reaches it only by `zraft-cli finalize-upgrade`."""
 
 HIGHEST_LEVEL = LEVEL_5
 """The highest level that this version supports."""

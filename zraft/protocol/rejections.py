@@ -30,6 +30,7 @@ class Reason(Enum):
     NO_PROCESS = auto()  # a grant at feature level 3
     NO_INCREMENT = auto()  # below feature level 4
     NO_PREFIX_QUOTAS = auto()  # below feature level 4
+    NO_GRANT_IN_PUT = auto()  # below feature level 5
     NO_CLAIM = auto()  # below feature level 5
 
     # The state machine denies the request. A denial by the frontend, for the client's role, is OTHER.
@@ -74,6 +75,7 @@ _PATTERNS = {
     Reason.NO_INCREMENT: "unknown operation 5 in a transaction",
     Reason.NO_CLAIM: "unknown operation 6 in a transaction",
     Reason.NO_PREFIX_QUOTAS: "a quota for a prefix needs feature level",
+    Reason.NO_GRANT_IN_PUT: r"a put is \[1, key",
     Reason.QUOTA_EXCEEDED: "quota exceeded",
     Reason.INVALID_LEASE_ID: "a lease is an integer",
     Reason.DUPLICATE_KEY: "a transaction cannot put a key twice",

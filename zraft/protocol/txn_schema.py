@@ -15,8 +15,11 @@ from zraft.protocol.limits import (
     MAX_LIST,
     MAX_NESTING,
     MAX_OPERATIONS,
+    MAX_PROCESS_BYTES,
     MAX_SIGNED,
+    MAX_TTL_MS,
     MIN_SIGNED,
+    MIN_TTL_MS,
     Arguments,
     CodecError,
     check_bounds,
@@ -85,15 +88,25 @@ class Comparison(NamedTuple):
     operand: bytes | int
 
 
+class Grant(NamedTuple):
+    """A lease to create, with the arguments of the command GRANT. If `lease` is 0, the cluster assigns the id."""
+
+    lease: int
+    ttl_ms: int
+    auto_revoke: bool = False
+    process: str = ""
+
+
 class Put(NamedTuple):
     """Set the value and lease of `key`.
 
     None keeps the current value or lease, and lease 0 means no lease. With `previous`, the old entry is returned.
+    From feature level 5 on, `lease` may be a `Grant`, which creates the lease if the put is executed.
     """
 
     key: bytes
     value: bytes | None
-    lease: int | None = 0
+    lease: int | Grant | None = 0
     previous: bool = False
 
 
@@ -152,6 +165,8 @@ class Transaction(NamedTuple):
 
 AnyOperation = Put | Increment | Claim | Delete | Read | Transaction
 
+INVALID_PUT = "a put is [1, key, value, lease, previous]"
+
 _COMPARED = frozenset(map(int, Field)) - {int(Field.KEY)}
 _CONDITIONS = _COMPARED - {int(Field.COUNT)}
 _ORDERS = _CONDITIONS - {int(Field.VALUE)} | {int(Field.KEY)}  # sorting by value would copy all values
@@ -161,7 +176,8 @@ _CONDITION = ((int,), (int,), (bytes, int))
 _SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {
     Condition: (_CONDITION, "a condition is [field, operator, operand]"),
     Comparison: ((*_BOUNDS, *_CONDITION), "a comparison is [start, end or nil, field, operator, operand]"),
-    Put: (((bytes,), (bytes, NoneType), (int, NoneType), (bool,)), "a put is [1, key, value, lease, previous]"),
+    Put: (((bytes,), (bytes, NoneType), (int, NoneType, tuple, Grant), (bool,)), INVALID_PUT),
+    Grant: (((int,), (int,), (bool,), (str,)), "a grant in a put is [lease or 0, ttl_ms, auto_revoke, process]"),
     Increment: (((bytes,), (int,)), "an increment is [5, key, amount]"),
     Claim: (((bytes,), (int,), (bytes, NoneType)), "a claim is [6, queue, lease, place or nil]"),
     Delete: ((*_BOUNDS, (bool,)), "a delete is [2, start, end or nil, previous]"),
@@ -253,10 +269,12 @@ class _Parser:
         kind, *rest = fields
         if kind == Operation.PUT:
             put = _shaped(Put, rest)
+            if isinstance(put.lease, tuple):
+                put = Put(put.key, put.value, _parse_grant(put.lease, self._level), put.previous)
             check_key(put.key)
             if put.value is not None:
                 check_value(put.value, self._level)
-            if put.lease is not None:
+            if isinstance(put.lease, int):
                 check_lease(put.lease, or_none=True)
             return put, _Writes({put.key}, [])
         if kind == Operation.DELETE:
@@ -280,6 +298,17 @@ class _Parser:
                 check_key(claim.place)
             return claim, _Writes(set(), [])
         raise CodecError(f"unknown operation {kind} in a transaction")
+
+
+def _parse_grant(fields: Any, level: int) -> Grant:
+    if level < LEVEL_5:
+        raise CodecError(INVALID_PUT)
+    grant: Grant = _shaped(Grant, fields)
+    check_lease(grant.lease, or_none=True)
+    check_integer("ttl_ms", grant.ttl_ms, MIN_TTL_MS, MAX_TTL_MS)
+    if len(grant.process.encode()) > MAX_PROCESS_BYTES:
+        raise CodecError(f"the process of a lease is a text of at most {MAX_PROCESS_BYTES} bytes")
+    return grant
 
 
 def _parse_comparison(fields: Any) -> Comparison:

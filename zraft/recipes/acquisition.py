@@ -5,6 +5,9 @@ the order of their create revisions. etcd's Go client uses the same keys, so its
 
 A waiter watches only its predecessor, so a release wakes one waiter. In a semaphore any holder can free a permit, so
 the first waiter watches them all. When its turn comes it rewrites its key, which wakes the next waiter to take over.
+
+At feature level 5 the put that creates the key also grants its lease. The contender chooses the id at random, so it can
+revoke the lease even if the response is lost. If the id is in use, the put is rejected and has no effect.
 """
 
 from __future__ import annotations
@@ -14,9 +17,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
+from secrets import randbelow
 from typing import NamedTuple, cast
 
-from zraft.client import leases, txn
+from zraft.client import leases, processes, txn
 from zraft.client.adapters import (
     AnyLease,
     abandon,
@@ -31,7 +35,10 @@ from zraft.client.adapters import (
 from zraft.client.leases import REVOKE_SECONDS, Loss
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import Request
-from zraft.errors import Compacted, LeaseNotFound, ZraftError
+from zraft.errors import Compacted, LeaseExists, LeaseNotFound, OutcomeUnknown, ZraftError
+from zraft.protocol.levels import LEVEL_5
+from zraft.protocol.rejections import Reason, reason_of
+from zraft.protocol.txn_schema import Grant, Put
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.contenders import Position, read_position
 from zraft.recipes.pickling import Unpicklable
@@ -47,6 +54,9 @@ POLL_SECONDS = 1.0
 
 RECHECK_SECONDS = 5.0
 """How often a semaphore's waiter reads its position, in case its predecessor has stalled and cannot wake it."""
+
+MIN_LEASE_ID = 2**52
+"""Contenders choose ids from this up to twice this: above those that clusters assign, and still exact in JSON."""
 
 
 class Terms(NamedTuple):
@@ -75,6 +85,9 @@ class _Place:
         if not self.created:
             return leases.revoke(self.lease.id)
         return cast(Request, next(OPERATIONS.txn([self.exists], [txn.delete(self.key)])))
+
+
+_Entered = tuple[_Place, txn.TxnResult]
 
 
 class Acquisition:
@@ -140,10 +153,12 @@ class Acquisition:
         await self._withdraw(deadline.request_timeout)  # or we would wait behind our own earlier key
         armed: list[Callable[[], object]] = []  # `on_lost` must not fire while the caller is still waiting
         notify = None if on_lost is None else partial(_call_if_armed, armed)
-        lease = await self._client.lease(self._terms.ttl, on_lost=notify, timeout=deadline.request_timeout)
-        place = self._place = _Place(self._terms.name, lease)
-        self.key = place.key
-        if self._is_released or not await self._line_up(place, deadline) or lease.lost:
+        entered = await self._enter_with_grant(deadline, notify) or await self._enter_after_grant(deadline, notify)
+        if entered is None or self._is_released:
+            return False
+        place, created = entered
+        lease = place.lease
+        if not await self._line_up(place, created, deadline) or lease.lost:
             return False
         self._lease, self.token = lease, place.created
         if on_lost is not None:
@@ -151,14 +166,53 @@ class Acquisition:
             report_loss(lease)  # it may have been lost just before the callback was armed
         return True
 
-    async def _line_up(self, place: _Place, deadline: Deadline) -> bool:
-        """Create the key and wait for its turn. Returns False if the place is lost or the deadline passes first."""
-        client, terms = self._client, self._terms
-        create_and_count = [txn.put(place.key, self._value, lease=place.lease), txn.range(terms.name + b"/", limit=0)]
+    async def _enter_with_grant(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> _Entered | None:
+        """Create the lease and the key in one request. Returns None if the lease has to be granted first."""
+        if not self._client.level.may_have(LEVEL_5):
+            return None
+        lease = self._client.plan_lease(self._terms.ttl, on_lost, MIN_LEASE_ID + randbelow(MIN_LEASE_ID))
+        place = _Place(self._terms.name, lease)
+        grant = Grant(lease.id, round(lease.ttl * 1000), process=processes.this_process())
+        may_exist = True
         try:
-            created = await client.txn([], create_and_count, timeout=deadline.request_timeout)
+            return place, await self._create(place, grant, deadline)
+        except ZraftError as error:
+            may_exist = isinstance(error, OutcomeUnknown)
+            if reason_of(error) is Reason.NO_GRANT_IN_PUT:
+                self._client.level.note_below(LEVEL_5)
+            elif not isinstance(error, LeaseExists):
+                raise
+            return None
+        finally:
+            # Not earlier: a release by another thread would forget the place before its lease has been granted.
+            if may_exist:
+                self._occupy(place)
+
+    async def _enter_after_grant(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> _Entered | None:
+        """Create the lease, and then the key. Returns None if the lease ends in between."""
+        lease = await self._client.lease(self._terms.ttl, on_lost=on_lost, timeout=deadline.request_timeout)
+        place = _Place(self._terms.name, lease)
+        self._occupy(place)
+        if self._is_released:
+            return None
+        try:
+            return place, await self._create(place, lease.id, deadline)
         except LeaseNotFound:
-            return False
+            return None
+
+    def _occupy(self, place: _Place) -> None:
+        self._place = place
+        self.key = place.key
+
+    async def _create(self, place: _Place, lease: int | Grant, deadline: Deadline) -> txn.TxnResult:
+        """Create the key, and count the contenders."""
+        put = txn.Operation(Put(place.key, self._value, lease), lambda result, revision: None)
+        count = txn.range(self._terms.name + b"/", limit=0)
+        return await self._client.txn([], [put, count], timeout=deadline.request_timeout)
+
+    async def _line_up(self, place: _Place, created: txn.TxnResult, deadline: Deadline) -> bool:
+        """Wait for the turn of a new key. Returns False if the place is lost or the deadline passes first."""
+        client, terms = self._client, self._terms
         place.created = created.revision
         guard(place.lease, place.key, place.created)
         if created.results[1].total <= terms.limit:

@@ -56,6 +56,9 @@ class RecipeClient(Protocol):
     def root(self) -> Client | AsyncClient:
         """The client without its namespace, which identifies what all its namespaces have in common."""
 
+    def plan_lease(self, ttl: float, on_lost: Callable[[], object] | None, wanted_id: int) -> AnyLease:
+        """Return a lease that the caller is about to grant. `guard` starts its renewals."""
+
     async def send(self, step: Step, timeout: float | None = None) -> Any:
         """Send a request for which the client has no method, and return the response."""
 

@@ -22,8 +22,9 @@ def authorize_command(permissions: Permissions, writes: WriteSet, op: int, argum
     elif op == Op.TRANSACTION:
         for element in _elements(Transaction(*arguments)):
             _check_element(permissions, element)
-            if isinstance(element, (Put, Claim)) and element.lease and _is_foreign(permissions, writes, element.lease):
-                raise not_owner(permissions, element.lease)
+            lease = element.lease if isinstance(element, (Put, Claim)) else None
+            if isinstance(lease, int) and _is_foreign(permissions, writes, lease):
+                raise not_owner(permissions, lease)
     elif op in (Op.RENEW, Op.REVOKE):
         # Clients renew all their leases in one command, so one forbidden lease must not make the others expire. The
         # handler skips it instead.

@@ -9,12 +9,13 @@ from zraft.protocol.codec import Rejected, ResultCode
 from zraft.protocol.command_schema import Op
 from zraft.protocol.levels import LEVEL_3
 from zraft.protocol.limits import LimitExceeded
-from zraft.protocol.txn_schema import Field, Transaction
+from zraft.protocol.txn_schema import Field, Grant, Transaction
 from zraft.statemachine.authorization import lease_denial
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.fields import field_of
+from zraft.statemachine.grants import grant_lease
 from zraft.statemachine.leases import Lease
-from zraft.statemachine.quota import OverQuota, admit_grant, admit_set
+from zraft.statemachine.quota import OverQuota, admit_set
 from zraft.statemachine.txn_executor import execute
 from zraft.statemachine.write_set import AtomicChanges, Step, WriteSet
 
@@ -46,7 +47,7 @@ def _transact(writes: WriteSet, *fields: Any) -> Values:
         holds, results = _within_capacity(writes, lambda capacity: execute(writes, transaction, capacity))
     except OverQuota as rejection:
         for lease_id in rejection.leases:
-            if not writes.keys_of_lease(lease_id):
+            if writes.has_lease(lease_id) and not writes.keys_of_lease(lease_id):
                 writes.leases[lease_id] = None
         raise
     if not writes.revision and not any(transaction):
@@ -58,13 +59,7 @@ def _transact(writes: WriteSet, *fields: Any) -> Values:
 
 
 def _grant(writes: WriteSet, lease_id: int, ttl_ms: int, auto_revoke: bool = False, process: str = "") -> Values:
-    if lease_id and writes.has_lease(lease_id):
-        raise Rejected(ResultCode.LEASE_EXISTS, lease_id)
-    admit_grant(writes, auto_revoke)
-    lease_id = lease_id or writes.new_lease_id()
-    owner = writes.permissions.name if writes.permissions else ""
-    writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms, auto_revoke, owner, process)
-    return lease_id, ttl_ms, writes.revision
+    return grant_lease(writes, Grant(lease_id, ttl_ms, auto_revoke, process)), ttl_ms, writes.revision
 
 
 def _renew(writes: WriteSet, lease_ids: tuple[int, ...]) -> Values:

@@ -16,7 +16,7 @@ class Contents:
     - `revision`: starts at 0 and grows with every command that changes a key;
     - `level`: the feature level, which determines which commands are valid;
     - `last_id`: the latest session or lease id, counted from the cluster's epoch; 0 if there is no epoch, in which
-      case ids are derived from the log index;
+      case ids are derived from the log index until a put is assigned one (see `grants`);
     - `oldest`: the compaction revision, below which reads are rejected. It is the same on all nodes, but a node's own
       history may not reach back that far;
     - `used_bytes`: the size of all keys, records and leases, including their overhead;

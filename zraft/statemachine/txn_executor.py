@@ -9,8 +9,9 @@ from zraft.protocol.codec import Rejected, ResultCode
 from zraft.protocol.integers import incremented
 from zraft.protocol.key_layout import claim_of
 from zraft.protocol.limits import MAX_RESCANNED_KEYS, LimitExceeded
-from zraft.protocol.txn_schema import AnyOperation, Claim, Delete, Increment, Put, Read, Transaction
+from zraft.protocol.txn_schema import AnyOperation, Claim, Delete, Grant, Increment, Put, Read, Transaction
 from zraft.statemachine.capacity import Capacity
+from zraft.statemachine.grants import AtomicGrants
 from zraft.statemachine.quota import admit_transaction, admit_under_prefixes
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
 from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES, count_between
@@ -26,13 +27,16 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
     """
     branches = list(_decide(writes, transaction, capacity))
     size_before = writes.size_change
-    with AtomicChanges(writes, capacity) as changes:
-        execution = _Execution(writes, changes, capacity, iter(branches))
+    with AtomicChanges(writes, capacity) as changes, AtomicGrants(writes) as grants:
+        execution = _Execution(writes, changes, grants, capacity, iter(branches))
         result = execution.run(transaction)
         for lease_id in execution.leases:
             writes.check_lease_size(lease_id)
         if execution.written:
-            admit_transaction(writes, writes.size_change - size_before, execution.written)
+            # New leases are admitted by their own rules, so a full store still lets a key with a TTL be overwritten.
+            growth = writes.size_change - size_before
+            grants.admit()
+            admit_transaction(writes, growth, execution.written)
             if writes.contents.prefix_quotas.prefixes:
                 admit_under_prefixes(writes, changes.prefix_growth(), execution.written)
     return result
@@ -54,9 +58,17 @@ def _decide(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> I
 class _Execution:
     """Runs the operations of a transaction, following the `branches` chosen by `_decide`."""
 
-    def __init__(self, writes: WriteSet, changes: AtomicChanges, capacity: Capacity, branches: Iterator[bool]) -> None:
+    def __init__(
+        self,
+        writes: WriteSet,
+        changes: AtomicChanges,
+        grants: AtomicGrants,
+        capacity: Capacity,
+        branches: Iterator[bool],
+    ) -> None:
         self._writes = writes
         self._changes = changes
+        self._grants = grants
         self._capacity = capacity
         self._branches = branches
         self._rescanned_keys = 0
@@ -109,7 +121,7 @@ class _Execution:
         self._write(key, b"%d" % total, 0 if old is None else lease_of(old), old)
         return (total,)
 
-    def _put(self, key: bytes, value: bytes | None, lease: int | None, previous: bool) -> Result:
+    def _put(self, key: bytes, value: bytes | None, lease: int | Grant | None, previous: bool) -> Result:
         writes = self._writes
         old = writes.find(key)
         if value is None or lease is None:
@@ -117,7 +129,9 @@ class _Execution:
                 raise Rejected(ResultCode.KEY_UNKNOWN, key)
             value = value_of(old) if value is None else value
             lease = lease_of(old) if lease is None else lease
-        if lease and writes.find_lease(lease) is None:
+        if isinstance(lease, Grant):
+            lease = self._grants.lease_for(lease)
+        elif lease and writes.find_lease(lease) is None:
             raise Rejected(ResultCode.LEASE_UNKNOWN, lease)
         self._write(key, value, lease, old)
         return (self._entry(key, old) if previous and old is not None else None,)

@@ -88,6 +88,10 @@ class QuotaModel:
         self._granted += 1
         return True
 
+    def cancel_grant(self) -> None:
+        """Stop counting a lease whose transaction was rejected."""
+        self._granted -= 1
+
     def judge(self, values: Values, changed: Values, auto_revoked: Collection[int]) -> set[int] | None:
         """Return None if a write is admitted, or else the leases that its rejection revokes if they are empty."""
         after = {**values, **changed}

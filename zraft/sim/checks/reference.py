@@ -6,7 +6,7 @@ supports only the transaction features that simulated clients use.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
@@ -22,6 +22,7 @@ from zraft.protocol.txn_schema import (
     Comparison,
     Delete,
     Field,
+    Grant,
     Increment,
     Operator,
     Put,
@@ -204,12 +205,7 @@ class Reference:
             auto_revoke = bool(options and options[0])
             if wanted in self.leases or (self._quota.is_active and not self._quota.grant(self._stored(), auto_revoke)):
                 return
-            lease = wanted or self._next_id() or self._index * MAX_BATCH_COMMANDS
-            while lease in self.leases:
-                lease += 1
-            if auto_revoke:
-                self._auto_revoked.add(lease)
-            self.leases[lease] = ttl_ms, self._now_ms + ttl_ms
+            self._add_lease(wanted, ttl_ms, auto_revoke)
         elif op == Op.RENEW:
             for lease in arguments[0]:
                 if self._is_live(lease):
@@ -225,17 +221,32 @@ class Reference:
             if op == Op.SET or self._values.get(key, ABSENT).value == expected[0]:
                 self._write({key: (new, 0)})
 
+    def _add_lease(self, wanted: int, ttl_ms: int, auto_revoke: bool) -> int:
+        lease = wanted or self._next_id() or self._index * MAX_BATCH_COMMANDS
+        while lease in self.leases:
+            lease += 1
+        if auto_revoke:
+            self._auto_revoked.add(lease)
+        self.leases[lease] = ttl_ms, self._now_ms + ttl_ms
+        return lease
+
     def _stored(self) -> Changed:
         return {key: (state.value or b"", state.lease) for key, state in self._values.items()}
 
-    def _write(self, changed: Changed) -> None:
-        """Make these changes if the quota admits them."""
-        abandoned = self._quota.judge(self._stored(), changed, self._auto_revoked) if self._quota.is_active else None
-        if abandoned is None:
-            self._change(changed)
-        else:
-            for lease in sorted(abandoned - {state.lease for state in self._values.values()}):
-                self._end_lease(lease)
+    def _write(self, changed: Changed, grants: Collection[Grant] = ()) -> bool:
+        """Make these changes if the quota admits them and their new leases. Return whether it does."""
+        if self._quota.is_active:
+            before = self._stored()
+            admitted = [grant for grant in grants if self._quota.grant(before | changed, grant.auto_revoke)]
+            abandoned = self._quota.judge(before, changed, self._auto_revoked) if admitted == list(grants) else set()
+            if abandoned is not None:
+                for _ in admitted:
+                    self._quota.cancel_grant()
+                for lease in sorted(abandoned - {state.lease for state in self._values.values()}):
+                    self._end_lease(lease)
+                return False
+        self._change(changed)
+        return True
 
     def _change(self, changed: Changed) -> None:
         """Make these changes in one revision, if there are any."""
@@ -256,12 +267,26 @@ class Reference:
 
     def _transact(self, transaction: Transaction) -> None:
         changed: Changed = {}
-        if self._run(transaction, changed):
-            self._write(changed)
+        granted: dict[Grant, int] = {}
+        last_id = self._last_id
+        if not (self._run(transaction, changed, granted) and self._write(changed, granted)):
+            self._last_id = last_id
+            for lease in granted.values():
+                self.leases.pop(lease, None)
+                self.ended_leases.pop(lease, None)
+                self._auto_revoked.discard(lease)
         if not any(transaction):
             self._revision = self._revision or 1
 
-    def _run(self, transaction: Transaction, changed: Changed) -> bool:
+    def _grant_once(self, grant: Grant, granted: dict[Grant, int]) -> bool:
+        """Add a put's lease to `granted`, unless an equal one is there. Return False if its id is in use."""
+        if grant not in granted and grant.lease not in self.leases:
+            granted[grant] = self._add_lease(grant.lease, grant.ttl_ms, grant.auto_revoke)
+            if not grant.lease:
+                self._last_id = granted[grant]
+        return grant in granted
+
+    def _run(self, transaction: Transaction, changed: Changed, granted: dict[Grant, int]) -> bool:
         """Collect a transaction's writes in `changed`. Return False if an operation fails, which aborts all of them."""
         comparisons, then, otherwise = transaction
         for operation in then if all(map(self._holds, comparisons)) else otherwise:
@@ -269,6 +294,10 @@ class Reference:
                 old = self._values.get(operation.key, ABSENT)
                 value = old.value if operation.value is None else operation.value
                 lease = old.lease if operation.lease is None else operation.lease
+                if isinstance(lease, Grant):
+                    if not self._grant_once(lease, granted):
+                        return False
+                    lease = granted[lease]
                 if value is None or (operation.lease is None and old is ABSENT) or (lease and not self._is_live(lease)):
                     return False
                 changed[operation.key] = value, lease
@@ -284,7 +313,7 @@ class Reference:
                 self._claim(operation, changed)
             elif isinstance(operation, Delete):
                 changed.update(dict.fromkeys(self._keys(operation.start, operation.end)))
-            elif isinstance(operation, Transaction) and not self._run(operation, changed):
+            elif isinstance(operation, Transaction) and not self._run(operation, changed, granted):
                 return False
         return True
 

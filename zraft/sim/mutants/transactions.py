@@ -9,6 +9,7 @@ from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine import machine, snapshot_encoder, txn_executor
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS
+from zraft.statemachine.grants import AtomicGrants
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.prefix_quotas import PrefixQuotas
@@ -68,6 +69,13 @@ def _lease_waits_for_a_write(patch: Any) -> None:
 def _lease_from_the_last_tick(original: Any, self: Leader, kind: Any, datas: Any, since_tick_ms: int = 0) -> Any:
     """Measures a lease's TTL from the leader's last tick instead of from the command's arrival."""
     return original(self, kind, datas)
+
+
+@mutant("put-grants-half-the-ttl", "leases-last")
+@instead_of(AtomicGrants, "lease_for")
+def _put_grants_half_the_ttl(original: Any, self: AtomicGrants, grant: Any) -> Any:
+    """Gives the lease that a put grants a shorter TTL than its holder relies on."""
+    return original(self, grant._replace(ttl_ms=grant.ttl_ms // 2))
 
 
 @mutant("snapshot-without-quotas", "quotas-are-replicated")

@@ -1,0 +1,128 @@
+"""Locks and writes with `ttl=` whose put grants the lease, and the change to that at `finalize-upgrade`."""
+
+import asyncio
+import os
+
+import pytest
+
+from tests.unit.client.fake_node import Store
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.client.cluster_level import RECHECK_SECONDS
+from zraft.errors import OutcomeUnknown, QuotaExceeded
+from zraft.recipes import AsyncLock, AsyncParty, Lock, acquisition
+
+
+@pytest.fixture
+def store():
+    return Store(level=5)
+
+
+def finalize(node):
+    machine = node.store.machine
+    machine.skip(machine.last_applied + 1, 0, 5)
+    return machine
+
+
+async def drop_responses(node):
+    """Until `del node._respond`."""
+    await node.client.delete("a")  # opens the session
+    node._respond = lambda *response: None
+
+
+def test_a_lock_keeps_its_key_layout_and_records_its_process(client):
+    with Lock(client, "a", ttl=7) as lock:
+        lease = client.get_entry(lock.key).lease
+        assert lock.key == b"a/%x" % lease and lease < 2**53
+        assert client.show_lease(lease).ttl == 7
+        assert [holder.pid for holder in lock.holders()] == [os.getpid()]
+
+
+@in_virtual_time
+async def test_a_lock_neither_uses_nor_revokes_another_lease_with_its_id(node):
+    finalize(node)
+    taken = await node.client.grant_lease(60, acquisition.MIN_LEASE_ID)
+    lock = AsyncLock(node.client, "a")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(acquisition, "randbelow", lambda limit: 0)
+        assert await lock.acquire(blocking=False)
+    await lock.release()
+    assert (await node.client.show_lease(taken.id)).keys == []
+
+
+@pytest.mark.parametrize("is_canceled", [False, True])
+@in_virtual_time
+async def test_a_contender_that_gets_no_response_removes_its_key(node, is_canceled):
+    machine = finalize(node)
+    await drop_responses(node)
+    acquiring = asyncio.Task(AsyncLock(node.client, "a", ttl=60).acquire(timeout=1))
+    await asyncio.sleep(0.05)
+    assert machine.key_count == 1
+    if is_canceled:
+        acquiring.cancel()
+    with pytest.raises(asyncio.CancelledError if is_canceled else OutcomeUnknown):
+        await acquiring
+    del node._respond
+    await asyncio.sleep(10)
+    assert (machine.key_count, machine.lease_count) == (0, 0)
+
+
+@in_virtual_time
+async def test_a_member_that_leaves_while_it_joins_leaves_nothing(node):
+    machine = finalize(node)
+    party = AsyncParty(node.client, "a")
+    joining = asyncio.Task(party.join())
+    await asyncio.sleep(0)
+    await party.leave()
+    await joining
+    assert (machine.key_count, machine.lease_count) == (0, 0)
+
+
+@in_virtual_time
+async def test_the_ttl_counts_from_the_request_and_is_then_renewed(node):
+    finalize(node)
+    await node.client.delete("a")
+    respond = node._respond
+    node._respond = lambda *response: (node.block(0.5), respond(*response))
+    sent_at = node.now
+    async with AsyncLock(node.client, "a", ttl=10) as lock:
+        del node._respond
+        assert lock.acquisition._lease._kept.valid_until == pytest.approx(sent_at + 10)
+        await asyncio.sleep(15)
+        assert not lock.lost
+
+
+@in_virtual_time
+async def test_a_rejected_write_raises_and_leaves_no_lease(node):
+    machine = finalize(node)
+    machine.set_quota(1)
+    with pytest.raises(QuotaExceeded):
+        await node.client.set_many({"a": "", "b": ""}, ttl=60)
+    assert (machine.commands, machine.lease_count) == (2, 0)
+
+
+@in_virtual_time
+async def test_an_upgrade_within_set_many_writes_each_key_once(node, monkeypatch):
+    monkeypatch.setattr("zraft.client.core.outbox.MAX_BATCH_COMMANDS", 1)
+    await node.client.delete("a")
+    write = node.store.write
+
+    def write_and_finalize(body):
+        result = write(body)
+        finalize(node)
+        return result
+
+    node.store.write = write_and_finalize
+    await node.client.set_many({"a": "", "b": ""}, ttl=60)
+    first, second = await node.client.range("")
+    assert first.mod_revision > second.mod_revision
+    assert (first.version, second.version, node.store.machine.lease_count) == (1, 1, 2)
+
+
+@in_virtual_time
+async def test_a_running_client_notices_the_upgrade(node):
+    await node.client.set("a", "", ttl=60)
+    machine = finalize(node)
+    await asyncio.sleep(RECHECK_SECONDS)
+    before = machine.commands
+    await node.client.set("a", "", ttl=60)
+    assert machine.commands == before + 1
