@@ -39,12 +39,13 @@ def cache_bytecode() -> None:
 
 
 class OtherZraft(Zraft):
-    """The nodes of another checkout. The clients are those of this one."""
+    """The nodes of another checkout. The clients are those of this one, unless they are run with `python`."""
 
     name = "other"
 
     def __init__(self, checkout: Path) -> None:
         super().__init__()
+        self.python = str(program_in(checkout, "python"))
         program = program_in(checkout, "zraft-node")
 
         class OtherNode(Node):

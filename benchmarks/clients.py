@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 import click
 import python_load
+from checkouts import OtherZraft, against_option, others
 from peers import need_module
 from peers.etcd import Etcd
 from peers.zraft import Zraft
@@ -35,9 +37,11 @@ ETCD_PYTHON, ETCD_GO = "etcd (Python)", "etcd (Go)"
 
 def clients_of(store: Zraft | Etcd, is_async: bool) -> dict[str, Callable[[Cell], Loaded]]:
     if isinstance(store, Zraft):
-        if is_async:
-            return {"zraft AsyncClient": partial(python_load.run, python_load.zraft_tasks, store.cluster.endpoints)}
-        return {"zraft Client": partial(python_load.run, python_load.zraft_threads, store.cluster.endpoints)}
+        library = python_load.zraft_tasks if is_async else python_load.zraft_threads
+        load = partial(python_load.run, library, store.cluster.endpoints, python=store.python)
+        if isinstance(store, OtherZraft):
+            return {store.name: load}
+        return {"zraft AsyncClient" if is_async else "zraft Client": load}
     if is_async:
         return {ETCD_PYTHON: partial(python_load.run, python_load.etcd_tasks, [store.leader]), ETCD_GO: store.load}
     return {ETCD_PYTHON: partial(python_load.run, python_load.etcd_threads, [store.leader])}
@@ -49,12 +53,16 @@ def clients_of(store: Zraft | Etcd, is_async: bool) -> dict[str, Callable[[Cell]
 @subset_option("--callers", *CALLERS)
 @subset_option("--operations", "put", "get")
 @subset_option("--stores", *STORES)
-def main(rounds: int, seconds: float, callers: list[str], operations: list[str], stores: list[str]) -> None:
+@against_option
+def main(
+    rounds: int, seconds: float, callers: list[str], operations: list[str], stores: list[str], against: Path | None
+) -> None:
     if "etcd" in stores:
         need_module("pyetcd")
         need_module("aetcd")
-    results = Results(("operation", "callers", "client"), (RATE, *LATENCY, *CPU), (ETCD_PYTHON, ETCD_GO))
-    for store in interleaved([STORES[name]() for name in stores], rounds):
+    baselines = (ETCD_PYTHON, ETCD_GO) if against is None else (OtherZraft.name, ETCD_PYTHON, ETCD_GO)
+    results = Results(("operation", "callers", "client"), (RATE, *LATENCY, *CPU), baselines)
+    for store in interleaved([STORES[name]() for name in stores] + others(against), rounds):
         with running(store):
             store.fill()
             for operation in operations:

@@ -14,13 +14,12 @@ counter: 100 clients add to one counter.
 from __future__ import annotations
 
 import json
-import sys
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import click
-from checkouts import OtherZraft, against_option, baselines, program_in
+from checkouts import against_option, baselines, others
 from peers import HERE
 from peers.etcd import Etcd
 from peers.zraft import Zraft
@@ -59,12 +58,12 @@ ETCD_OPERATIONS = ("lock", "watch")
 STORES = {"zraft": Zraft, "etcd": Etcd}
 
 
-def run(store: Zraft | Etcd, python: Path | str, connections: int, cell: Cell) -> Loaded:
-    """Run a load in a new process. With zraft, `python` selects the version of the client."""
+def run(store: Zraft | Etcd, connections: int, cell: Cell) -> Loaded:
+    """Run a load in a new process."""
     if isinstance(store, Etcd):
         return store.run(cell.operation, cell, connections=connections)
     arguments = json.dumps([store.cluster.endpoints, connections, cell])
-    return run_generator([python, HERE / "fleet_load.py", arguments], cell)
+    return run_generator([store.python, HERE / "fleet_load.py", arguments], cell)
 
 
 @click.command(cls=Benchmark, help=__doc__)
@@ -75,16 +74,14 @@ def run(store: Zraft | Etcd, python: Path | str, connections: int, cell: Cell) -
 @subset_option("--stores", *STORES)
 @against_option
 def main(rounds: int, seconds: float, age: float, loads: list[str], stores: list[str], against: Path | None) -> None:
-    subjects: list[tuple[Zraft | Etcd, Path | str]] = [(STORES[name](), sys.executable) for name in stores]
-    if against is not None:
-        subjects.append((OtherZraft(against), program_in(against, "python")))
+    subjects = [STORES[name]() for name in stores] + others(against)
     results = Results(("load", "store"), (RATE._replace(decimals=1), *LATENCY), baselines(against))
-    with aged([store for store, _ in subjects], age):
-        for store, python in interleaved(subjects, rounds):
+    with aged(subjects, age):
+        for store in interleaved(subjects, rounds):
             for load in map(LOADS.__getitem__, loads):
                 if isinstance(store, Zraft) or load.operation in ETCD_OPERATIONS:
                     cell = Cell(load.operation, load.in_flight, seconds / 5, seconds)
-                    generator = partial(run, store, python, load.connections)
+                    generator = partial(run, store, load.connections)
                     results.add((load.label, store.name), undisturbed(measure, store, cell, generator))
     click.echo(results.table())
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
 import machine
+from checkouts import OtherZraft, against_option, baselines, program_in
 from peers.etcd import Etcd
 from peers.gateway import Gateway, TlsGateway
 from rounds import (
@@ -18,11 +20,24 @@ from rounds import (
     rounds_option,
     running,
     seconds_option,
+    subset_option,
     undisturbed,
 )
 from workload import Cell, measure
 
 CPU_BY_PROCESS = (Column("gateway CPU, µs/op", "gateway_us"), Column("node CPU, µs/op", "nodes_us"))
+STORES = {store.name: store for store in (Etcd, Gateway, TlsGateway)}
+
+
+class OtherGateway(Gateway):
+    """The gateway and the nodes of another checkout."""
+
+    name = OtherZraft.name
+
+    def __init__(self, checkout: Path) -> None:
+        super().__init__()
+        self.cluster_class = OtherZraft(checkout).cluster_class
+        self.program = (str(program_in(checkout, "zraft-etcd")),)
 
 
 def sample(store: Etcd, cell: Cell) -> dict[str, Any]:
@@ -39,11 +54,15 @@ def sample(store: Etcd, cell: Cell) -> dict[str, Any]:
 @rounds_option
 @seconds_option
 @click.option("--connections", default=64, type=click.IntRange(1), help="Connections, each with one request in flight.")
-def main(rounds: int, seconds: float, connections: int) -> None:
+@subset_option("--stores", *STORES)
+@against_option
+def main(rounds: int, seconds: float, connections: int, stores: list[str], against: Path | None) -> None:
     """Print the medians of interleaved measurements of puts and linearizable gets."""
-    stores = [Etcd(), Gateway(), TlsGateway()]
-    results = Results(("operation", "store"), (RATE, *LATENCY, *CPU_BY_PROCESS))
-    for store in interleaved(stores, rounds):
+    subjects = [STORES[name]() for name in stores]
+    if against is not None:
+        subjects.append(OtherGateway(against))
+    results = Results(("operation", "store"), (RATE, *LATENCY, *CPU_BY_PROCESS), baselines(against))
+    for store in interleaved(subjects, rounds):
         # The idle nodes of the other two stores would use a third of a core.
         with running(store):
             store.fill()

@@ -123,9 +123,11 @@ async def etcd_tasks(endpoints: list[str], cell: Cell) -> Loaded:
         return await in_tasks(cell, client.put, get)
 
 
-def run(library: Callable[[list[str], Cell], Any], endpoints: list[str], cell: Cell) -> Loaded:
+def run(
+    library: Callable[[list[str], Cell], Any], endpoints: list[str], cell: Cell, python: str = sys.executable
+) -> Loaded:
     """Run one of the four functions above in a new process, so that no library's threads or heap affect another."""
-    return run_generator([sys.executable, __file__, json.dumps([library.__name__, endpoints, cell])], cell)
+    return run_generator([python, __file__, json.dumps([library.__name__, endpoints, cell])], cell)
 
 
 def main() -> None:

@@ -17,17 +17,19 @@ class Gateway(Etcd):
 
     name = "gateway"
     scheme = "http"
+    cluster_class = Cluster
+    program: tuple[str, ...] = (sys.executable, "-m", "zraft.cli.etcd")
 
     def __init__(self) -> None:
         super().__init__()
         self._cleanup = ExitStack()
 
     def launch(self, *options: str) -> None:
-        self._cluster = self._cleanup.enter_context(Cluster(3, self.directory, chaos=False))
+        self._cluster = self._cleanup.enter_context(self.cluster_class(3, self.directory, chaos=False))
         self._cluster.start()
         self.leader = f"{self.scheme}://127.0.0.1:{free_ports(1)[0]}"
         nodes = ",".join(self._cluster.endpoints)
-        self.spawn([sys.executable, "-m", "zraft.cli.etcd", "-e", nodes, "--listen", self.leader, *options], "gateway")
+        self.spawn([*self.program, "-e", nodes, "--listen", self.leader, *options], "gateway")
         eventually("the gateway listens", lambda: "listening on" in (self.directory / "gateway.log").read_text())
 
     def pids(self) -> list[int]:

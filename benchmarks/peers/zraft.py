@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -21,6 +22,8 @@ class Zraft(Peer):
     election_timeout_ms = (150, 300)
     heartbeat_ms = 50
     cluster_class = Cluster
+    python = sys.executable
+    """The interpreter that has this version's client."""
 
     def __init__(self) -> None:
         super().__init__()

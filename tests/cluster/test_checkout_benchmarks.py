@@ -14,7 +14,14 @@ ROOT = Path(__file__).parents[2]
 @pytest.mark.skipif(not (ROOT / ".venv").exists(), reason="the checkout has no .venv")
 @pytest.mark.parametrize(
     ("script", "options", "row"),
-    [("idle.py", "--seconds 0.5 --threads", "| other |"), ("cli_get.py", "", "| bin/ | other |")],
+    [
+        ("idle.py", "--seconds 0.5 --threads", "| other |"),
+        ("cli_get.py", "", "| bin/ | other |"),
+        pytest.param(
+            "clients.py", "--seconds 1 --operations get --callers 1-thread", "| other |", marks=pytest.mark.thorough
+        ),
+        pytest.param("applications.py", "--seconds 1 --age 0 --loads ttl", "| other |", marks=pytest.mark.thorough),
+    ],
 )
 def test_prints_a_row_for_the_other_checkout_and_removes_its_data(tmp_path, script, options, row):
     arguments = ["--rounds", "1", "--stores", "zraft", "--against", ROOT, *options.split()]

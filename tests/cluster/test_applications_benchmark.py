@@ -1,0 +1,36 @@
+"""Smoke tests of the benchmark of jobs, TTLs, locks, transactions and ranges, without etcd and NATS."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from zraft.recipes import Queue
+
+SCRIPT = Path(__file__).parents[2] / "benchmarks" / "applications.py"
+
+pytestmark = [pytest.mark.thorough, pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")]
+
+
+def run(directory, loads):
+    command = [sys.executable, SCRIPT, "--rounds", "1", "--seconds", "2", "--age", "0", "--loads", loads]
+    environment = {**os.environ, "ZRAFT_BENCHMARKS_DIR": str(directory), "PATH": str(directory)}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=100)
+
+
+@pytest.mark.parametrize(
+    "loads",
+    [
+        "take-16,take-64",
+        pytest.param("work-1,work-64", marks=pytest.mark.skipif(not hasattr(Queue, "work"), reason="no Queue.work")),
+        "lock,compare-and-put,range-20",
+    ],
+)
+def test_each_load_gets_a_row_and_missing_stores_are_skipped(tmp_path, loads):
+    done = run(tmp_path, loads)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("| zraft") == len(loads.split(","))
+    assert "skipping etcd" in done.stderr and "skipping nats" in done.stderr
+    assert list(tmp_path.iterdir()) == []
