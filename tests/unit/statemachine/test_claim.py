@@ -3,7 +3,8 @@
 import msgpack
 import pytest
 
-from tests.unit.statemachine.driver import User, chunks_of, one, restored
+from tests.unit.statemachine.claim_driver import CLAIM, LEASE, batch, command, take, value_of, with_items
+from tests.unit.statemachine.driver import chunks_of, one, restored
 from zraft.client import txn
 from zraft.client.namespace import full_request
 from zraft.flow.costs import estimate
@@ -11,41 +12,9 @@ from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batc
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES, MAX_SIGNED, MIN_SIGNED
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.rejections import Reason, classify
-from zraft.protocol.txn_schema import Claim, Delete, Put, Read, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Claim, Delete, Put, Read, Transaction
 
-LEASE = 7
-CLAIM = Claim(b"q", LEASE)
 NOT_LAST = "a claim must be the last operation of its branch, and cannot be nested"
-
-
-def with_items(*names, level=5):
-    user = User(level)
-    user.do(Op.GRANT, LEASE, 60_000)
-    for name in names:
-        user.do(Op.SET, b"q/items/" + name, name)
-    return user
-
-
-def command(*operations):
-    return Op.TRANSACTION, *fields_of_transaction(Transaction((), operations, ()))
-
-
-def batch(user, *commands):
-    first = user.number + 1
-    user.number += len(commands)
-    _, results = user.raw(pack_batch(user.session, first, first - 1, commands))
-    return list(map(decode_result, results))
-
-
-def value_of(result):
-    """Return the value of the item that a transaction has claimed, or None."""
-    assert result[0] == ResultCode.OK, result
-    (entry,) = result[3][-1]
-    return entry and entry[1]
-
-
-def take(user, *before, claim=CLAIM):
-    return value_of(user.do(*command(*before, claim)))
 
 
 def test_items_are_claimed_once_and_in_key_order():

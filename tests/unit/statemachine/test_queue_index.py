@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
+from tests.unit.statemachine.claim_driver import CLAIM, LEASE, batch, command, take, value_of, with_items
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
-from tests.unit.statemachine.test_claim import CLAIM, LEASE, batch, command, take, value_of, with_items
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import Op, Query, pack_batch
 from zraft.protocol.permissions import Permissions
