@@ -33,6 +33,8 @@ T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
 AnyLease = Lease | AsyncLease
 
+GUARD_STEP_SECONDS = 0.05
+
 
 class _Adapter(Generic[ClientT]):
     def __init__(self, client: ClientT) -> None:
@@ -186,6 +188,17 @@ def guard(lease: AnyLease, key: bytes, create_revision: int) -> None:
     A lease guards one key at a time. To delete that key and keep the lease, first call `unguard`."""
     lease._kept.guard = GuardedKey(lease._client.namespace_prefix + key, create_revision)
     lease._keep()
+
+
+def guard_soon(lease: AnyLease, key: bytes, create_revision: int) -> None:
+    """Like `guard`, but watch only after one or two `GUARD_STEP_SECONDS`, so that a brief hold sends no request."""
+    kept = lease._kept
+    kept.guard = GuardedKey(lease._client.namespace_prefix + key, create_revision, is_deferred=True)
+    # Rounded, so that many guards share one timer, and most do not have to wake the client's thread.
+    watch_at = (lease._clock() // GUARD_STEP_SECONDS + 2) * GUARD_STEP_SECONDS
+    if watch_at != kept.watch_at:
+        kept.watch_at = watch_at
+        lease._keep()
 
 
 def unguard(lease: AnyLease) -> None:

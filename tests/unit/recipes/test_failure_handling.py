@@ -10,7 +10,7 @@ import time
 import pytest
 
 import zraft
-from tests.unit.client.fake_node import FakeNode
+from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
 from tests.wording import facts
@@ -198,6 +198,7 @@ def test_a_claim_with_an_unknown_outcome_is_released(node, client, other):
     assert first.done(), "earlier claims are unaffected"
 
 
+@pytest.mark.parametrize("store", [Store(level=5)], ids=["level5"])
 async def test_a_canceled_take_releases_its_claim(node, other):
     async with zraft.AsyncClient([node.endpoint]) as client:
         queue = AsyncQueue(client, "jobs")
@@ -231,6 +232,7 @@ async def test_an_async_take_waits_for_an_item(node, other):
         assert await queue.size() == 0
 
 
+@pytest.mark.parametrize("store", [Store(level=5)], ids=["level5"])
 def test_a_worker_replaces_its_revoked_lease(client, other):
     queue = Queue(client, "jobs")
     for number in "12":

@@ -11,7 +11,7 @@ import pytest
 import zraft
 from tests.sampling import sampled
 from tests.unit.client.batches import count_commands
-from tests.unit.client.fake_node import FakeNode
+from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue, Counter, Queue
@@ -19,6 +19,11 @@ from zraft.recipes.queue import exponential_backoff
 from zraft.txn import txn
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=[pytest.param(4, marks=pytest.mark.thorough), 5])
+def store(request):
+    return Store(level=request.param)
 
 
 @pytest.fixture
@@ -114,7 +119,7 @@ def test_waiting_workers_see_every_way_in_which_an_item_becomes_available(node, 
         producer.put("d", delay=1000 if number else 10)
     assert queue.take(0) is None
     producer.put("n")
-    assert drain(queue) == "n", "a poll must not trust a cached view"
+    assert drain(queue) == "n", "a poll must not trust an earlier one"
     with ThreadPoolExecutor() as pool:
         workers = [pool.submit(queue.take, 30) for _ in range(3)]
         for count, action in enumerate([held.give_back, lambda: producer.put("p"), lambda: advance(11)], 1):
@@ -242,5 +247,5 @@ def test_held_is_marked_as_a_fence_so_that_a_restore_voids_it(client):
     item = filled(client, "x").take()
     [fence] = txn([item.held]).fences
     assert (fence.position, fence.is_lost()) == (0, False)
-    item._lease.revoke()
+    item._claim.lease.revoke()
     assert fence.is_lost()

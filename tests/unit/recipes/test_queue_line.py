@@ -7,14 +7,16 @@ from contextlib import suppress
 import pytest
 
 import zraft
+from tests.unit.recipes.test_queue_search import record_calls
 from tests.unit.recipes.virtual_node import ENDPOINT, in_virtual_time
 from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue import line as queue_line
 from zraft.recipes.queue import search as queue_search
+from zraft.recipes.queue.scan import Scanner
 from zraft.recipes.waiting import Deadline
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.thorough), 5])]
 
 LINE = "jobs/.idle/"
 
@@ -71,20 +73,24 @@ class Fleet:
 
 @pytest.mark.parametrize(("workers", "timeout", "delayed"), [(40, None, 0), (20, 5, 0), (20, None, 400)])
 @in_virtual_time
-async def test_the_cost_of_a_job_does_not_depend_on_the_idle_workers(node, workers, timeout, delayed):
+async def test_the_cost_of_a_job_does_not_depend_on_the_idle_workers(
+    node, level, workers, timeout, delayed, monkeypatch
+):
     fleet = Fleet(node)
     for kind in ("claims", "items"):
         await node.client.set_many({f"jobs/{kind}/z{number}": "" for number in range(delayed)})
     await fleet.start(workers, timeout)
     await fleet.run_jobs()
     fleet.calls.clear()
+    pages = record_calls(monkeypatch, Scanner, "read_page")
     assert max([await fleet.run_jobs() for _ in range(20)]) < 0.05
-    assert fleet.calls.total() < 20 * 25 and fleet.calls["range"] < 20 * (2 if delayed else 7), fleet.calls
+    assert fleet.calls.total() < 20 * 25, fleet.calls
+    assert len(pages) < 20 * (2 if level == 5 else 14)
     assert await fleet.queue.size() == delayed
 
 
 @in_virtual_time
-async def test_workers_take_turns_at_long_jobs(node):
+async def test_workers_take_turns_at_long_jobs(node, level):
     fleet = Fleet(node)
     await fleet.start(10, job_seconds=1.2)
     for _ in range(20):
@@ -94,7 +100,7 @@ async def test_workers_take_turns_at_long_jobs(node):
 
 
 @in_virtual_time
-async def test_the_workers_of_a_burst_line_up_again_once_they_miss_a_job(node):
+async def test_the_workers_of_a_burst_line_up_again_once_they_miss_a_job(node, level):
     fleet = Fleet(node)
     await fleet.start(20, job_seconds=0.3)
     await fleet.run_jobs(20)
@@ -105,7 +111,7 @@ async def test_the_workers_of_a_burst_line_up_again_once_they_miss_a_job(node):
 
 
 @in_virtual_time
-async def test_idle_workers_send_few_requests(node):
+async def test_idle_workers_send_few_requests(node, level):
     fleet = Fleet(node)
     await fleet.start(30)
     await asyncio.sleep(15)
@@ -116,7 +122,7 @@ async def test_idle_workers_send_few_requests(node):
 
 @pytest.mark.parametrize("timeout", [0.6, 0.1])
 @in_virtual_time
-async def test_waiting_in_a_loop_writes_nothing(node, timeout):
+async def test_waiting_in_a_loop_writes_nothing(node, level, timeout):
     fleet = Fleet(node)
     await fleet.start(5, timeout)
     revision = node.store.machine.revision
@@ -125,7 +131,7 @@ async def test_waiting_in_a_loop_writes_nothing(node, timeout):
 
 
 @in_virtual_time
-async def test_waiting_with_a_new_queue_object_each_time_writes_nothing(node):
+async def test_waiting_with_a_new_queue_object_each_time_writes_nothing(node, level):
     client, revision = Fleet(node).client(), node.store.machine.revision
     for _ in range(3):
         assert await AsyncQueue(client, "jobs").take(1) is None
@@ -133,7 +139,7 @@ async def test_waiting_with_a_new_queue_object_each_time_writes_nothing(node):
 
 
 @in_virtual_time
-async def test_canceling_waits_in_a_loop_writes_nothing(node):
+async def test_canceling_waits_in_a_loop_writes_nothing(node, level):
     queue, revisions = Fleet(node).queue, []
     for _ in range(5):
         with suppress(asyncio.TimeoutError):
@@ -144,7 +150,7 @@ async def test_canceling_waits_in_a_loop_writes_nothing(node):
 
 @pytest.mark.parametrize("seconds", [0.0015, 0.0025, 0.0035])
 @in_virtual_time
-async def test_a_canceled_join_leaves_no_second_place(node, seconds):
+async def test_a_canceled_join_leaves_no_second_place(node, level, seconds):
     fleet = Fleet(node)
     assert await fleet.queue.take(1) is None
     with suppress(asyncio.TimeoutError):
@@ -155,7 +161,7 @@ async def test_a_canceled_join_leaves_no_second_place(node, seconds):
 
 
 @in_virtual_time
-async def test_a_single_busy_worker_does_not_line_up(node):
+async def test_a_single_busy_worker_does_not_line_up(node, level):
     fleet = Fleet(node)
     await fleet.start(1)
     revision = node.store.machine.revision
@@ -168,7 +174,7 @@ async def test_a_single_busy_worker_does_not_line_up(node):
 @pytest.mark.parametrize(("dead", "seconds"), [(1, 0.05), (2, 1.5), (400, 2.5)])
 @pytest.mark.parametrize("workers", [1, 10])
 @in_virtual_time
-async def test_dead_workers_delay_one_job_briefly(node, dead, seconds, workers):
+async def test_dead_workers_delay_one_job_briefly(node, level, dead, seconds, workers):
     fleet = Fleet(node)
     await fleet.add_dead(dead)
     await fleet.start(workers)
@@ -177,7 +183,7 @@ async def test_dead_workers_delay_one_job_briefly(node, dead, seconds, workers):
 
 
 @in_virtual_time
-async def test_the_successor_of_a_dead_fleet_keeps_checking_often(node):
+async def test_the_successor_of_a_dead_fleet_keeps_checking_often(node, level):
     fleet = Fleet(node)
     await fleet.add_dead(100)
     await fleet.start(1)
@@ -189,24 +195,25 @@ async def test_the_successor_of_a_dead_fleet_keeps_checking_often(node):
 
 
 @in_virtual_time
-async def test_busy_workers_delay_nothing(node):
+async def test_busy_workers_delay_nothing(node, level):
     fleet = Fleet(node)
     await fleet.start(10, job_seconds=100)
     assert max([await fleet.run_jobs() for _ in range(10)]) < 0.05
 
 
 @in_virtual_time
-async def test_a_burst_wakes_many_workers_at_once(node):
+async def test_a_burst_wakes_many_workers_at_once(node, level):
     fleet = Fleet(node)
     await fleet.start(60, job_seconds=100)
     fleet.calls.clear()
     assert await fleet.run_jobs(8) < 0.05
-    assert fleet.calls["txn"] < 100, fleet.calls
-    assert await fleet.run_jobs(52) < 0.1
+    # Below level 5, all woken workers race for the oldest item, and each round has one winner.
+    assert fleet.calls["txn"] < (100 if level == 5 else 250), fleet.calls
+    assert await fleet.run_jobs(52) < (0.1 if level == 5 else 0.2)
 
 
 @in_virtual_time
-async def test_canceled_workers_leave_the_line(node):
+async def test_canceled_workers_leave_the_line(node, level):
     fleet = Fleet(node)
     await fleet.start(6)
     for task in fleet.tasks[:5]:
@@ -216,7 +223,7 @@ async def test_canceled_workers_leave_the_line(node):
 
 
 @in_virtual_time
-async def test_no_place_remains_after_a_single_timeout_or_close(node):
+async def test_no_place_remains_after_a_single_timeout_or_close(node, level):
     fleet = Fleet(node)
     assert await fleet.queue.take(queue_search.MAX_FIRST_WAIT_SECONDS + 1) is None
     assert await fleet.places() == 0
@@ -227,7 +234,7 @@ async def test_no_place_remains_after_a_single_timeout_or_close(node):
 
 
 @in_virtual_time
-async def test_a_wait_does_not_time_out_while_an_item_is_unclaimed(node, monkeypatch):
+async def test_a_wait_does_not_time_out_while_an_item_is_unclaimed(node, level, monkeypatch):
     monkeypatch.setattr(queue_line, "MIN_CHECK_SECONDS", 8)
     fleet = Fleet(node)
     await fleet.add_dead(2)
@@ -241,14 +248,14 @@ async def test_a_wait_does_not_time_out_while_an_item_is_unclaimed(node, monkeyp
 
 
 @in_virtual_time
-async def test_the_line_is_not_a_lock(node):
+async def test_the_line_is_not_a_lock(node, level):
     fleet = Fleet(node)
     await fleet.start(3)
     assert (await fleet.places(), node.store.machine.lock_count, await fleet.queue.size()) == (3, 0, 0)
 
 
 @in_virtual_time
-async def test_workers_without_a_place_still_get_items_from_a_full_store(node):
+async def test_workers_without_a_place_still_get_items_from_a_full_store(node, level):
     fleet = Fleet(node)
     for _ in range(3):
         await fleet.queue.put("", delay=1000)
@@ -261,11 +268,11 @@ async def test_workers_without_a_place_still_get_items_from_a_full_store(node):
         await asyncio.wait_for(fleet.started.get(), 0.05)
     await asyncio.sleep(1)
     assert await fleet.queue.size() == 0
-    assert fleet.calls["txn"] <= 3 * (3 + 1), "they must not try to join again after each item"
+    assert fleet.calls["lease"] <= 3, "they must not try to join again after each item"
 
 
 @in_virtual_time
-async def test_workers_line_up_again_when_their_places_are_deleted(node):
+async def test_workers_line_up_again_when_their_places_are_deleted(node, level):
     fleet = Fleet(node)
     await fleet.start(6)
     for place in await node.client.range(LINE):
@@ -275,26 +282,9 @@ async def test_workers_line_up_again_when_their_places_are_deleted(node):
     assert await fleet.places() == 6
 
 
-@in_virtual_time
-async def test_a_client_that_has_lost_an_item_leaves_the_next_ones_to_the_winner(node, monkeypatch):
-    claims, claim = [], AsyncQueue._claim
-
-    async def counted(self, name):
-        claims.append(name)
-        return await claim(self, name)
-
-    monkeypatch.setattr(AsyncQueue, "_claim", counted)
-    fleet = Fleet(node)
-    await fleet.start(5)
-    for _ in range(20):
-        await fleet.run_jobs()
-        await asyncio.sleep(0.1)
-    assert 20 <= len(claims) < 30, "both lookouts would make 40"
-
-
 @pytest.mark.parametrize("has_joined_again", [False, True])
 @in_virtual_time
-async def test_a_claim_forgets_only_the_place_that_it_deleted(node, has_joined_again):
+async def test_a_claim_forgets_only_the_place_that_it_deleted(node, level, has_joined_again):
     """Another worker of the client can line up again while the response to the claim is on its way."""
     line = queue_line.Line(awaited(node.client), b"jobs", b"jobs/items/", b"jobs/claims/")
     await line.wait(1, Deadline(1))

@@ -124,10 +124,10 @@ def limit_to_usage(node):
 
 
 def in_virtual_time(test):
-    """Run an async test, which gets a new `VirtualNode` as its first argument."""
+    """Run an async test, which gets a new `VirtualNode` as its first argument. An argument `level` sets its level."""
 
     def run(**arguments):
-        node = VirtualNode(Store(level=3))
+        node = VirtualNode(Store(level=arguments.get("level", 3)))
         node.store.machine.start_epoch(1000)  # small integers would also be equal by identity
         node.run(lambda: test(node, **arguments))
 

@@ -53,11 +53,12 @@ class GuardedKey:
 
     `since` is the revision up to which the key was intact, or None if changes may have been missed."""
 
-    def __init__(self, key: bytes, create_revision: int) -> None:
+    def __init__(self, key: bytes, create_revision: int, is_deferred: bool = False) -> None:
         self.key = key
         self.create_revision = create_revision
         self.since: int | None = create_revision
         self.is_watched = False
+        self.is_deferred = is_deferred
 
     def request(self) -> Request:
         """Watch the key or, after missed changes, read it. Either response is a `ChangeBatch`."""
@@ -84,6 +85,7 @@ class KeptLease:
         denial: The error message if the latest renewal was denied, which tells that apart from an outage.
         suspended_seconds: See `waiting.suspended_seconds`.
         is_abandoned: Stops the renewals, so that the lease expires. Any thread may set this.
+        watch_at: When to begin watching a guard that `is_deferred`. The watch still sees all earlier changes.
         cleanup: For an abandoned lease, a request to send if the cluster can be reached before the lease expires.
     """
 
@@ -104,6 +106,7 @@ class KeptLease:
         self.renewal: Call | None = None
         self.is_abandoned = False
         self.guard: GuardedKey | None = None
+        self.watch_at = inf
         self.cleanup: Request | None = None
         self.loss: Loss | None = None
         self.denial = ""
@@ -137,7 +140,7 @@ class KeptLeases:
             return
         self._leases[lease] = None
         # A tick visits every lease, so an extra one that drops the abandoned runs only when their number has doubled.
-        self.due_at = 0.0 if len(self._leases) > self._sweep_size else min(self.due_at, lease.renew_at)
+        self.due_at = 0.0 if len(self._leases) > self._sweep_size else min(self.due_at, lease.renew_at, lease.watch_at)
         self._watch(lease)
 
     def close(self, are_lost: bool) -> None:
@@ -155,7 +158,11 @@ class KeptLeases:
             elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_FRACTION:
                 self._renew(lease, now)
                 self._watch(lease)  # resumes a watch that failed
+            if (guard := lease.guard) is not None and guard.is_deferred and now >= lease.watch_at:
+                guard.is_deferred = False
+                self._watch(lease)
         times = [lease.renew_at if lease.renewal is None else lease.valid_until for lease in self._leases]
+        times += [lease.watch_at for lease in self._leases if lease.watch_at > now]
         self.due_at = min(times, default=inf)
         self._sweep_size = 2 * len(self._leases)
 
@@ -192,7 +199,7 @@ class KeptLeases:
     def _watch(self, lease: KeptLease) -> None:
         """Wait for the next change of the guarded key, unless a request for that is already in flight."""
         guard = lease.guard
-        if guard is None or guard.is_watched or not self._is_kept(lease):
+        if guard is None or guard.is_watched or guard.is_deferred or not self._is_kept(lease):
             return
 
         def on_done(batch: ChangeBatch, error: ZraftError | None) -> None:

@@ -5,26 +5,25 @@ from __future__ import annotations
 import logging
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Generic, TypeVar, overload
-from weakref import WeakSet
 
-from zraft.client.adapters import AnyLease, abandon_when_dropped, guard, revoke
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds, to_seconds
-from zraft.client.leases import REVOKE_SECONDS, checked_ttl
+from zraft.client.leases import checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
-from zraft.client.txn import Operation, delete, key, put
+from zraft.client.txn import Operation, put
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
-from zraft.errors import InvalidRequest, LeaseNotFound, QuotaExceeded, ZraftError
+from zraft.errors import InvalidRequest, LeaseNotFound
 from zraft.protocol.limits import MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.queue.admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, count_items
+from zraft.recipes.queue.claimer import Claimer
 from zraft.recipes.queue.item import MAX_TTL, AsyncItem, Item, _Item
 from zraft.recipes.queue.search import Search
 from zraft.recipes.waiting import Deadline, retrying
@@ -46,8 +45,6 @@ def exponential_backoff(attempts: int) -> float:
 
 
 class _Queue(Generic[ClientT, ItemT]):
-    """Each claim has its own lease, so that one with an unknown outcome can be revoked without affecting the others."""
-
     _client_type: type[Client] | type[AsyncClient]
     _item_type: type[ItemT]
 
@@ -77,8 +74,7 @@ class _Queue(Generic[ClientT, ItemT]):
         self._max_attempts = max_attempts
         self._given_client = client
         self._search = Search.of(client, self._name)
-        self._leases: WeakSet[AnyLease] = WeakSet()
-        self._idle_leases: list[AnyLease] = []
+        self._claimer = Claimer(self._client, self._name, self._ttl, self._search.line)
         self._last_ns = 0
 
     async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> None:
@@ -125,9 +121,7 @@ class _Queue(Generic[ClientT, ItemT]):
 
     async def _close(self) -> None:
         """Release all items taken through this object, so that other workers get them immediately."""
-        leases = list(self._leases)
-        self._idle_leases.clear()
-        await self._revoke(leases)
+        await self._claimer.revoke_all()
         await self._search.line.leave()
 
     def _new_name(self, delay: float = 0.0) -> bytes:
@@ -161,62 +155,13 @@ class _Queue(Generic[ClientT, ItemT]):
         return await retrying(self._client, deadline, partial(self._next_item, deadline))
 
     async def _next_item(self, deadline: Deadline) -> ItemT | None:
-        while (item := await self._search.take(self._claim, deadline)) is not None:
-            if not self._is_exhausted(item.attempts - 1) and item._entry.version <= MAX_DELIVERIES_IN_PLACE:
+        while (claim := await self._search.take(self._claimer, deadline)) is not None:
+            item = self._item_type(self, claim)
+            if not self._is_exhausted(item.attempts - 1) and claim.entry.version <= MAX_DELIVERIES_IN_PLACE:
                 return item
             item.attempts -= 1  # fail it on behalf of the worker that abandoned it
             await item._exit(Exception)
         return None
-
-    async def _claim(self, name: bytes) -> ItemT | None:
-        """Claim this item. Return None if it is gone or another worker was faster."""
-        item_key, claim_key = self._search.items + name, self._search.claims + name
-        while True:
-            lease = await self._idle_lease()
-            place = self._search.line.key
-            departure = [] if place is None else [delete(place)]
-            try:
-                result = await self._client.txn(
-                    [key(claim_key).version == 0, key(item_key).version > 0],
-                    then=[put(claim_key, b"", lease=lease), _count_delivery(item_key), *departure],
-                )
-            except LeaseNotFound:
-                continue
-            except BaseException:  # the claim may have been applied, or may still be
-                await self._revoke([lease])
-                raise
-            if not result.succeeded:
-                self._idle_leases.append(lease)
-                return None
-            self._search.line.on_claimed(place)
-            guard(lease, claim_key, result.revision)
-            return self._item_type(self, lease, claim_key, result.revision, result.results[1])
-
-    async def _idle_lease(self) -> AnyLease:
-        with suppress(IndexError):
-            while True:
-                lease = self._idle_leases.pop()
-                if not lease.lost:
-                    return lease
-        try:
-            lease = await self._client.lease(self._ttl)
-        except QuotaExceeded:  # the places of idle workers may hold the last leases, and then nobody could claim
-            await self._search.line.leave()
-            lease = await self._client.lease(self._ttl)
-        abandon_when_dropped(lease)  # a garbage-collected item returns to the queue
-        self._leases.add(lease)
-        return lease
-
-    async def _revoke(self, leases: Iterable[AnyLease]) -> None:
-        deadline = Deadline(REVOKE_SECONDS)
-        for lease in leases:
-            with suppress(ZraftError):  # it is no longer renewed, so it will expire
-                await revoke(lease, deadline.remaining)
-
-
-def _count_delivery(item_key: bytes) -> Operation:
-    """Increment the key's version without changing its value. The result is the previous entry."""
-    return put(item_key, None, lease=None, previous=True)
 
 
 class Queue(_Queue[Client, Item]):

@@ -7,16 +7,16 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from zraft.client.adapters import AnyLease, abandon, full_key, unguard
+from zraft.client.adapters import abandon, full_key
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
-from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import OutcomeUnknown, QuotaExceeded, Unavailable
 from zraft.protocol.key_layout import ITEMS
 from zraft.protocol.limits import MAX_TTL_MS
 from zraft.recipes.adapters import sync_method
 from zraft.recipes.queue.admin import DEAD, deliveries
+from zraft.recipes.queue.claimer import Claim
 
 if TYPE_CHECKING:
     from zraft.recipes.queue.api import _Queue
@@ -27,29 +27,28 @@ MAX_TTL = MAX_TTL_MS / 1000
 
 
 class _Item:
-    def __init__(self, queue: _Queue[Any, Any], lease: AnyLease, claim: bytes, token: int, entry: KeyValue) -> None:
+    def __init__(self, queue: _Queue[Any, Any], claim: Claim) -> None:
         self._queue = queue
-        self._lease: AnyLease | None = lease
-        self._claim = claim
-        self._fence = full_key(lease, claim)
-        self._entry = entry
+        self._claim: Claim | None = claim  # dropped when it ends, or this would keep a later item's lease alive
+        self._fence = full_key(claim.lease, claim.key)
+        self._entry = claim.entry
         self._pid = os.getpid()
-        self.attempts = deliveries(entry) + 1
-        self.token = token
-        self.value = entry.value
+        self.attempts = deliveries(claim.entry) + 1
+        self.token = claim.token
+        self.value = claim.entry.value
 
     @property
     def held(self) -> Comparison:
         """A comparison for transactions that is true while this worker holds the item. `fence=item` uses it."""
         # Revisions can repeat in a cluster that has replaced this one, so a lost claim must never match again.
         return Held(
-            self._fence.create_revision == (-1 if self._lease is None or self.lost else self.token), lambda: self.lost
+            self._fence.create_revision == (-1 if self._claim is None or self.lost else self.token), lambda: self.lost
         )
 
     @property
     def lost(self) -> bool:
         """Whether the claim expired or was deleted, so that another worker may have the item."""
-        return (lease := self._lease) is not None and lease.lost
+        return (claim := self._claim) is not None and claim.lease.lost
 
     async def _done(self) -> bool:
         """Acknowledge the item, which removes it from the queue.
@@ -97,18 +96,13 @@ class _Item:
         return await self._release([txn([key(item_key).version > 0], then=[delete(item_key), *insert])])
 
     async def _release(self, operations: list[Operation]) -> bool:
-        if (lease := self._lease) is None:
+        if (claim := self._claim) is None:
             return False
-        unguard(lease)  # deleting the claim must not cost the lease, which the next item reuses
-        # Not `held`: after an outage the claim may have survived although its lease counts as lost here.
-        is_ours = [key(self._claim).create_revision == self.token, key(self._claim).lease == lease.id]
-        result = await self._queue._client.txn(is_ours, then=[*operations, delete(self._claim)])
-        if result.succeeded:
-            self._lease = None
-            self._queue._idle_leases.append(lease)
-        elif self._lease is not None:
-            abandon(lease)
-        return result.succeeded
+        if was_held := await self._queue._claimer.release(claim, operations):
+            self._claim = None
+        elif self._claim is not None:
+            abandon(claim.lease)
+        return was_held
 
     async def _exit(self, error_type: type[BaseException] | None) -> None:
         if error_type is not None and self._pid != os.getpid():
@@ -116,12 +110,12 @@ class _Item:
         try:
             if error_type is None:
                 await self._done()
-            elif issubclass(error_type, Exception) and self._lease is not None:
+            elif issubclass(error_type, Exception) and self._claim is not None:
                 with suppress(Unavailable, OutcomeUnknown):  # the caller's exception matters more
                     await self._give_back()
         finally:
-            if self._lease is not None:  # nobody can settle the item after the block, so let other workers have it
-                await self._queue._revoke([self._lease])
+            if self._claim is not None:  # nobody can settle the item after the block, so let other workers have it
+                await self._queue._claimer.revoke([self._claim.lease])
 
 
 class Item(_Item):

@@ -72,8 +72,6 @@ class Line:
         self._watch_until = -inf
         self._stuck_checks = 0
         self._has_given_up = False
-        self.rivals = 0
-        """About how many clients were woken together with this one."""
 
     @property
     def may_watch(self) -> bool:
@@ -171,7 +169,6 @@ class Line:
             ahead, behind = nearest.total - 1, everyone.total - nearest.total
             place = _Place(key, result.revision, ahead, behind, nearest[-1].key, unclaimed)
         self._place = place
-        self.rivals = unclaimed if place is None else 0
         return place
 
     async def _take_turn(self, place: _Place | None) -> bool:

@@ -1,64 +1,55 @@
-"""Finds an unclaimed queue item at a cost that does not grow with the number of workers on a client.
+"""Decides when the workers of one client ask for an item.
 
-The workers of one client share a search: they claim one at a time, and only one of the idle ones watches the queue, or
-waits for that in the line of idle clients (`line`). The search only proposes candidates. The transaction that
-claims an item decides who gets it.
+A claim is a log entry even if it finds nothing. With a backlog, every worker should claim at once, without reading
+first. With an empty queue, nobody should claim, and one new item should not make every idle worker try. So the workers
+of a client share what they know about the queue, which is one of three states:
+
+- *Unknown.* One worker reads the head of the queue, while the others wait for its result.
+- *Items expected* (`_expected`). That many workers claim concurrently, and then the state is unknown again.
+- *Empty* (`_empty_at`). One worker watches the queue, or waits for that in the line of idle clients (see `line`).
+
+After a successful claim, new calls claim straight away, until the queue is found empty (`_is_busy`). Below feature
+level 5 the cluster cannot choose an item, so the workers take turns to read the oldest available one and claim it.
+
+Invariants:
+
+- Only the claim's transaction decides who gets an item. The state saves requests, so threads share it without a lock.
+- No item was available at revision `_empty_at`, so a watch from there misses none. `RESCAN_SECONDS` has the exception.
+- Every claim follows a sign of an item: a read, a change or a successful claim. Idle workers therefore send none.
+- Every call asks the cluster at least once before it returns None.
 """
 
 from __future__ import annotations
 
-import random
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from dataclasses import dataclass, field
-from itertools import groupby, islice
-from typing import TypeVar
+from contextlib import ExitStack
+from math import inf
 from weakref import WeakValueDictionary
 
 from zraft.client.aio import AsyncClient
 from zraft.client.contention import Turn
 from zraft.client.sync import Client
 from zraft.client.txn import between
-from zraft.client.values import ChangeBatch
 from zraft.errors import Compacted
 from zraft.protocol.codec import prefix_end
-from zraft.protocol.key_layout import CLAIMS
+from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.claimer import Claim, Claimer, Miss
 from zraft.recipes.queue.line import Line
+from zraft.recipes.queue.scan import Scanner
 from zraft.recipes.waiting import Deadline
 
-T = TypeVar("T")
-
-PAGE_ITEMS = 16
-MAX_SPREAD = 512
-KEYS_PER_MISS = 128
-"""A failed claim costs about as much as scanning this many keys."""
-
-CHECK_SECONDS = 1.0
-"""How often the watching worker checks whether another worker has discarded the view."""
+POLL_SECONDS = 0.5
+"""A call with a shorter timeout is a *poll*, which takes no place in the line."""
 
 MAX_FIRST_WAIT_SECONDS = 30.0
 """A first wait of up to this long joins the line only after losing an item to another client."""
 
-MAX_PATIENCE_SECONDS = 0.1
-"""A client that has lost an item waits as long as two claims take, but at most this long, before it claims the next."""
+RESCAN_SECONDS = 60.0
+"""For this long after a queue was found empty, equal numbers of items and claims are taken to mean that it still is.
+
+That saves reading all delayed items. It can be wrong only if an operator has deleted items but not their claims."""
 
 STALL_SECONDS = 10.0
-MAX_VIEW_SECONDS = 60.0
-"""Bounds how long a cached view can hide an older item that has become available again."""
-
-
-@dataclass
-class _View:
-    """The result of a scan from the head of the queue, updated by a watch."""
-
-    number: int
-    expires_at: float
-    revision: int = 0
-    candidates: dict[bytes, None] = field(default_factory=dict)  # an ordered set of item names
-    skipped: int = 0  # claimed items that the scan had to read
-    misses: int = 0
-    is_complete: bool = False  # the scan reached the end of the queue
 
 
 class Search:
@@ -71,146 +62,141 @@ class Search:
         return cls._shared.setdefault((id(client), name), cls(client, name))
 
     def __init__(self, client: Client | AsyncClient, name: bytes) -> None:
-        self.items = name + b"/items/"
+        self.items = name + ITEMS
         self.claims = name + CLAIMS
         self._client = awaited(client)
         self._now = self._client.waiting.now
         self.line = Line(self._client, name, self.items, self.claims)
-        self._view: _View | None = None
-        self._scans = 0
-        self._patience = 0.0  # how long to leave a single new item to the client that won the last one
-        self._spread = 1  # among how many of the oldest candidates to choose; grows while other clients win
+        self._scanner = Scanner(self._client, self.items, self.claims)
+        self._expected = 0
+        self._empty_at: int | None = None
+        self._is_busy = False
+        self._rescan_at = -inf
+        self._lookups = 0  # reads and claims
 
-    async def take(self, claim: Callable[[bytes], Awaitable[T | None]], deadline: Deadline) -> T | None:
-        """Call `claim` with item names until it returns something. Return None if no item is available in time."""
-        scans_before = self._scans
-        is_poll = deadline.remaining < CHECK_SECONDS / 2  # too short to rely on the watch catching up
-        with Turn(self._client.turns, STALL_SECONDS) as watching:
-            while True:
-                with Turn(self._client.turns) as claiming:
-                    while True:
-                        await claiming.wait(("claim", self.items))
-                        view = self._usable_view(scans_before, is_poll) or await self._scan()
-                        if not view.candidates:
-                            break
-                        if (item := await self._try_candidate(view, claim)) is not None:
-                            return item
-                if deadline.expired:
-                    if not is_poll:
-                        await self.line.on_timeout()
-                    return None
-                if await watching.wait(("watch", self.items), self._now() + deadline.remaining):
-                    await self._wait(deadline, is_poll)
+    async def take(self, claimer: Claimer, deadline: Deadline) -> Claim | None:
+        """Claim the oldest available item. Return None if there is none in time."""
+        is_poll = deadline.remaining < POLL_SECONDS
+        # A mere guess is not worth a new lease, which a quota could also reject.
+        has_asked = self._is_busy and claimer.has_spare_lease and claimer.cluster_chooses
+        if has_asked and (claim := self.record(await claimer.claim_oldest())) is not None:
+            return claim
+        while True:
+            with ExitStack() as turns:
+                if has_asked:
+                    watching = turns.enter_context(Turn(self._client.turns, STALL_SECONDS))
+                    if not await self._wait_while_empty(watching, deadline, is_poll):
+                        return None
+                await turns.enter_context(Turn(self._client.turns)).wait(("claim", self.items))
+                if has_asked and self._empty_at is not None:
+                    continue
+                has_asked = True
+                if (claim := await self._try_claim(claimer, turns, is_poll)) is not None:
+                    return claim
 
-    def _usable_view(self, scans_before: int, is_poll: bool) -> _View | None:
-        view = self._view
-        if view is None or self._now() >= view.expires_at:
-            return None
-        predates_call = view.number <= scans_before
-        if predates_call and view.skipped < PAGE_ITEMS:
-            return None  # scanning is cheap, and gives the exact order
-        if view.candidates:
-            return view if view.misses * KEYS_PER_MISS <= view.skipped else None
-        return view if view.is_complete and not (predates_call and is_poll) else None
+    def record(self, outcome: Claim | Miss) -> Claim | None:
+        """Update the state with the outcome of a claim, and return the claim if it succeeded."""
+        self._lookups += 1
+        if isinstance(outcome, Claim):
+            self._is_busy = True
+            return outcome
+        self._expect(0)
+        if outcome.empty_at is not None:
+            self._on_empty(outcome.empty_at)
+            self._rescan_at = self._now() + RESCAN_SECONDS
+        return None
 
-    async def _scan(self) -> _View:
-        """Read from the head until there are enough candidates to amortize the cost of the claimed items."""
-        self._scans += 1
-        view = _View(self._scans, self._now() + MAX_VIEW_SECONDS)
-        start = b""
-        while not view.is_complete and len(view.candidates) <= view.skipped // 4:
-            page = await self._client.range(
-                between(self.items + start, prefix_end(self.items)),
-                keys_only=True,
-                limit=PAGE_ITEMS + self._spread + view.skipped,
-            )
-            view.revision = view.revision or page.revision
-            view.is_complete = not page.more
-            if page:
-                names = [entry.key.removeprefix(self.items) for entry in page]
-                start = names[-1] + b"\0"
-                span = between(self.claims + names[0], self.claims + start)
-                claims = await self._client.range(span, keys_only=True)
-                claimed = {entry.key.removeprefix(self.claims) for entry in claims}
-                view.candidates.update({name: None for name in names if name not in claimed})
-                view.skipped += len(claimed)
-        self._view = view
-        return view
+    def _expect(self, count: int) -> None:
+        self._expected = count
+        self._empty_at = None
 
-    async def _try_candidate(self, view: _View, claim: Callable[[bytes], Awaitable[T | None]]) -> T | None:
-        name, began = None, self._now()
-        with suppress(IndexError, RuntimeError):  # the watching thread changed the candidates just now
-            name = random.choice(list(islice(view.candidates, self._spread)))
-        if name is None:
-            return None
-        try:
-            view.candidates.pop(name, None)
-            item = await claim(name)
-        except BaseException:
-            self._view = None  # the item may still be unclaimed, and no change would announce it again
-            raise
-        if item is None:
-            view.misses += 1
-            self.line.on_missed()
-            self._patience = min(2 * (self._now() - began), MAX_PATIENCE_SECONDS)
-            self._spread = min(4 * self._spread, MAX_SPREAD) if view.candidates else 1
+    def _on_empty(self, revision: int) -> None:
+        self._expected = 0
+        self._empty_at = revision
+        self._is_busy = False
+
+    async def _try_claim(self, claimer: Claimer, turns: ExitStack, is_poll: bool) -> Claim | None:
+        cluster_chooses = claimer.cluster_chooses
+        was_expected = self._expected > 0
+        names = []
+        if not (cluster_chooses and was_expected):
+            names = await self._read(needs_names=not cluster_chooses, must_be_exact=is_poll or was_expected)
+        if cluster_chooses and (was_expected or self._expected > 0):
+            self._expected -= 1
+            if self._expected > 0:  # the last worker keeps its turns, or the next would count the same item again
+                turns.close()
+            claim = self.record(await claimer.claim_oldest())
+        elif names:
+            self._expected = 0
+            claim = self.record(await claimer.claim_named(names[0]))
+        elif was_expected:
+            claim = None
         else:
-            self._patience, self._spread = 0.0, max(1, self._spread // 2)
-        return item
+            return None
+        if claim is None:
+            self.line.on_missed()
+        return claim
+
+    async def _read(self, needs_names: bool, must_be_exact: bool) -> list[bytes]:
+        """Update the state from the queue's keys, and return the names of the available items that were read."""
+        self._lookups += 1
+        head = await self._scanner.read_page()
+        names = head.available
+        if head.surplus > 0:
+            counts_suffice = not needs_names
+        else:
+            counts_suffice = head.surplus == 0 and not must_be_exact and self._now() < self._rescan_at
+        if counts_suffice:
+            count = max(head.surplus, len(names))
+        else:
+            names = await self._scanner.find_available(head)
+            count = len(names)
+            self._rescan_at = -inf if names or head.surplus else self._now() + RESCAN_SECONDS
+        if count:
+            self._expect(count)
+        else:
+            self._on_empty(head.revision)
+        return names
+
+    async def _wait_while_empty(self, watching: Turn, deadline: Deadline, is_poll: bool) -> bool:
+        """Return whether an item may be available before the deadline. This is the only place where a call idles."""
+        while self._empty_at is not None:
+            if deadline.expired:
+                if not is_poll:
+                    await self.line.on_timeout()
+                return False
+            if await watching.wait(("watch", self.items), self._now() + deadline.remaining):
+                await self._wait(deadline, is_poll)
+        return True
 
     async def _wait(self, deadline: Deadline, is_poll: bool) -> None:
-        """Wait for a while, or until the view has a candidate or needs a new scan."""
-        view = self._view
-        if view is None or view.candidates or not view.is_complete:
+        """Watch the queue or wait in the line, for a few seconds at most."""
+        if (revision := self._empty_at) is None:
             return
         # A program that creates a `Queue` for each short wait would pay three writes per round for its place.
-        is_first_wait = view.number == 1 and not view.misses and self.line.key is None
+        is_first_wait = self._lookups == 1 and self.line.key is None
         try:
             if is_poll or self.line.may_watch or (is_first_wait and deadline.remaining <= MAX_FIRST_WAIT_SECONDS):
                 # A watcher whose turns were dissolved must queue again, or every idle worker would end up watching.
-                await self._watch(view, min(deadline.remaining, STALL_SECONDS))
-            elif await self.line.wait(view.revision, deadline):
-                self._spread = max(self._spread, min(self.line.rivals, MAX_SPREAD))
-                if view.skipped < PAGE_ITEMS or deadline.remaining < CHECK_SECONDS:
-                    self._view = None
-                else:  # catching up is cheaper than reading all claimed and delayed items again
-                    await self._watch(view, CHECK_SECONDS)
+                await self._watch(revision, Deadline(min(deadline.remaining, STALL_SECONDS)))
+            elif await self.line.wait(revision, deadline):
+                self._empty_at = None
         except BaseException:
             self.line.on_interrupted()
             raise
 
-    async def _watch(self, view: _View, seconds: float) -> None:
-        """Follow changes for this long, or until the view has a candidate or needs a new scan."""
-        keys = between(self.claims, prefix_end(self.items))
-        watch = await self._client.watch(keys, since=view.revision, keys_only=True)
-        until = end = self._now() + seconds
+    async def _watch(self, revision: int, deadline: Deadline) -> None:
+        """Follow the changes after `revision` until they make an item available."""
+        watch = await self._client.watch(between(self.claims, prefix_end(self.items)), since=revision, keys_only=True)
         try:
-            while view is self._view and len(view.candidates) <= 1:
-                end = min(end, self._now() + self._patience) if view.candidates else until
-                if (remaining := end - self._now()) <= 0:
+            while self._empty_at is not None and not deadline.expired:
+                if (batch := await watch.next_batch(deadline.remaining)) is None:
                     break
-                if (batch := await watch.next_batch(min(remaining, CHECK_SECONDS))) is not None:
-                    self._apply(view, batch)
+                if count := self._scanner.count_available(batch.changes):
+                    self._expect(count)
+                elif self._empty_at is not None:
+                    self._empty_at = batch.revision
         except Compacted:
-            self._view = None
+            self._empty_at = None
         finally:
             await watch.close()
-
-    def _apply(self, view: _View, batch: ChangeBatch) -> None:
-        available: dict[bytes, bool] = {}
-        unseen = [change for change in batch.changes if change.revision > view.revision]
-        for _, changes in groupby(unseen, key=lambda change: change.revision):
-            in_revision: dict[bytes, bool] = {}
-            for change in changes:
-                is_claim = change.key.startswith(self.claims)
-                if is_claim or change.key.startswith(self.items):
-                    name = change.key.removeprefix(self.claims if is_claim else self.items)
-                    # Adding an item or deleting a claim frees it, unless the same revision claims or deletes it.
-                    in_revision[name] = in_revision.get(name, True) and (change.value is None) == is_claim
-            available.update(in_revision)
-        for name in sorted(available):
-            if available[name]:
-                view.candidates[name] = None
-            else:
-                view.candidates.pop(name, None)
-        view.revision = max(view.revision, batch.revision)

@@ -11,8 +11,8 @@ from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS
 from zraft.protocol.txn_schema import Field
 from zraft.recipes.lock_base import LockBase
-from zraft.recipes.queue import api as queue
-from zraft.sim.mutants.mutant import instead_of, mutant
+from zraft.recipes.queue import claimer
+from zraft.sim.mutants.mutant import mutant
 
 
 @mutant("fence-of-anybody", "fence-in-the-write")
@@ -24,6 +24,7 @@ def _fence_of_anybody(patch: Any) -> None:
 @mutant("claims-what-is-taken", "one-worker-an-item")
 def _claims_what_is_taken(patch: Any) -> None:
     """Claims an item without checking whether another worker holds it."""
+    _claim_by_name(patch)
     _without_comparison(patch, Field.VERSION)
 
 
@@ -45,7 +46,16 @@ def _without_comparison(patch: Any, *fields: Field) -> None:
 
 
 @mutant("item-goes-with-its-worker", "one-worker-an-item")
-@instead_of(queue, "_count_delivery")
-def _item_goes_with_its_worker(original: Any, key: bytes) -> txn.Operation:
+def _item_goes_with_its_worker(patch: Any) -> None:
     """Deletes an item when it is taken instead of when it is acknowledged."""
-    return txn.delete(key, previous=True)._replace(convert=lambda result, revision: key_value(result[1][0]))
+
+    def delete(key: bytes) -> txn.Operation:
+        return txn.delete(key, previous=True)._replace(convert=lambda result, revision: key_value(result[1][0]))
+
+    _claim_by_name(patch)
+    patch(claimer, "_count_delivery", delete)
+
+
+def _claim_by_name(patch: Any) -> None:
+    """Make workers claim as they do below feature level 5, whatever the level of the run."""
+    patch(claimer.Claimer, "cluster_chooses", False)

@@ -14,7 +14,6 @@ from zraft.client import aio, processes
 from zraft.recipes import waiting
 from zraft.recipes.queue import api as queue
 from zraft.recipes.queue import line as queue_line
-from zraft.recipes.queue import search as queue_search
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 
@@ -112,11 +111,9 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     """
     clock = SimpleNamespace(monotonic=lambda: _loop().time(), time_ns=lambda: int(_loop().time() * 1_000_000) * 1_000)
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
-    chosen = SimpleNamespace(
-        choice=lambda names: _loop().rng.choice(names), uniform=lambda low, high: _loop().rng.uniform(low, high)
-    )
+    chosen = SimpleNamespace(uniform=lambda low, high: _loop().rng.uniform(low, high))
     return replaced(
-        (queue, "time", clock), (queue, "secrets", drawn), (queue_search, "random", chosen),
+        (queue, "time", clock), (queue, "secrets", drawn),
         (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic),
         (aio, "suspended_seconds", lambda: 0.0),
         (queue_line, "PLACE_TTL", 2.0), (processes, "this_process", lambda: "simulated:1"),
