@@ -190,8 +190,8 @@ STEPS = (
         "§5.3 Log replication",
         "Write a key",
         _write,
-        note="This write takes up to three log entries: one opens the client's session, one grants the lease that "
-        "expires the key, and one stores the key. While any lease exists, the leader also logs its clock once a "
+        note="This write takes up to three log entries: one opens the client's session, one stores the key, and before "
+        "feature level 5 one grants its lease. While any lease exists, the leader also logs its clock once a "
         "second, so that its successor knows when leases expire. That is why the log grows without writes.",
     ),
     TourStep(

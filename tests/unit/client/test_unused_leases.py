@@ -1,4 +1,4 @@
-"""A write with `ttl=` that fails leaves no lease behind, unless it may have been applied."""
+"""A write with `ttl=` that fails below feature level 5 leaves no lease behind, unless it may have been applied."""
 
 import asyncio
 
@@ -16,6 +16,11 @@ VALUES = {"a": "", "b": "", "c": ""}
 @pytest.fixture(autouse=True)
 def one_command_per_request(monkeypatch):
     monkeypatch.setattr("zraft.client.core.outbox.MAX_BATCH_COMMANDS", 1)
+
+
+@pytest.fixture(autouse=True)
+def level_is_known(monkeypatch):
+    monkeypatch.setattr("zraft.client.cluster_level.ClusterLevel.may_have", lambda self, level: level <= 3)
 
 
 def intercept(node, op, respond):

@@ -11,11 +11,14 @@ from zraft.protocol.codec import Op
 from zraft.txn import key, put, txn
 
 
-@pytest.fixture(params=[2, 3], ids="level-{}".format)
+@pytest.fixture(params=[2, 4, 5], ids="level-{}".format)
 def client(request):
     with DirectClient(request.param) as client:
         client.set("a", "old")
         yield client
+
+
+with_separate_grants = pytest.mark.parametrize("client", [2, 4], indirect=True)
 
 
 def fence_of(client):
@@ -51,8 +54,9 @@ def test_a_key_expires_after_its_latest_ttl(client, name):
 
 
 @pytest.mark.parametrize("name", PUTS)
-def test_rewriting_a_key_does_not_accumulate_leases(name):
-    with DirectClient(3) as client:
+@pytest.mark.parametrize("level", [3, 5])
+def test_rewriting_a_key_does_not_accumulate_leases(name, level):
+    with DirectClient(level) as client:
         for _ in range(5):
             PUTS[name](client, ttl=86_400)
         assert [lease.id for lease in client.leases()] == [client.get_entry("a").lease]
@@ -74,6 +78,7 @@ def test_a_fenced_write_requires_the_lock(client, name):
 
 
 @pytest.mark.parametrize("name", PUTS)
+@with_separate_grants
 def test_a_lock_that_is_lost_during_the_grant_fences_the_write(client, name):
     """After a restore only the client knows of the loss: the lock's key is in the backup."""
     fence = fence_of(client)
@@ -83,6 +88,7 @@ def test_a_lock_that_is_lost_during_the_grant_fences_the_write(client, name):
     assert (client.get("a"), client.leases()) == (b"old", [])
 
 
+@with_separate_grants
 def test_a_later_acquisition_does_not_validate_an_earlier_write(client):
     fence = fence_of(client)
 
@@ -97,6 +103,7 @@ def test_a_later_acquisition_does_not_validate_an_earlier_write(client):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PUTS)
+@with_separate_grants
 def test_a_write_survives_a_delay_that_is_longer_than_its_ttl(client, name):
     client.after_grant = [lambda: client.advance(6)] * 2
     PUTS[name](client, ttl=5)
@@ -105,6 +112,7 @@ def test_a_write_survives_a_delay_that_is_longer_than_its_ttl(client, name):
     assert client.get("a") is None
 
 
+@with_separate_grants
 def test_set_many_retries_only_the_keys_whose_lease_expired(client):
     client.after_grant = [lambda: client.advance(6)]
     client.set_many({"k1": "", "k2": ""}, ttl=5)
@@ -135,6 +143,7 @@ def test_puts_that_are_not_executed_leave_no_lease(client):
 
 
 def test_cleanup_neither_deletes_a_write_in_doubt_nor_hides_a_result(client):
+    client.set("b", "", ttl=60)  # learns the level
     client.lost = (Op.TRANSACTION,)
     with pytest.raises(OutcomeUnknown):
         client.set("a", "new", ttl=60)

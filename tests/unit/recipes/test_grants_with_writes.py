@@ -56,14 +56,14 @@ async def test_a_contender_that_gets_no_response_removes_its_key(node, is_cancel
     await drop_responses(node)
     acquiring = asyncio.Task(AsyncLock(node.client, "a", ttl=60).acquire(timeout=1))
     await asyncio.sleep(0.05)
-    assert machine.key_count == 1
+    assert machine.lock_count == 1
     if is_canceled:
         acquiring.cancel()
     with pytest.raises(asyncio.CancelledError if is_canceled else OutcomeUnknown):
         await acquiring
     del node._respond
     await asyncio.sleep(10)
-    assert (machine.key_count, machine.lease_count) == (0, 0)
+    assert (machine.lock_count, machine.lease_count) == (0, 0)
 
 
 @in_virtual_time
@@ -74,7 +74,7 @@ async def test_a_member_that_leaves_while_it_joins_leaves_nothing(node):
     await asyncio.sleep(0)
     await party.leave()
     await joining
-    assert (machine.key_count, machine.lease_count) == (0, 0)
+    assert (machine.lock_count, machine.lease_count) == (0, 0)
 
 
 @in_virtual_time

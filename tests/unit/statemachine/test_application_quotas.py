@@ -20,7 +20,7 @@ from zraft.protocol.codec import (
 )
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import QUOTA_HEADER, encode_quota_entry
-from zraft.protocol.txn_schema import Delete, Increment, Put, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Delete, Grant, Increment, Put, Transaction, fields_of_transaction
 from zraft.raft import Address, Membership
 from zraft.sim.checks.reference import Reference
 from zraft.statemachine import prefix_quotas, quota
@@ -380,11 +380,13 @@ def test_a_restricted_client_learns_nothing_about_other_applications():
     assert admin.query(Query.LEASES, None, 9, "secret")[4] == ("secret",)
 
 
-def random_command(rng, name):
+def random_command(rng, name, level=4):
     prefix, other = [name.encode() + b"/"] * 2 if name else rng.choices([b"a/", b"b/", b"c/"], k=2)
     lease = rng.randint(1, 9) + 9 * "_ab".index(name or "_")
     item, value = b"%d" % rng.randrange(5), bytes(rng.choice([0, 0, 900, 2500]))
     put = Put(prefix + rng.choice([b"k" + item, b"l%s/%x" % (item, lease), b"q/claims/" + item]), value, lease)
+    if level >= 5 and rng.random() < 0.5:
+        put = put._replace(lease=Grant(rng.choice([0, lease]), 20_000, rng.random() < 0.5))
     others = [
         Put(other + b"q/items/" + item, value),
         Delete(other + b"y", other + b"z"),
@@ -418,8 +420,8 @@ def test_counters_stay_exact_while_quotas_change_before_their_keys_are_counted(s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
-def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed, monkeypatch):
+@pytest.mark.parametrize(("seed", "level"), list(enumerate([4, 4, 4, 4, 5, 5, 5])))
+def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed, level, monkeypatch):
     monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 12_000)
     rng, admin, reference = Random(seed), Admin(level=3), Reference()
     clients = {"": (b"", admin.session)} | {
@@ -434,7 +436,7 @@ def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed
         admin.time_ms += 200
         kind, name = EntryKind.COMMAND, rng.choice(["", "a", "a", "b"])
         if step % 100 == 0:
-            members = members._replace(quotas={"n1": rng.randint(15_000, 50_000)}, level=4 if step else 3)
+            members = members._replace(quotas={"n1": rng.randint(15_000, 50_000)}, level=level if step else 3)
             kind, data = EntryKind.CONFIG, members.encode()
             admin.skip(members.level)
             admin.machine.set_quota(members.quota_bytes)
@@ -443,7 +445,7 @@ def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed
             admin.raw(data)
         else:
             header, session = clients[name]
-            commands = [random_command(rng, name) for _ in range(rng.randint(1, 3))]
+            commands = [random_command(rng, name, level) for _ in range(rng.randint(1, 3))]
             data = header + pack_batch(session, 3 * step, 3 * step - 1, commands)
             admin.raw(data)
             rejections.update(text.split()[3] for text in admin.machine.over_quota)

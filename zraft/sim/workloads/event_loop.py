@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from zraft.client import aio, processes
-from zraft.recipes import waiting
+from zraft.recipes import acquisition, waiting
 from zraft.recipes.queue import api as queue
 from zraft.recipes.queue import line as queue_line
 from zraft.sim.replaced import replaced
@@ -115,6 +115,7 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     return replaced(
         (queue, "time", clock), (queue, "secrets", drawn),
         (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic),
+        (acquisition, "randbelow", lambda limit: _loop().rng.randrange(limit)),
         (aio, "suspended_seconds", lambda: 0.0),
         (queue_line, "PLACE_TTL", 2.0), (processes, "this_process", lambda: "simulated:1"),
     )  # fmt: skip
