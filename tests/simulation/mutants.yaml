@@ -14,6 +14,7 @@ believes-any-condition: {profile: stale-leader, invariant: a read sees what was 
 busy-counts-as-slow: {profile: slow-clusters, invariant: only a slow leader hands over}
 candidacy-before-durable: {profile: kills-in-writes, invariant: durable before sent}
 change-before-noop: {profile: early-changes, invariant: no change before the leader's own first entry}
+chooses-a-claimed-item: {profile: recipes, invariant: applied once}
 claims-what-is-taken: {profile: recipes, invariant: a queue item has one worker at a time}
 commit-old-term: {profile: transfers, invariant: a leader commits only entries of its term}
 commit-past-append: {profile: lossy, invariant: only damage needs a repair}

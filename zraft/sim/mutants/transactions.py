@@ -7,7 +7,7 @@ from typing import Any
 from zraft.protocol.command_schema import Op
 from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.statemachine import machine, snapshot_encoder, txn_executor
+from zraft.statemachine import machine, queue_index, snapshot_encoder, txn_executor
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS
 from zraft.statemachine.grants import AtomicGrants
 from zraft.statemachine.history import ChangeBatch, History
@@ -29,6 +29,12 @@ def _comparison_sees_own_writes(original: Any, self: Any, nested: Any) -> Any:
 def _range_keeps_a_key(original: Any, self: Any, start: bytes, end: bytes | None, previous: bool) -> Any:
     """Deletes all keys of a range but the last."""
     return original(self, start, max(self._writes.keys(start, end), default=end), previous)
+
+
+@mutant("chooses-a-claimed-item", "one-worker-an-item")
+def _chooses_a_claimed_item(patch: Any) -> None:
+    """Gives a claim the first item of its queue, even if another worker holds it."""
+    patch(queue_index, "_is_available", lambda find, queue, item: find(item) is not None)
 
 
 @mutant("splits-a-transaction", "every-change-once")
