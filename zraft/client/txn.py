@@ -19,6 +19,7 @@ from zraft.protocol.codec import Op, prefix_end
 from zraft.protocol.integers import is_signed_64
 from zraft.protocol.limits import MAX_INTEGER, MIN_SIGNED
 from zraft.protocol.txn_schema import Field, Operator, fields_of_transaction
+from zraft.protocol.wire.values import new_tuple
 
 T = TypeVar("T")
 
@@ -56,7 +57,10 @@ class Held(Comparison):
 
 
 class Attribute(Generic[T]):
-    """An attribute of `Keys`. Compare it with ``==``, ``!=``, ``<`` or ``>``, or pass it as a sort order."""
+    """An attribute of `Keys`. Compare it with ``==``, ``!=``, ``<`` or ``>``, or pass it as a sort order.
+
+    All attributes except `value` also accept ``<=`` and ``>=``.
+    """
 
     __slots__ = ("_convert", "_keys", "field")
 
@@ -66,24 +70,46 @@ class Attribute(Generic[T]):
         self._convert = convert
 
     def __eq__(self, operand: T) -> Comparison:  # type: ignore[override]
-        return self._compare(Operator.EQUAL, operand)
+        return self._compare(Operator.EQUAL, self._checked(operand))
 
     def __ne__(self, operand: T) -> Comparison:  # type: ignore[override]
-        return self._compare(Operator.UNEQUAL, operand)
+        return self._compare(Operator.UNEQUAL, self._checked(operand))
 
     def __lt__(self, operand: T) -> Comparison:
-        return self._compare(Operator.LESS, operand)
+        return self._compare(Operator.LESS, self._checked(operand))
 
     def __gt__(self, operand: T) -> Comparison:
-        return self._compare(Operator.GREATER, operand)
+        return self._compare(Operator.GREATER, self._checked(operand))
+
+    # The protocol has only strict inequalities. No field reaches MAX_INTEGER, so "!= MAX_INTEGER" always holds.
+
+    def __le__(self, operand: T) -> Comparison:
+        number = self._number(operand)
+        if number == MAX_INTEGER:
+            return self._compare(Operator.UNEQUAL, MAX_INTEGER)
+        return self._compare(Operator.LESS, number + 1)
+
+    def __ge__(self, operand: T) -> Comparison:
+        number = self._number(operand)
+        if number == MIN_SIGNED:
+            return self._compare(Operator.UNEQUAL, MAX_INTEGER)
+        return self._compare(Operator.GREATER, number - 1)
 
     __hash__ = None  # type: ignore[assignment]
 
-    def _compare(self, operator: int, operand: T) -> Comparison:
+    def _compare(self, operator: int, operand: bytes | int) -> Comparison:
+        return Comparison(self._keys, new_tuple(txn_schema.Condition, (self.field, int(operator), operand)))
+
+    def _number(self, operand: T) -> int:
+        if self.field == Field.VALUE:
+            raise TypeError("a value cannot be compared with <= or >=: use ==, !=, < or >")
+        return int(self._checked(operand))
+
+    def _checked(self, operand: T) -> bytes | int:
         converted = self._convert(operand)
         if isinstance(converted, int) and not MIN_SIGNED <= converted <= MAX_INTEGER:  # no frame can carry it
             raise InvalidRequest(f"a numeric attribute must be compared with an int from {MIN_SIGNED} to {MAX_INTEGER}")
-        return Comparison(self._keys, txn_schema.Condition(self.field, int(operator), converted))
+        return converted
 
 
 def _integer(number: int) -> int:
@@ -404,12 +430,13 @@ def read(
         raise InvalidRequest(f"range: `limit` must be an int or None, not {type(limit).__name__}")
     if isinstance(limit, int) and limit > MAX_INTEGER:
         raise InvalidRequest(f"range: `limit` must be at most {MAX_INTEGER}")
-    comparisons = list(where)
-    if any(getattr(comparison, "keys", None) is not entry for comparison in comparisons):
-        raise InvalidRequest("range: `where` takes comparisons of `zraft.txn.entry`, such as `entry.version > 1`")
-    conditions = tuple([comparison.condition for comparison in comparisons])
+    conditions = []
+    for comparison in where:
+        if getattr(comparison, "keys", None) is not entry:
+            raise InvalidRequest("range: `where` takes comparisons of `zraft.txn.entry`, such as `entry.version > 1`")
+        conditions.append(comparison.condition)
     field = 0 if order is None else order.field
-    return txn_schema.Read(keys.start, keys.end, limit, field, descending, keys_only, conditions)
+    return txn_schema.Read(keys.start, keys.end, limit, field, descending, keys_only, tuple(conditions))
 
 
 def txn(
@@ -428,35 +455,43 @@ def txn(
     Raises:
         TypeError: An argument is not a list of comparisons or operations.
     """
-    all_compared = _all_of(Comparison, compare, "comparisons, such as key('a').version == 0")
-    comparisons = tuple(
-        [each.keys._comparison_type((each.keys.start, each.keys.end, *each.condition)) for each in all_compared]
-    )
-    branches = [_all_of(Operation, branch, "operations, such as put") for branch in (otherwise, then)]
+    comparisons: list[tuple[Any, ...]] = []
+    fences = []
+    for each in compare:
+        if not isinstance(each, Comparison):
+            raise _wrong_item("comparisons, such as key('a').version == 0", each)
+        if isinstance(each, Held):
+            fences.append(FenceCheck(len(comparisons), each.is_lost))
+        keys = each.keys
+        comparisons.append(keys._comparison_type((keys.start, keys.end, *each.condition)))
+    if_false = tuple(otherwise)
+    if_true = tuple(then)
 
     def convert(result: Sequence[Any], revision: int) -> TxnResult:
         holds, results = result
-        steps = zip(branches[bool(holds)], results, strict=True)
-        return TxnResult(holds, [step.convert(each, revision) for step, each in steps], revision)
+        steps = zip(if_true if holds else if_false, results, strict=True)
+        return new_tuple(TxnResult, (holds, [step.convert(each, revision) for step, each in steps], revision))
 
-    done, not_done = [tuple([operation.fields for operation in branch]) for branch in reversed(branches)]
-    fences = tuple([FenceCheck(at, each.is_lost) for at, each in enumerate(all_compared) if isinstance(each, Held)])
-    return Operation(txn_schema.Transaction(comparisons, done, not_done), convert, fences)  # type: ignore[arg-type]
+    fields = new_tuple(txn_schema.Transaction, (tuple(comparisons), _fields_of(if_true), _fields_of(if_false)))
+    return new_tuple(Operation, (fields, convert, tuple(fences)))
 
 
-def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
-    """Check the type of each item. An operation is a tuple, so a bare one would otherwise pass for a list."""
-    parts = list(given)
-    for part in parts:
-        if not isinstance(part, kind):
-            raise TypeError(f"txn: expected a list of {what}, not {type(part).__name__}")
-    return parts
+def _fields_of(branch: Iterable[Operation]) -> tuple[txn_schema.AnyOperation, ...]:
+    fields = []
+    for operation in branch:
+        if not isinstance(operation, Operation):  # an operation is a tuple, so a bare one would pass for a list
+            raise _wrong_item("operations, such as put", operation)
+        fields.append(operation.fields)
+    return tuple(fields)
+
+
+def _wrong_item(expected: str, item: object) -> TypeError:
+    return TypeError(f"txn: expected a list of {expected}, not {type(item).__name__}")
 
 
 def to_result(operation: Operation, result: tuple[Any, ...]) -> Any:
     """Convert the response to a transaction, which is the same for a command and a query."""
-    _, revision, *fields = result
-    return operation.convert(fields, revision)
+    return operation.convert(result[2:], result[1])
 
 
 def transaction(operation: Operation, name: str = "txn") -> Request:

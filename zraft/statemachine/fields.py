@@ -24,15 +24,16 @@ _UNPACK: dict[int, Callable[[bytes], tuple[int, ...]]] = {
     Field.VERSION: Struct("<28xQ").unpack_from,
 }
 _first = itemgetter(0)
+_VALUE, _LEASE = int(Field.VALUE), int(Field.LEASE)  # looking up a member costs as much as a call
 
 
 def field_of(record: bytes | None, field: int) -> Any:
     """Return a field of a record. The value of an absent key is None, and its numbers are 0."""
     if record is None:
-        return None if field == Field.VALUE else 0
-    if field == Field.VALUE:
+        return None if field == _VALUE else 0
+    if field == _VALUE:
         return value_of(record)
-    return lease_of(record) if field == Field.LEASE else fields_of(record)[field]
+    return lease_of(record) if field == _LEASE else fields_of(record)[field]
 
 
 def satisfies(record: bytes | None, field: int, operator: int, operand: bytes | int) -> bool:

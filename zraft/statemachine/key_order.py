@@ -32,6 +32,18 @@ class KeyOrder(SortedList[bytes]):
         elif not self._maxes or not self._add_run(keys):
             super().update(keys)
 
+    def first_between(self, start: bytes, end: bytes | None, count: int) -> list[bytes]:
+        """Return the first `count` keys in [start, end). It slices the blocks, where `irange` indexes each key."""
+        keys: list[bytes] = []
+        for number in range(bisect_left(self._maxes, start), len(self._maxes)):
+            block = self._lists[number]
+            begin = bisect_left(block, start)
+            stop = min(len(block) if end is None else bisect_left(block, end), begin + count - len(keys))
+            keys += block[begin:stop]
+            if stop < len(block):
+                break
+        return keys
+
     def _add_run(self, keys: list[bytes]) -> bool:
         """Add sorted keys and return True, unless they are not a run."""
         number = min(bisect_left(self._maxes, keys[0]), len(self._maxes) - 1)

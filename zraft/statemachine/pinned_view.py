@@ -56,10 +56,11 @@ class PinnedView(View):
         return present - count_between(self._created, start, end) + count_between(self._deleted, start, end)
 
     def chunks(self, start: bytes, end: bytes | None, descending: bool, size: int, max_size: int) -> Iterator[Chunk]:
+        order = self._store.order
         # An iterator over the index would not survive a write, so each chunk searches for its first key.
         while end is None or start < end:
             bounds = start, end, (True, False), descending
-            keys = list(islice(self._store.order.irange(*bounds), size))
+            keys = list(islice(order.irange(*bounds), size)) if descending else order.first_between(start, end, size)
             if self._deleted:
                 keys = sorted([*keys, *islice(self._deleted.irange(*bounds), size)], reverse=descending)[:size]
             records: list[Any] = self._records_of(keys)

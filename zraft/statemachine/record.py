@@ -31,6 +31,9 @@ mod_revision_of = Struct("<20xQ").unpack_from
 create_revision_and_version_of = Struct("<12xQ8xQ").unpack_from
 """Unpack (create_revision, version) from a record."""
 
+digest_and_key_field_of = Struct("<QI").unpack_from
+"""Unpack (digest, key length with the flag `LEASED`) from a record."""
+
 LEASED = 1 << 31
 """The flag in a record's key length field that marks a key with a lease."""
 
@@ -45,6 +48,8 @@ begin_digest = blake2b(digest_size=DIGEST_BYTES).copy
 FIELDS_BYTES = _FIELDS.size
 """The size of a record without its value."""
 
+_head_of = Struct("<8xIQQQ").unpack_from
+_VALUE = slice(FIELDS_BYTES, None)  # of a key without a lease
 
 LEASED_FIELDS_BYTES = FIELDS_BYTES + _LEASE.size
 """The size of a leased key's record without its value."""
@@ -123,10 +128,6 @@ def usage_of_all(keys: Sequence[bytes], records: Iterable[bytes]) -> int:
     return RECORD_OVERHEAD_BYTES * len(keys) + sum(map(len, keys)) + sum(map(len, records))
 
 
-def stored_digest(record: bytes) -> int:
-    return int.from_bytes(record[:DIGEST_BYTES], "little")
-
-
 def lease_of(record: bytes) -> int:
     """Return the lease id in a record, or 0 if the key has no lease."""
     if not record[_LEASED_BYTE] & _LEASED_BIT:
@@ -140,6 +141,16 @@ def full_entry_of(key: bytes, record: bytes) -> FullEntry:
     if key_bytes < LEASED:  # fast path: most keys have no lease
         return key, record[FIELDS_BYTES:], create_revision, mod_revision, version, 0
     return key, record[LEASED_FIELDS_BYTES:], create_revision, mod_revision, version, lease_of(record)
+
+
+def full_entries_of(keys: Sequence[bytes], records: Sequence[bytes]) -> list[FullEntry]:
+    """`full_entry_of` for each pair, inlined to read ranges faster."""
+    return [
+        (key, record[_VALUE], created, modified, version, 0) if key_field < LEASED else full_entry_of(key, record)
+        for key, record, (key_field, created, modified, version) in zip(
+            keys, records, map(_head_of, records), strict=True
+        )
+    ]
 
 
 def keys_only_entry_of(key: bytes, record: bytes) -> FullEntry:

@@ -17,13 +17,13 @@ from zraft.statemachine import range_bounds
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.fields import OPERATORS, grouped, match_units, matches, matches_all, numbers_of, satisfies
-from zraft.statemachine.record import FullEntry, full_entry_of, keys_only_entry_of
+from zraft.statemachine.record import FullEntry, full_entries_of, keys_only_entry_of
 from zraft.statemachine.work import STEP_KEYS, Work, finish
 
 # The size of an entry in a response, excluding key and value: its integers and the msgpack headers.
 ENTRY_OVERHEAD_BYTES = 60
 
-_KEY = int(Field.KEY)  # looking it up each time slows a read of one key
+_KEY, _COUNT = int(Field.KEY), int(Field.COUNT)  # looking them up each time slows the access to one key
 _FIRST_CHUNK_KEYS = 64  # chunks start small, because many scans end early
 
 Chunk = tuple[list[bytes], list[bytes], int]
@@ -83,9 +83,9 @@ class View:
     def holds(self, comparison: Comparison, capacity: Capacity) -> bool:
         """Evaluate a comparison. Raises `LimitExceeded` if it would scan too many keys."""
         start, end, field, operator, operand = comparison
-        if field != Field.COUNT and end == start + b"\0":  # fast path
+        if field != _COUNT and end == start + b"\0":  # fast path
             return satisfies(self.find(start), field, operator, operand)
-        if field != Field.COUNT and range_bounds.MIN_KEYS <= (total := self.count(start, end)) <= capacity.lookups:
+        if field != _COUNT and range_bounds.MIN_KEYS <= (total := self.count(start, end)) <= capacity.lookups:
             contents = self.contents
             holds = contents.bounds.decide(comparison, contents.records, contents.order, self.records)
             if holds is not None:
@@ -99,7 +99,7 @@ class View:
         start, end, field, operator, operand = comparison
         yield CALL_UNITS
         total = self.count(start, end)
-        if field == Field.COUNT:
+        if field == _COUNT:
             return OPERATORS[operator](total, operand)
         if end == start + b"\0":
             return satisfies(self.find(start), field, operator, operand)
@@ -135,7 +135,8 @@ class View:
             count = _take_room(len(entries), keys, records, read, capacity, whole)
             # Report the cost first: a read that turns out to be long may be restarted, which would waste the entries.
             yield units + ROW_UNITS * count + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
-            entries += map(keys_only_entry_of if read.keys_only else full_entry_of, keys[:count], records)
+            taken = keys[:count], records[:count]
+            entries += map(keys_only_entry_of, *taken) if read.keys_only else full_entries_of(*taken)
             if count < len(keys):
                 return Page(entries, total, True)
         return Page(entries, total, False)

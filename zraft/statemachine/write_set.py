@@ -25,13 +25,15 @@ from zraft.statemachine.leases import Lease, in_order
 from zraft.statemachine.prefix_quotas import Growth
 from zraft.statemachine.queue_index import QueueCursor
 from zraft.statemachine.record import (
+    LEASED,
     RECORD_OVERHEAD_BYTES,
     begin_digest,
+    create_revision_and_version_of,
+    digest_and_key_field_of,
     fields_of,
     lease_of,
     make_record,
     pack_head,
-    stored_digest,
 )
 from zraft.statemachine.view import View
 
@@ -289,7 +291,7 @@ class AtomicChanges:
         old = self._writes.find(key)
         create_revision, version = self._revision, 1
         if old is not None:
-            _, _, create_revision, _, version = fields_of(old)
+            create_revision, version = create_revision_and_version_of(old)
             version += 1
         new = make_record(key, value, create_revision, self._revision, version, lease)
         if self._capacity is not None:
@@ -330,13 +332,17 @@ class AtomicChanges:
         self._replaced.append(old)
         self._records.append(new)
         if old is not None:
-            writes.digest_change -= stored_digest(old)
+            digest, key_field = digest_and_key_field_of(old)
+            writes.digest_change -= digest
             writes.size_change -= RECORD_OVERHEAD_BYTES + len(key) + len(old)
-            writes.has_leased = writes.has_leased or lease_of(old) != 0
+            if key_field >= LEASED:
+                writes.has_leased = True
         if new:
-            writes.digest_change += stored_digest(new)
+            digest, key_field = digest_and_key_field_of(new)
+            writes.digest_change += digest
             writes.size_change += RECORD_OVERHEAD_BYTES + len(key) + len(new)
-            writes.has_leased = writes.has_leased or lease_of(new) != 0
+            if key_field >= LEASED:
+                writes.has_leased = True
         else:
             writes.has_deleted = True
         writes.records[key] = new or None
@@ -345,8 +351,8 @@ class AtomicChanges:
         if self._keys:  # otherwise the revision stays as it is
             writes = self._writes
             writes.revision = self._revision
-            changes = tuple(self._keys), tuple(self._replaced), tuple(self._records)
-            writes.steps.append(Step(self._revision, self._revision, *changes))
+            step = self._revision, self._revision, tuple(self._keys), tuple(self._replaced), tuple(self._records)
+            writes.steps.append(_new(Step, step))
 
     def _undo(self) -> None:
         writes = self._writes

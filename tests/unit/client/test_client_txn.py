@@ -190,3 +190,23 @@ def test_a_rejection_does_not_settle_an_earlier_attempt(script):
     script.response(script.next_attempt(), ResponseStatus.REFUSED, b"n3 runs an older version")
     assert type(outcome.error) is zraft.OutcomeUnknown
     assert "n3 runs an older version" in str(outcome.error)
+
+
+@pytest.mark.parametrize("field", ["create_revision", "mod_revision", "version", "lease", "count"])
+def test_inclusive_comparisons_agree_with_python(client, field):
+    client.set("a", "1", lease=client.grant_lease(60, id=-(2**63)).id)
+    actual = 1 if field == "count" else getattr(client.get_entry("a"), field)
+    attribute = getattr(key("a"), field)
+    highest = 2**63 - 1 if field == "lease" else 2**64 - 1
+    for operand in {-(2**63), max(actual - 1, -(2**63)), actual, actual + 1, highest}:
+        assert client.txn([attribute <= operand]).succeeded == (actual <= operand)
+        assert client.txn([attribute >= operand]).succeeded == (actual >= operand)
+
+
+def test_inclusive_comparisons_need_numbers():
+    with pytest.raises(TypeError, match="a value cannot be compared with <= or >="):
+        _ = key("a").value >= "1"
+    with pytest.raises(TypeError, match="not bool"):
+        _ = key("a").version <= True
+    with pytest.raises(zraft.InvalidRequest, match="numeric attribute"):
+        _ = key("a").version >= 2**64

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 
 from zraft.protocol.key_layout import name_of
 from zraft.statemachine.leases import LEASE_BYTES, Holding
-from zraft.statemachine.record import lease_of, stored_digest, usage_of
+from zraft.statemachine.record import fields_of, lease_of, usage_of
 
 
 def assert_counters_match(machine):
@@ -12,7 +12,7 @@ def assert_counters_match(machine):
     usage = {key: usage_of(key, record) for key, record in store.records.items()}
     assert list(store.order) == sorted(usage)
     assert store.used_bytes == sum(usage.values()) + LEASE_BYTES * len(store.leases)
-    assert store.digest_sum == sum(map(stored_digest, store.records.values())) % 2**64
+    assert store.digest_sum == sum(fields_of(record)[0] for record in store.records.values()) % 2**64
     _check_leases(store.leases, store.records, usage)
     _check_quotas(store.prefix_quotas, usage)
     _check_sessions(machine._sessions)

@@ -261,9 +261,17 @@ def number(session: ClientSession, call: Call) -> Call:
 
 def _size_of(argument: Any) -> int:
     """Return an upper bound for the encoded size of an argument."""
-    if isinstance(argument, tuple):
-        return 5 + sum(map(_size_of, argument))
-    return 5 + len(argument) if isinstance(argument, bytes) else 9
+    size_bytes = 0
+    parts = [argument]
+    for part in parts:  # the list grows; recursion would cost a call for every field of a transaction
+        if type(part) is int:
+            size_bytes += 9
+        elif isinstance(part, tuple):
+            size_bytes += 5
+            parts += part
+        else:
+            size_bytes += 5 + len(part) if isinstance(part, bytes) else 9
+    return size_bytes
 
 
 def _frame(link: Link, items: list[WireRequest], calls: Sequence[Call]) -> Outgoing:
