@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from zraft.client.contention import Turn, Turns
 from zraft.client.core.requests import Request, checked_query, query
-from zraft.client.values import Entries, KeyValue, key_value
+from zraft.client.values import Entries, KeyValue, entries_of, key_value
 from zraft.client.waiting import finish
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
 from zraft.protocol.codec import Query
@@ -165,7 +165,7 @@ def _name(read: Read) -> str:
 
 def _to_entries(result: tuple[Any, ...]) -> Entries:
     _, rows, total, more, revision, *_ = result
-    return Entries(map(key_value, rows), total, more, revision)
+    return entries_of(rows, total, more, revision)
 
 
 def _old_page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:

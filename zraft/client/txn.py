@@ -12,7 +12,7 @@ from zraft.client.core.requests import FenceCheck, Request, command
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, checked_ttl, lease_id
 from zraft.client.requests import Data, checked_bound, checked_key, checked_value
-from zraft.client.values import Entries, KeyValue, key_value
+from zraft.client.values import Entries, KeyValue, entries_of, key_value
 from zraft.errors import InvalidRequest
 from zraft.protocol import txn_schema
 from zraft.protocol.codec import Op, prefix_end
@@ -296,7 +296,7 @@ def put(
         InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
     """
     given = None if value is None else checked_value(value)
-    fields = txn_schema.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
+    fields = new_tuple(txn_schema.Put, (checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous)))
     return Operation(fields, _previous_entry)
 
 
@@ -407,7 +407,7 @@ def range(
 
     def convert(result: Sequence[Any], revision: int) -> Entries:
         rows, total, more, *_ = result
-        return Entries(map(key_value, rows), total, more, revision)
+        return entries_of(rows, total, more, revision)
 
     return Operation(fields, convert)
 
@@ -436,7 +436,7 @@ def read(
             raise InvalidRequest("range: `where` takes comparisons of `zraft.txn.entry`, such as `entry.version > 1`")
         conditions.append(comparison.condition)
     field = 0 if order is None else order.field
-    return txn_schema.Read(keys.start, keys.end, limit, field, descending, keys_only, tuple(conditions))
+    return new_tuple(txn_schema.Read, (keys.start, keys.end, limit, field, descending, keys_only, tuple(conditions)))
 
 
 def txn(

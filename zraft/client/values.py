@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from zraft.client.core.values import Change, ChangeBatch, KeyValue, decode_json, decode_text, key_value, quote_key
 from zraft.errors import InvalidRequest
+from zraft.protocol.wire.values import new_tuple
 
 __all__ = ["Change", "ChangeBatch", "Entries", "KeyValue", "decode_json", "decode_text", "encode_json", "key_value"]
 
@@ -39,3 +40,16 @@ class Entries(list[KeyValue]):
         self.total = total
         self.more = more
         self.revision = revision
+
+
+def entries_of(rows: Iterable[Sequence[Any]], total: int, more: bool, revision: int) -> Entries:
+    """Convert the result of a READ. `key_value` is inlined, which more than halves the time for each key."""
+    entries = []
+    for key, value, create_revision, mod_revision, version, lease in rows:
+        entry = new_tuple(KeyValue, (key, value or b""))
+        entry.create_revision = create_revision
+        entry.mod_revision = mod_revision
+        entry.version = version
+        entry.lease = lease
+        entries.append(entry)
+    return Entries(entries, total, more, revision)

@@ -104,10 +104,10 @@ def _check_watch(arguments: Arguments) -> None:
 def _parse_read(arguments: Arguments) -> Arguments:
     if len(arguments) < 2:
         raise CodecError("read takes a revision, max_bytes, and what is read")
-    revision, max_bytes, *fields = arguments
+    revision, max_bytes = arguments[:2]
     check_integer("read revision", revision, 0)
     check_integer("read max_bytes", max_bytes, 1)
-    return revision, max_bytes, parse_read(tuple(fields))
+    return revision, max_bytes, parse_read(arguments[2:])
 
 
 def _parse_changes(arguments: Arguments) -> Arguments:

@@ -134,7 +134,7 @@ class View:
             free_bytes = capacity.response_bytes
             count = _take_room(len(entries), keys, records, read, capacity, whole)
             # Report the cost first: a read that turns out to be long may be restarted, which would waste the entries.
-            yield units + ROW_UNITS * count + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
+            yield units + count + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
             taken = keys[:count], records[:count]
             entries += map(keys_only_entry_of, *taken) if read.keys_only else full_entries_of(*taken)
             if count < len(keys):

@@ -17,7 +17,7 @@ from tests.unit.actors.simulated import NEVER_MS, Scene, ScriptedClient
 from zraft.bus.actor import Actor, ActorSpec
 from zraft.bus.delivery import Incarnation, control_envelope
 from zraft.bus.thread import Host
-from zraft.client import requests
+from zraft.client import requests, txn
 from zraft.client.core import term_check
 from zraft.messages import Appended, StartActor, StopHost
 from zraft.sim.cluster import SimCluster
@@ -112,6 +112,12 @@ def test_the_cost_of_a_put(pause_us, budget):
 def test_the_cost_of_a_get(monkeypatch):
     monkeypatch.setattr(term_check, "WORTHWHILE_READS", 10 * REQUESTS)  # as with other clients, which need a round
     check(cost_of(requests.get_value(b"key"), 1_000), {"bus messages": 8, "peer messages": 2.3, "calls": 200})
+
+
+@pytest.mark.slow
+def test_the_cost_of_a_compare_and_put():
+    request = txn.transaction(txn.txn([txn.key(b"key").lease == 0], [txn.put(b"key", b"value")]))
+    check(cost_of(request, 1_000), {"bus messages": 11.8, "peer messages": 2.5, "syncs": 2.15, "calls": 1})
 
 
 class Relay(Actor):

@@ -12,6 +12,7 @@ from zraft.protocol.codec import Op, Query, decode_result, encode_command, encod
 from zraft.protocol.txn_schema import Field, Read
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
+from zraft.statemachine import view
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +57,14 @@ def test_a_connection_does_not_wait_for_the_backlog_of_another(scene, query, cou
     scene.deliver()
     order = answered(scene)
     assert len(order) == count + 1 and order.index(LIGHT) <= count // 10
+
+
+def test_a_long_read_that_must_wait_builds_its_entries_once(scene, monkeypatch):
+    built = []
+    monkeypatch.setattr(view, "full_entries_of", lambda keys, records: built.extend(keys) or keys)
+    read(scene, encode_query(Query.READ, 0, 1 << 20, *Read(b"", None, 100)), 1, 2, 3)
+    scene.deliver()
+    assert (answered(scene), len(built)) == ([1, 2, 3], 300)
 
 
 def test_connections_share_by_cost():

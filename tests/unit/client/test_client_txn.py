@@ -194,7 +194,7 @@ def test_a_rejection_does_not_settle_an_earlier_attempt(script):
 
 @pytest.mark.parametrize("field", ["create_revision", "mod_revision", "version", "lease", "count"])
 def test_inclusive_comparisons_agree_with_python(client, field):
-    client.set("a", "1", lease=client.grant_lease(60, id=-(2**63)).id)
+    client.set("a", "1", lease=client.grant_lease(60, -(2**63)).id)
     actual = 1 if field == "count" else getattr(client.get_entry("a"), field)
     attribute = getattr(key("a"), field)
     highest = 2**63 - 1 if field == "lease" else 2**64 - 1

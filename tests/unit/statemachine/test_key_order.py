@@ -22,6 +22,10 @@ def test_runs_and_scattered_keys_keep_the_order_and_the_positions(seed):
         order._check()
         assert list(order) == sorted(expected)
         assert order.bisect_left(b"\x80") == sum(key < b"\x80" for key in expected)  # builds the positional index
+        start = rng.choice([b"", stem, rng.choice(order)])
+        end = rng.choice([None, stem, rng.choice(order)])
+        within = [key for key in order if start <= key and (end is None or key < end)]
+        assert order.first_between(start, end, count) == within[:count]
 
 
 @pytest.mark.parametrize("stem", [b"a", b"m", b"z"])

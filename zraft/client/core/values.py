@@ -8,8 +8,6 @@ from typing import Any, NamedTuple
 
 from zraft.errors import DecodeError
 
-_new = tuple.__new__
-
 
 def decode_text(key: bytes | str, value: bytes | None) -> str | None:
     """Decode a value, or return None for a missing one. Errors do not quote it, because it may be a secret."""
@@ -91,13 +89,8 @@ class KeyValue(tuple[bytes, bytes]):
 
 def key_value(fields: Sequence[Any]) -> KeyValue:
     """Convert an entry from its wire form, which has no value after a `keys_only` read."""
-    # This runs for every key of a range, and calling the constructor would take twice as long.
-    entry = _new(KeyValue, (fields[0], fields[1] or b""))
-    entry.create_revision = fields[2]
-    entry.mod_revision = fields[3]
-    entry.version = fields[4]
-    entry.lease = fields[5] if len(fields) > 5 else 0  # GET and RANGE omit it
-    return entry
+    key, value, *numbers = fields
+    return KeyValue(key, b"" if value is None else value, *numbers)
 
 
 class _Change(NamedTuple):
