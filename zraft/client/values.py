@@ -43,7 +43,7 @@ class Entries(list[KeyValue]):
 
 
 def entries_of(rows: Iterable[Sequence[Any]], total: int, more: bool, revision: int) -> Entries:
-    """Convert the result of a READ. `key_value` is inlined, which more than halves the time for each key."""
+    """Convert the result of a READ. `key_value` is inlined, because its calls would dominate a large range."""
     entries = []
     for key, value, create_revision, mod_revision, version, lease in rows:
         entry = new_tuple(KeyValue, (key, value or b""))

@@ -9,7 +9,7 @@ until it expires: a client cannot revoke it safely, because it cannot check atom
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import itemgetter
@@ -64,7 +64,11 @@ def commit(
     name: str, transaction: Operation, fence: Fence | None, level: ClusterLevel | None = None
 ) -> Steps[TxnResult]:
     """Execute a transaction, labeled `name` in error messages. Raises `LockLost` if the fence does not hold."""
-    (result,) = yield from commit_each(name, [transaction], fence, level)
+    result: TxnResult | None
+    if fence is None and not _ttls(transaction.fields):
+        result = yield txn.transaction(transaction, name)
+    else:
+        (result,) = yield from commit_each(name, [transaction], fence, level)
     if result is None:
         raise LockLost(f"{name}: the lock was lost, so nothing was written")
     return result
@@ -181,18 +185,20 @@ def _request(name: str, transaction: Operation, lease_ids: Mapping[Ttl, int]) ->
     return request._replace(convert=convert, accepted_code=ResultCode.LEASE_UNKNOWN)
 
 
-def _ttls(fields: object, result: TxnResult | None = None) -> Iterator[Ttl]:
-    """Yield the TTLs of all puts in an operation or, given its result, of those that were executed."""
-    if isinstance(fields, Put) and isinstance(fields.lease, Ttl):
-        yield fields.lease
-    elif isinstance(fields, Transaction):
+def _ttls(fields: object, result: TxnResult | None = None) -> list[Ttl]:
+    """Return the TTLs of all puts in an operation or, given its result, of those that were executed."""
+    if isinstance(fields, Put):
+        return [fields.lease] if isinstance(fields.lease, Ttl) else []
+    ttls = []
+    if isinstance(fields, Transaction):
         if result is None:
             for each in (*fields.then, *fields.otherwise):
-                yield from _ttls(each)
+                ttls += _ttls(each)
         else:
             branch = fields.then if result.succeeded else fields.otherwise
             for each, its_result in zip(branch, result.results, strict=True):
-                yield from _ttls(each, its_result)
+                ttls += _ttls(each, its_result)
+    return ttls
 
 
 def _with_leases(fields: Any, lease_ids: Mapping[Ttl, int | Grant]) -> Any:

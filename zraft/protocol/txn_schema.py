@@ -5,7 +5,9 @@ The error messages and limits are replicated state and must never change (see `l
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
+from itertools import product
 from types import NoneType
 from typing import Any, NamedTuple
 
@@ -27,6 +29,7 @@ from zraft.protocol.limits import (
     check_key,
     check_value,
 )
+from zraft.protocol.wire.values import new_tuple
 
 
 @direct_members
@@ -192,6 +195,11 @@ _SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {
 }
 """For each structure, the allowed types of its fields and the error message for a mismatch."""
 
+_SIGNATURES = {form: frozenset(product(*types)) for form, (types, _) in _SHAPES.items()}
+"""Every allowed combination of those types, so that one lookup checks a whole structure."""
+
+_PUT, _VALUE = int(Operation.PUT), int(Field.VALUE)  # looking up a member costs as much as a call
+
 
 def parse_read(fields: Arguments) -> Read:
     """Parse the fields that follow a READ code. Raises `CodecError` if they are invalid."""
@@ -201,6 +209,8 @@ def parse_read(fields: Arguments) -> Read:
         raise CodecError(f"a read cannot be sorted by field {read.order}")
     if read.limit is not None and read.limit < 0:
         raise CodecError("the limit of a read cannot be negative")
+    if not read.conditions:
+        return read
     if len(read.conditions) > MAX_LIST:
         raise CodecError(f"a read has at most {MAX_LIST} conditions")
     conditions = tuple([_shaped(Condition, condition) for condition in read.conditions])
@@ -211,25 +221,43 @@ def parse_read(fields: Arguments) -> Read:
 
 def parse_transaction(fields: Arguments, level: int = HIGHEST_LEVEL) -> Transaction:
     """Parse the arguments of a TRANSACTION command. Raises `CodecError` if they are invalid."""
-    transaction, _ = _Parser(level).transaction(fields, MAX_NESTING)
-    return transaction
+    return _Parser(level).transaction(fields, MAX_NESTING)
 
 
-class _Writes(NamedTuple):
-    """The keys that operations put, and the ranges that they delete."""
+class _Writes:
+    """The keys that the operations of a branch put, and the ranges that they delete."""
 
-    puts: set[bytes]
-    deletes: list[tuple[bytes, bytes | None]]
+    def __init__(self) -> None:
+        self._puts: set[bytes] = set()
+        self._deletes: list[Delete] = []
 
-    def add(self, other: _Writes) -> None:
-        """Add the writes of another operation. Raises `CodecError` if a key is put twice, or put and deleted."""
-        if not self.puts.isdisjoint(other.puts) or self._deletes_any(other.puts) or other._deletes_any(self.puts):
+    def add(self, operation: AnyOperation) -> None:
+        """Add the writes of the next operation. Raises `CodecError` if a key is put twice, or put and deleted."""
+        puts: list[bytes] = []
+        deletes: list[Delete] = []
+        _collect_writes(operation, puts, deletes)
+        if not self._puts.isdisjoint(puts) or _deletes_any(self._deletes, puts) or _deletes_any(deletes, self._puts):
             raise CodecError("a transaction cannot put a key twice, or put and delete it")
-        self.puts.update(other.puts)
-        self.deletes.extend(other.deletes)
+        self._puts.update(puts)
+        self._deletes += deletes
 
-    def _deletes_any(self, keys: set[bytes]) -> bool:
-        return any(start <= key and (end is None or key < end) for start, end in self.deletes for key in keys)
+
+def _collect_writes(operation: AnyOperation, puts: list[bytes], deletes: list[Delete]) -> None:
+    if isinstance(operation, (Put, Increment)):
+        puts.append(operation.key)
+    elif isinstance(operation, Delete):
+        deletes.append(operation)
+    elif isinstance(operation, Transaction):
+        for each in operation.then + operation.otherwise:
+            _collect_writes(each, puts, deletes)
+
+
+def _deletes_any(deletes: list[Delete], keys: Iterable[bytes]) -> bool:
+    for start, end, _ in deletes:
+        for key in keys:
+            if start <= key and (end is None or key < end):
+                return True
+    return False
 
 
 class _Parser:
@@ -239,64 +267,65 @@ class _Parser:
         self._level = level
         self._count = 0
 
-    def transaction(self, fields: Any, depth: int) -> tuple[Transaction, _Writes]:
-        """Parse a transaction and collect the writes of both branches. `depth` is the remaining nesting allowance."""
+    def transaction(self, fields: Any, depth: int) -> Transaction:
+        """Parse a transaction. `depth` is the remaining nesting allowance."""
         comparisons, then, otherwise = _shaped(Transaction, fields)
         self._count += len(comparisons) + len(then) + len(otherwise)
-        if max(map(len, (comparisons, then, otherwise))) > MAX_LIST or self._count > MAX_OPERATIONS:
+        if max(len(comparisons), len(then), len(otherwise)) > MAX_LIST or self._count > MAX_OPERATIONS:
             raise CodecError(f"a transaction has at most {MAX_LIST} elements in a list and {MAX_OPERATIONS} in all")
         if not depth:
             raise CodecError(f"transactions are nested at most {MAX_NESTING} deep")
-        branches = []
-        writes = _Writes(set(), [])
-        for branch in (then, otherwise):
-            branch_writes = _Writes(set(), [])
-            operations = []
-            for each in branch:
-                operation, written = self._operation(each, depth - 1)
-                operations.append(operation)
-                if type(operation) is Claim and (depth < MAX_NESTING or len(operations) < len(branch)):
-                    raise CodecError("a claim must be the last operation of its branch, and cannot be nested")
-                branch_writes.add(written)
-            branches.append(tuple(operations))
-            writes.puts.update(branch_writes.puts)
-            writes.deletes.extend(branch_writes.deletes)
-        return Transaction(tuple(map(_parse_comparison, comparisons)), *branches), writes
+        # The order decides which of several errors is reported, so it must not change.
+        then = then and self._branch(then, depth)
+        otherwise = otherwise and self._branch(otherwise, depth)
+        return new_tuple(Transaction, (tuple(map(_parse_comparison, comparisons)), then, otherwise))
 
-    def _operation(self, fields: Any, depth: int) -> tuple[Any, _Writes]:
+    def _branch(self, branch: Arguments, depth: int) -> tuple[AnyOperation, ...]:
+        operations = []
+        writes = _Writes() if len(branch) > 1 else None  # a conflict takes two operations
+        for fields in branch:
+            operation = self._operation(fields, depth - 1)
+            operations.append(operation)
+            if type(operation) is Claim and (depth < MAX_NESTING or len(operations) < len(branch)):
+                raise CodecError("a claim must be the last operation of its branch, and cannot be nested")
+            if writes is not None:
+                writes.add(operation)
+        return tuple(operations)
+
+    def _operation(self, fields: Any, depth: int) -> Any:
         if type(fields) is not tuple or not fields or type(fields[0]) is not int:
             raise CodecError("an operation is an array that begins with what it does")
-        kind, *rest = fields
-        if kind == Operation.PUT:
+        kind, rest = fields[0], fields[1:]
+        if kind == _PUT:
             put = _shaped(Put, rest)
             if isinstance(put.lease, tuple):
                 put = Put(put.key, put.value, _parse_grant(put.lease, self._level), put.previous)
             check_key(put.key)
             if put.value is not None:
                 check_value(put.value, self._level)
-            if isinstance(put.lease, int):
+            if put.lease and isinstance(put.lease, int):
                 check_lease(put.lease, or_none=True)
-            return put, _Writes({put.key}, [])
+            return put
         if kind == Operation.DELETE:
             delete = _shaped(Delete, rest)
             check_bounds(delete.start, delete.end)
-            return delete, _Writes(set(), [(delete.start, delete.end)])
+            return delete
         if kind == Operation.READ:
-            return parse_read(tuple(rest)), _Writes(set(), [])
+            return parse_read(rest)
         if kind == Operation.TRANSACTION:
             return self.transaction(rest, depth)
         if kind == Operation.INCREMENT and self._level >= LEVEL_4:
             increment = _shaped(Increment, rest)
             check_key(increment.key)
             check_integer("amount", increment.amount, MIN_SIGNED, MAX_SIGNED)
-            return increment, _Writes({increment.key}, [])
+            return increment
         if kind == Operation.CLAIM and self._level >= LEVEL_5:
             claim = _shaped(Claim, rest)
             check_key(claim.queue)
             check_lease(claim.lease)
             if claim.place is not None:
                 check_key(claim.place)
-            return claim, _Writes(set(), [])
+            return claim
         raise CodecError(f"unknown operation {kind} in a transaction")
 
 
@@ -320,7 +349,9 @@ def _parse_comparison(fields: Any) -> Comparison:
 
 
 def _shaped(form: type[Any], fields: Any) -> Any:
-    types, text = _SHAPES[form]
+    if type(fields) is tuple and tuple(map(type, fields)) in _SIGNATURES[form]:
+        return new_tuple(form, fields)
+    types, text = _SHAPES[form]  # it may still be valid, with omitted fields or enum members
     if isinstance(fields, (tuple, list)):
         try:
             parsed = form(*fields)
@@ -339,7 +370,7 @@ def _is_one_of(field: object, types: tuple[type, ...]) -> bool:
 def _check_condition(fields: frozenset[int], field: int, operator: int, operand: bytes | int) -> None:
     if field not in fields or operator not in _OPERATORS:
         raise CodecError(f"no comparison of field {field} with operator {operator}")
-    if type(operand) is not (bytes if field == Field.VALUE else int):
+    if type(operand) is not (bytes if field == _VALUE else int):
         raise CodecError("values are compared with bytes, all other fields with integers")
 
 
@@ -354,8 +385,8 @@ def fields_of_operation(operation: AnyOperation) -> Arguments:
 
 def fields_of_transaction(transaction: Transaction) -> Arguments:
     """Return the arguments of the command TRANSACTION."""
-    comparisons, *branches = transaction
-    return comparisons, *[tuple(map(fields_of_operation, branch)) for branch in branches]
+    comparisons, then, otherwise = transaction
+    return comparisons, tuple(map(fields_of_operation, then)), tuple(map(fields_of_operation, otherwise))
 
 
 def check_lease(lease: object, or_none: bool = False) -> None:

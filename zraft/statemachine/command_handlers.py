@@ -10,6 +10,7 @@ from zraft.protocol.command_schema import Op
 from zraft.protocol.levels import LEVEL_3
 from zraft.protocol.limits import LimitExceeded
 from zraft.protocol.txn_schema import Field, Grant, Transaction
+from zraft.protocol.wire.values import new_tuple
 from zraft.statemachine.authorization import lease_denial
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.fields import field_of
@@ -42,7 +43,7 @@ def _cas(writes: WriteSet, key: bytes, expected: bytes | None, new: bytes) -> Va
 
 
 def _transact(writes: WriteSet, *fields: Any) -> Values:
-    transaction = Transaction(*fields)
+    transaction = new_tuple(Transaction, fields)
     try:
         holds, results = _within_capacity(writes, lambda capacity: execute(writes, transaction, capacity))
     except OverQuota as rejection:

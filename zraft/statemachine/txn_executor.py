@@ -25,7 +25,7 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
 
     Raises `Rejected` or `CodecError` if the transaction is rejected, leaving `writes` unchanged.
     """
-    branches = list(_decide(writes, transaction, capacity))
+    branches = _decide(writes, transaction, capacity)
     size_before = writes.size_change
     with AtomicChanges(writes, capacity) as changes, AtomicGrants(writes) as grants:
         execution = _Execution(writes, changes, grants, capacity, iter(branches))
@@ -42,17 +42,20 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
     return result
 
 
-def _decide(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> Iterator[bool]:
-    """Yield the outcome of the transaction's comparisons, then of each nested transaction that will run.
+def _decide(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> list[bool]:
+    """Return the outcome of the transaction's comparisons, then of each nested transaction that will run.
 
     Outcomes are in execution order. All comparisons see the state from before the transaction.
     """
     comparisons, then, otherwise = transaction
-    holds = all(writes.holds(comparison, capacity) for comparison in comparisons)
-    yield holds
+    holds = True
+    for comparison in comparisons:
+        holds = holds and writes.holds(comparison, capacity)
+    branches = [holds]
     for operation in then if holds else otherwise:
         if type(operation) is Transaction:
-            yield from _decide(writes, operation, capacity)
+            branches += _decide(writes, operation, capacity)
+    return branches
 
 
 class _Execution:
@@ -81,7 +84,7 @@ class _Execution:
         """Run a top-level or nested transaction, and return whether its comparisons held and its results."""
         holds = next(self._branches)
         operations = transaction.then if holds else transaction.otherwise
-        return holds, [self._run_one(operation) for operation in operations]
+        return holds, list(map(self._run_one, operations))
 
     def _run_one(self, operation: AnyOperation) -> Result:
         if isinstance(operation, Put):

@@ -194,9 +194,7 @@ def _sorted(chunks: Iterator[Chunk], read: Read, step: int) -> Iterator[Chunk]:
         yield [key for _, key, _ in rows], [record for _, _, record in rows], ROW_UNITS * len(rows)
 
 
-def _take_room(
-    found: int, keys: list[bytes], records: list[bytes], read: Read, capacity: Capacity, whole: bool
-) -> int:
+def _take_room(found: int, keys: list[bytes], records: list[bytes], read: Read, capacity: Capacity, whole: bool) -> int:
     """Return how many of these keys fit into a page that has `found` entries, and charge `capacity` for them."""
     count = len(keys) if read.limit is None else min(len(keys), read.limit - found)
     size_bytes = ENTRY_OVERHEAD_BYTES * count + sum(map(len, keys[:count]))
