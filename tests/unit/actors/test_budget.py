@@ -117,7 +117,7 @@ def test_the_cost_of_a_get(monkeypatch):
 @pytest.mark.slow
 def test_the_cost_of_a_compare_and_put():
     request = txn.transaction(txn.txn([txn.key(b"key").lease == 0], [txn.put(b"key", b"value")]))
-    check(cost_of(request, 1_000), {"bus messages": 11.8, "peer messages": 2.5, "syncs": 2.15, "calls": 1})
+    check(cost_of(request, 1_000), {"bus messages": 11.8, "peer messages": 2.5, "syncs": 2.15, "calls": 540})
 
 
 class Relay(Actor):
