@@ -27,6 +27,7 @@ from zraft.client.adapters import (
     clean_up,
     full_key,
     guard,
+    guard_soon,
     loss_of,
     report_loss,
     revoke,
@@ -214,9 +215,10 @@ class Acquisition:
         """Wait for the turn of a new key. Returns False if the place is lost or the deadline passes first."""
         client, terms = self._client, self._terms
         place.created = created.revision
-        guard(place.lease, place.key, place.created)
         if created.results[1].total <= terms.limit:
+            guard_soon(place.lease, place.key, place.created)
             return True
+        guard(place.lease, place.key, place.created)
         while True:
             position = await retrying(client, deadline, partial(self._advance, place, deadline))
             if position is None or self._is_turn(position):
