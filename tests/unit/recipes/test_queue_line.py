@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 import zraft
-from tests.unit.recipes.test_queue_search import record_calls
+from tests.unit.recipes.recording import record_calls
 from tests.unit.recipes.virtual_node import ENDPOINT, in_virtual_time
 from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited

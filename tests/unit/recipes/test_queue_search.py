@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 
 from tests.unit.client.batches import singles
+from tests.unit.recipes.recording import record_calls
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.cluster_level import RECHECK_SECONDS
 from zraft.protocol.kinds import RequestKind
@@ -31,18 +32,6 @@ def record_requests(node):
 
     node.send_client = recording
     return kinds
-
-
-def record_calls(monkeypatch, owner, name):
-    calls = []
-    method = getattr(owner, name)
-
-    def recording(*arguments):
-        calls.append(arguments)
-        return method(*arguments)
-
-    monkeypatch.setattr(owner, name, recording)
-    return calls
 
 
 async def add(node, initial, count, kinds=("items",)):

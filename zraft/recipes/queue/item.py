@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Protocol
 
 from zraft.client.adapters import abandon, full_key
 from zraft.client.durations import Duration, to_seconds
@@ -16,18 +17,29 @@ from zraft.protocol.key_layout import ITEMS
 from zraft.protocol.limits import MAX_TTL_MS
 from zraft.recipes.adapters import sync_method
 from zraft.recipes.queue.admin import DEAD, deliveries
-from zraft.recipes.queue.claimer import Claim
-
-if TYPE_CHECKING:
-    from zraft.recipes.queue.api import _Queue
+from zraft.recipes.queue.claimer import Claim, Claimer
 
 log = logging.getLogger("zraft.recipes.queue")
 
 MAX_TTL = MAX_TTL_MS / 1000
 
 
+class _Source(Protocol):
+    """What an item needs of the queue that it was taken from."""
+
+    _name: bytes
+    _claimer: Claimer
+
+    def _new_name(self) -> bytes: ...
+    def _is_exhausted(self, attempts: int) -> bool: ...
+    def _delay_after(self, attempts: int) -> float: ...
+    async def _schedule(
+        self, value: bytes, delay: float, attempts: int, commit: Callable[[list[Operation]], Awaitable[bool]]
+    ) -> bool: ...
+
+
 class _Item:
-    def __init__(self, queue: _Queue[Any, Any], claim: Claim) -> None:
+    def __init__(self, queue: _Source, claim: Claim) -> None:
         self._queue = queue
         self._claim: Claim | None = claim  # dropped when it ends, or this would keep a later item's lease alive
         self._fence = full_key(claim.lease, claim.key)
