@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from weakref import finalize
 
-from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
+from zraft.client.aio import AsyncClient, AsyncLease, AsyncTransaction, AsyncWatch
 from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
 from zraft.client.core.leases import GuardedKey, Loss
@@ -21,11 +21,11 @@ from zraft.client.core.position import Selection
 from zraft.client.namespace import full_request
 from zraft.client.operations import Step, Steps
 from zraft.client.requests import Data, Request
-from zraft.client.sync import Client, Lease, Watch
-from zraft.client.txn import FullKeys, Keys
+from zraft.client.sync import Client, Lease, Transaction, Watch
+from zraft.client.txn import FullKeys, Keys, Scope
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.waiting import TASKS, THREADS
-from zraft.errors import ZraftError
+from zraft.errors import InvalidRequest, ZraftError
 from zraft.protocol.query_schema import WatchDetails
 
 P = ParamSpec("P")
@@ -180,6 +180,22 @@ def full_key(lease: AnyLease, key: bytes) -> Keys:
     """Select `key` in the namespace that granted `lease`, for a fence that works with any client of the cluster."""
     start = lease._client.namespace_prefix + key
     return FullKeys(start, start + b"\0")
+
+
+def scope_of(transaction: Transaction | AsyncTransaction) -> Scope:
+    return transaction._client._operations._scope
+
+
+def key_for(scope: Scope, client: Client | AsyncClient, owner: str, key: bytes) -> bytes:
+    """Translate a key of `client` for a transaction in `scope`. Raises `InvalidRequest` if it is out of reach."""
+    home = client._operations._scope
+    if home.identity is not scope.identity:  # it could be connected to another cluster
+        raise InvalidRequest(f"{owner} belongs to another client than the transaction; use the same client for both")
+    if not (full := home.prefix + key).startswith(scope.prefix):
+        raise InvalidRequest(
+            f"{owner} is outside the transaction's namespace {scope.prefix!r}; use a namespace that contains it"
+        )
+    return full.removeprefix(scope.prefix)
 
 
 def guard(lease: AnyLease, key: bytes, create_revision: int) -> None:

@@ -41,7 +41,7 @@ class BaseClient:
         self._namespace_prefix = prefix
         self._timeout = root._timeout
         self._level = root._level
-        self._operations = root._operations
+        self._operations = AllOperations(self._level, prefix)
         self._turns = Turns(self._waiting)  # its subjects are relative keys
 
     def __reduce__(self) -> tuple[Any, tuple[Any, ...]]:

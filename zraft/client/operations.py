@@ -51,8 +51,9 @@ SET_MANY_KEYS = 256
 class Operations:
     """The methods for keys and leases that both clients expose."""
 
-    def __init__(self, level: ClusterLevel | None = None) -> None:
+    def __init__(self, level: ClusterLevel | None = None, prefix: bytes = b"") -> None:
         self._level = level
+        self._scope = txn.Scope(level, prefix)
 
     def set(
         self,
@@ -494,7 +495,8 @@ class Operations:
             LeaseNotFound: A put refers to a lease that does not exist.
             LockLost: `fence` is no longer held; neither branch was executed.
         """
-        return (yield from read_or_commit(txn.txn(compare, then, otherwise), fence, stale, self._level))
+        transaction = txn.resolved(txn.txn(compare, then, otherwise), self._scope)
+        return (yield from read_or_commit(transaction, fence, stale, self._level))
 
     # ---- leases --------------------------------------------------------------------------------------------------
 

@@ -235,6 +235,13 @@ entry = Keys(b"", None)
 """A placeholder for each entry of a range, in filters and sort orders: ``range("a/", where=[entry.version > 1])``."""
 
 
+class Scope(NamedTuple):
+    """Where a transaction runs. `identity` is an object that a client shares only with its namespaces."""
+
+    identity: object
+    prefix: bytes
+
+
 class Operation(NamedTuple):
     """One step of a transaction, created by a function such as `put` or `delete`. Its fields are internal.
 
@@ -242,11 +249,22 @@ class Operation(NamedTuple):
         fields: The operation as it is sent to the cluster.
         convert: Builds the caller's result from the node's result and the transaction's revision.
         fences: The comparisons that check a fence.
+        build: If set, this is a placeholder, and the client calls it to get the operation for each transaction.
     """
 
     fields: txn_schema.AnyOperation
     convert: Callable[[Sequence[Any], int], Any]
     fences: tuple[FenceCheck, ...] = ()
+    build: Callable[[Scope], Operation] | None = None
+
+
+def deferred(build: Callable[[Scope], Operation]) -> Operation:
+    """Return a placeholder for an operation whose keys depend on where and when it is used. Internal."""
+    return txn()._replace(build=build)
+
+
+def resolved(operation: Operation, scope: Scope) -> Operation:
+    return operation if operation.build is None else operation.build(scope)
 
 
 class TxnResult(NamedTuple):
@@ -455,6 +473,7 @@ def txn(
     Raises:
         TypeError: An argument is not a list of comparisons or operations.
     """
+    compare = tuple(compare)
     comparisons: list[tuple[Any, ...]] = []
     fences = []
     for each in compare:
@@ -473,7 +492,16 @@ def txn(
         return new_tuple(TxnResult, (holds, [step.convert(each, revision) for step, each in steps], revision))
 
     fields = new_tuple(txn_schema.Transaction, (tuple(comparisons), _fields_of(if_true), _fields_of(if_false)))
-    return new_tuple(Operation, (fields, convert, tuple(fences)))
+    for step in if_true + if_false:
+        if step.build is not None:
+            return deferred(partial(_build_txn, compare, if_true, if_false))
+    return new_tuple(Operation, (fields, convert, tuple(fences), None))
+
+
+def _build_txn(
+    compare: Sequence[Comparison], then: Sequence[Operation], otherwise: Sequence[Operation], scope: Scope
+) -> Operation:
+    return txn(compare, [resolved(each, scope) for each in then], [resolved(each, scope) for each in otherwise])
 
 
 def _fields_of(branch: Iterable[Operation]) -> tuple[txn_schema.AnyOperation, ...]:

@@ -79,6 +79,24 @@ def deliveries(item: KeyValue) -> int:
     return item.version - 1 + (int(earlier[1]) if earlier else 0)
 
 
+def id_text(item_id: bytes) -> str:
+    """Return an id as users see it. Only a key that no queue has written can be invalid UTF-8."""
+    return item_id.decode(errors="backslashreplace")
+
+
+def cancellation(name: bytes, item_id: bytes) -> txn.Operation:
+    """Delete an item and its delay, unless a worker holds it. The result is whether the item was deleted."""
+    item = txn.key(name + ITEMS + item_id)
+    claim = txn.key(name + CLAIMS + item_id)
+    # A comparison of the value of a missing key fails, so a waiting item also takes the second branch.
+    unless_held = txn.txn([claim.value != DELAYED], otherwise=[txn.delete(item), txn.delete(claim)])
+    return unless_held._replace(convert=lambda result, revision: _was_deleted(unless_held.convert(result, revision)))
+
+
+def _was_deleted(outcome: txn.TxnResult) -> bool:
+    return not outcome.succeeded and outcome.results[0] > 0
+
+
 async def find_queues(client: RecipeClient, prefix: bytes, start: bytes, limit: int) -> tuple[list[bytes], bytes]:
     """Return up to `limit` names from the key `start` on, and the key at which to continue, or b"" at the end.
 

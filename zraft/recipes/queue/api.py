@@ -6,23 +6,23 @@ import logging
 import secrets
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import cached_property, partial
 from typing import Generic, TypeVar, overload
 
-from zraft.client.aio import AsyncClient
+from zraft.client.adapters import key_for, scope_of
+from zraft.client.aio import AsyncClient, AsyncTransaction
 from zraft.client.durations import Duration, timeout_seconds, to_seconds
 from zraft.client.leases import checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
-from zraft.client.sync import Client
-from zraft.client.txn import Operation, put
+from zraft.client.sync import Client, Transaction
+from zraft.client.txn import Operation, Scope, deferred, put, txn
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
-from zraft.errors import InvalidRequest, LeaseNotFound
+from zraft.errors import InvalidRequest
 from zraft.protocol.limits import MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.pickling import Unpicklable
-from zraft.recipes.queue.admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, count_items
+from zraft.recipes.queue.admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, cancellation, count_items, id_text
 from zraft.recipes.queue.claimer import Claimer
 from zraft.recipes.queue.item import MAX_TTL, AsyncItem, Item, _Item
 from zraft.recipes.queue.search import Search
@@ -33,6 +33,9 @@ log = logging.getLogger("zraft.recipes.queue")
 MIN_TTL = MIN_TTL_MS / 1000
 MAX_DELIVERIES_IN_PLACE = 3
 """An item that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
+
+Write = tuple[bytes, bytes, float | None]
+"""A key, its value and its TTL."""
 
 T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
@@ -77,7 +80,7 @@ class _Queue(Generic[ClientT, ItemT]):
         self._claimer = Claimer(self._client, self._name, self._ttl, self._search.line)
         self._last_ns = 0
 
-    async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> None:
+    async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> str:
         """Add an item at the end of the queue.
 
         Args:
@@ -85,17 +88,92 @@ class _Queue(Generic[ClientT, ItemT]):
             delay: The time until workers can take it. A positive delay lasts at least one second.
             fence: A lock, election or queue item that must still be held.
 
+        Returns:
+            The job's id, for `cancel`.
+
         Raises:
             InvalidRequest: `value` is too large, or `delay` is not a valid duration.
             LockLost: `fence` is no longer held; nothing was added.
             Unavailable: The request timed out; nothing was added.
             OutcomeUnknown: The request timed out, and the item may have been added.
         """
-        payload, seconds = checked_value(value), to_seconds(delay, "delay", maximum=MAX_TTL)
+        payload = checked_value(value)
+        seconds = to_seconds(delay, "delay", maximum=MAX_TTL)
+        name = self._new_name(seconds)
         if seconds or fence is not None:
-            await self._schedule(payload, seconds, 0, partial(self._client.txn, [], fence=fence))
+            await self._client.txn([], self._insertion(name, payload, seconds), fence=fence)
         else:
-            await self._client.set(self._search.items + self._new_name(), payload)
+            await self._client.set(self._search.items + name, payload)
+        return id_text(name)
+
+    def put_operation(self, value: Data, *, delay: Duration = 0.0) -> Operation:
+        """Build an operation for `txn` that adds an item. Each use of it adds a new one.
+
+            client.txn([key("orders/7").version == 0], [put("orders/7", "new"), queue.put_operation("ship 7")])
+
+        `txn` raises `InvalidRequest` and writes nothing unless it is called on the queue's client, or on a parent or
+        namespace of that client that contains the queue.
+
+        Args:
+            value, delay: See `Queue.put`. The delay starts when the transaction is sent.
+
+        Returns:
+            An operation. Its result is the job's id.
+
+        Raises:
+            InvalidRequest: `value` is too large, or `delay` is not a valid duration.
+        """
+        payload = checked_value(value)
+        seconds = to_seconds(delay, "delay", maximum=MAX_TTL)
+
+        def build(scope: Scope) -> Operation:
+            name = self._new_name(seconds)
+            puts = [put(key, data, ttl=ttl) for key, data, ttl in self._writes_in(scope, name, payload, seconds)]
+            operation = puts[0] if len(puts) == 1 else txn([], puts)
+            return operation._replace(convert=lambda result, revision: id_text(name))
+
+        return deferred(build)
+
+    def put_in(self, transaction: Transaction | AsyncTransaction, value: Data, *, delay: Duration = 0.0) -> str:
+        """Add an item if and when this attempt of `transact` commits. Like `Transaction.set`, it is never awaited.
+
+        Args:
+            transaction: The argument of the function that was passed to `transact`.
+            value, delay: See `Queue.put`. The delay starts when the transaction is sent.
+
+        Returns:
+            The job's id. Each attempt gets a new one, so return it from the function.
+
+        Raises:
+            TypeError: `transaction` does not come from `transact`.
+            InvalidRequest: An argument is invalid, or the transaction cannot reach the queue, as for `put_operation`.
+        """
+        if not isinstance(transaction, Transaction | AsyncTransaction):
+            raise TypeError(f"put_in: expected the transaction that transact passes, not {type(transaction).__name__}")
+        payload = checked_value(value)
+        seconds = to_seconds(delay, "delay", maximum=MAX_TTL)
+        name = self._new_name(seconds)
+        for key, data, ttl in self._writes_in(scope_of(transaction), name, payload, seconds):
+            transaction.set(key, data, ttl=ttl)
+        return id_text(name)
+
+    async def _cancel(self, id: str) -> bool:
+        """Remove a job that is waiting or delayed. That includes one that waits for a retry, if it still has this id.
+
+        Args:
+            id: The job's id, from `put` or `item.id`.
+
+        Returns:
+            Whether the job was removed. False if a worker holds it, or if no job has this id.
+
+        Raises:
+            Unavailable: The request timed out; nothing was removed.
+            OutcomeUnknown: The request timed out, and the job may have been removed.
+        """
+        if not isinstance(id, str):
+            raise TypeError(f"cancel: expected the str that put returned, not {type(id).__name__}")
+        result = await self._client.txn([], [cancellation(self._name, checked_key(id))])
+        return bool(result.results[0])
 
     async def _size(self) -> int:
         """Count the items.
@@ -144,11 +222,20 @@ class _Queue(Generic[ClientT, ItemT]):
     ) -> T:
         """Pass `commit` the operations that insert an item, and return its result."""
         name = self._new_name(delay) + (b"+%d" % attempts if attempts else b"")
-        insert = put(self._search.items + name, value)
+        return await commit(self._insertion(name, value, delay))
+
+    def _insertion(self, name: bytes, value: bytes, delay: float) -> list[Operation]:
+        return [put(key, data, ttl=ttl) for key, data, ttl in self._writes(name, value, delay)]
+
+    def _writes(self, name: bytes, value: bytes, delay: float) -> list[Write]:
+        writes: list[Write] = [(self._search.items + name, value, None)]
         if delay:
-            with suppress(LeaseNotFound):  # the delay is already over
-                return await commit([insert, put(self._search.claims + name, DELAYED, ttl=max(delay, MIN_TTL))])
-        return await commit([insert])
+            writes.append((self._search.claims + name, DELAYED, max(delay, MIN_TTL)))
+        return writes
+
+    def _writes_in(self, scope: Scope, name: bytes, value: bytes, delay: float) -> list[Write]:
+        translate = partial(key_for, scope, self._given_client, f"queue {self._name!r}")
+        return [(translate(key), data, ttl) for key, data, ttl in self._writes(name, value, delay)]
 
     async def _take(self, timeout: Duration | None) -> ItemT | None:
         deadline = Deadline(timeout_seconds(timeout))
@@ -192,6 +279,7 @@ class Queue(_Queue[Client, Item]):
     _item_type = Item
 
     put = sync_method(_Queue._put)
+    cancel = sync_method(_Queue._cancel)
     size = sync_method(_Queue._size)
     counts = sync_method(_Queue._counts)
     close = sync_method(_Queue._close)
@@ -228,6 +316,7 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
     _item_type = AsyncItem
 
     put = _Queue._put
+    cancel = _Queue._cancel
     size = _Queue._size
     counts = _Queue._counts
     close = _Queue._close

@@ -16,7 +16,7 @@ from zraft.errors import OutcomeUnknown, QuotaExceeded, Unavailable
 from zraft.protocol.key_layout import ITEMS
 from zraft.protocol.limits import MAX_TTL_MS
 from zraft.recipes.adapters import sync_method
-from zraft.recipes.queue.admin import DEAD, deliveries
+from zraft.recipes.queue.admin import DEAD, deliveries, id_text
 from zraft.recipes.queue.claimer import Claim, Claimer
 
 log = logging.getLogger("zraft.recipes.queue")
@@ -45,6 +45,7 @@ class _Item:
         self._fence = full_key(claim.lease, claim.key)
         self._entry = claim.entry
         self._pid = os.getpid()
+        self.id = id_text(claim.entry.key.removeprefix(queue._name + ITEMS))
         self.attempts = deliveries(claim.entry) + 1
         self.token = claim.token
         self.value = claim.entry.value
@@ -134,6 +135,7 @@ class Item(_Item):
     """A claimed job. As a context manager it calls `done` on success and `give_back` after an exception.
 
     Attributes:
+        id: The job's id, as returned by `Queue.put`. A retry or a requeue may change it.
         value: The payload.
         attempts: How often the item has been delivered, including this time.
         token: A fencing token, which increases with each delivery.
