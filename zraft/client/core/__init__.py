@@ -6,7 +6,7 @@ is replaced, and `denials` holds them while credentials are rotated. `streams` a
 and `leases` renews leases. `requests`, `values` and `endpoints` define what the core shares with its callers, and
 `connection_log` logs lost and regained connections.
 
-The core also sends requests of its own: `cluster_check` identifies the cluster, `discovery` finds its members, and
-`term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits for a new or
-a directly reachable leader, and `cleanup` revokes the leases of abandoned calls.
+The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
+members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits
+for a new or a directly reachable leader, and `cleanup` revokes the leases of abandoned calls.
 """
