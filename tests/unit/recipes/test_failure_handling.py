@@ -34,6 +34,12 @@ def other(node):
         yield client
 
 
+@pytest.fixture
+def separate_grants(monkeypatch):
+    """Clients know the level, so a lock's first transaction is the one that creates its key."""
+    monkeypatch.setattr("zraft.client.cluster_level.ClusterLevel.may_have", lambda self, level: level < 5)
+
+
 def is_transaction(item):
     return item[1] == RequestKind.COMMAND and decode_command(item[2])[3] == Op.TRANSACTION
 
@@ -81,6 +87,7 @@ def test_invalid_names_and_limits_are_rejected(client, make, error):
         make(client)
 
 
+@pytest.mark.usefixtures("separate_grants")
 def test_acquire_retries_if_its_lease_is_lost_meanwhile(node, other):
     """A lost lease is no longer renewed, so the lock would soon pass to another client."""
     slow = [True]
@@ -97,6 +104,7 @@ def test_acquire_retries_if_its_lease_is_lost_meanwhile(node, other):
     assert len(other.range("a/")) == 1
 
 
+@pytest.mark.usefixtures("separate_grants")
 def test_a_lease_that_expires_before_its_key_is_created_is_replaced(node, other):
     ended = []
 
@@ -155,6 +163,7 @@ def test_a_forked_process_leaves_the_lock_to_its_parent(other):
         other.set("guarded", "by the parent", fence=lock)
 
 
+@pytest.mark.usefixtures("separate_grants")
 def test_a_canceled_acquire_with_an_unknown_outcome_leaves_no_key(node, other):
     async def run():
         async with zraft.AsyncClient([node.endpoint]) as client:
