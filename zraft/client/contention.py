@@ -41,6 +41,7 @@ class Turn:
         self._key: tuple[int, Hashable] = (0, None)
         self._line: deque[Signal] = deque()
         self._signal = turns.waiting.signal()
+        self._is_interrupted = False
 
     def __enter__(self) -> Turn:
         return self
@@ -57,13 +58,18 @@ class Turn:
             self._key, self._signal = key, waiting.signal()
             self._line = lines.setdefault(key, deque())
             self._line.append(self._signal)
-        while (first := self._line[0]) is not self._signal:
+        while (first := self._line[0]) is not self._signal and not self._is_interrupted:
             remaining = deadline - waiting.now()
             if remaining <= 0 or await self._signal.wait(min(remaining, self._stall_seconds)):
                 break
             if remaining >= self._stall_seconds and self._line[0] is first:
                 self._dissolve()
         return self._line[0] is self._signal and lines.get(key) is self._line
+
+    def interrupt(self) -> None:
+        """Make `wait` return, even if another thread is only about to call it."""
+        self._is_interrupted = True
+        self._signal.set()
 
     def _leave(self) -> None:
         with suppress(ValueError):  # it never joined a line

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from math import inf
 from time import monotonic
 from typing import TypeVar
@@ -27,6 +28,30 @@ class Deadline:
 
     def __init__(self, seconds: float | None = None) -> None:
         self._at = inf if seconds is None else monotonic() + seconds
+        self._wakers: list[Callable[[], None]] = []
+        self.is_interrupted = False
+
+    def interrupt(self) -> None:
+        """End the wait with `Closed`, from another thread or task. A request in flight is not canceled."""
+        if not self.is_interrupted:
+            self.is_interrupted = True
+            for wake in self._wakers.copy():
+                wake()
+
+    def raise_if_interrupted(self) -> None:
+        if self.is_interrupted:
+            raise Closed("the wait was interrupted")
+
+    @contextmanager
+    def interruptible(self, wake: Callable[[], None]) -> Iterator[None]:
+        """Wrap a blocking call that `wake` ends."""
+        self._wakers.append(wake)
+        try:
+            self.raise_if_interrupted()
+            yield
+            self.raise_if_interrupted()
+        finally:
+            self._wakers.remove(wake)
 
     @property
     def remaining(self) -> float:
@@ -58,4 +83,5 @@ async def retrying(client: RecipeClient, deadline: Deadline, attempt: Callable[[
                 raise
             if isinstance(error, Unavailable) and reason_of(error) is Reason.CREDENTIALS_REVOKED:
                 raise PermissionDenied(f"permission denied: {REVOKED}") from error
+        deadline.raise_if_interrupted()
         await client.waiting.sleep(min(RETRY_SECONDS, deadline.remaining))

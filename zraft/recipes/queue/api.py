@@ -6,6 +6,7 @@ import logging
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import cached_property, partial
 from typing import Generic, TypeVar, overload
 
@@ -18,14 +19,16 @@ from zraft.client.sync import Client, Transaction
 from zraft.client.txn import Operation, Scope, deferred, put, txn
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
-from zraft.errors import InvalidRequest
+from zraft.errors import Closed, InvalidRequest
 from zraft.protocol.limits import MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.queue.admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, cancellation, count_items, id_text
-from zraft.recipes.queue.claimer import Claimer
+from zraft.recipes.queue.claimer import Claim, Claimer
 from zraft.recipes.queue.item import MAX_TTL, AsyncItem, Item, _Item
+from zraft.recipes.queue.runners import Handler, Tasks, Threads, check_handler
 from zraft.recipes.queue.search import Search
+from zraft.recipes.queue.work import Work
 from zraft.recipes.waiting import Deadline, retrying
 
 log = logging.getLogger("zraft.recipes.queue")
@@ -79,6 +82,9 @@ class _Queue(Generic[ClientT, ItemT]):
         self._search = Search.of(client, self._name)
         self._claimer = Claimer(self._client, self._name, self._ttl, self._search.line)
         self._last_ns = 0
+        self._takes: list[Deadline] = []
+        self._works: list[Work] = []
+        self._is_stopped = False
 
     async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> str:
         """Add an item at the end of the queue.
@@ -198,7 +204,14 @@ class _Queue(Generic[ClientT, ItemT]):
         return await count_items(self._client, self._name)
 
     async def _close(self) -> None:
-        """Release all items taken through this object, so that other workers get them immediately."""
+        """Release all items taken through this object, so that other workers get them immediately.
+
+        Waiting calls of `take` raise `Closed`, and `work` stops without a grace period. Later calls work as before.
+        """
+        for work in self._works.copy():
+            work.abort()
+        for deadline in self._takes.copy():
+            deadline.interrupt()
         await self._claimer.revoke_all()
         await self._search.line.leave()
 
@@ -239,16 +252,70 @@ class _Queue(Generic[ClientT, ItemT]):
 
     async def _take(self, timeout: Duration | None) -> ItemT | None:
         deadline = Deadline(timeout_seconds(timeout))
-        return await retrying(self._client, deadline, partial(self._next_item, deadline))
+        self._takes.append(deadline)
+        try:
+            return await self._wait_for_item(self._claimer, deadline)
+        finally:
+            self._takes.remove(deadline)
 
-    async def _next_item(self, deadline: Deadline) -> ItemT | None:
-        while (claim := await self._search.take(self._claimer, deadline)) is not None:
-            item = self._item_type(self, claim)
-            if not self._is_exhausted(item.attempts - 1) and claim.entry.version <= MAX_DELIVERIES_IN_PLACE:
+    async def _wait_for_item(self, claimer: Claimer, deadline: Deadline) -> ItemT | None:
+        try:
+            item = await retrying(self._client, deadline, partial(self._next_item, claimer, deadline))
+            if not deadline.is_interrupted:
                 return item
-            item.attempts -= 1  # fail it on behalf of the worker that abandoned it
-            await item._exit(Exception)
+            if item is not None:
+                await item._put_back(item._withdraw())
+        except Closed:
+            if not deadline.is_interrupted:
+                raise
+        await self._search.line.leave()
+        raise Closed("take: the queue was closed during the wait")
+
+    async def _next_item(self, claimer: Claimer, deadline: Deadline) -> ItemT | None:
+        while (claim := await self._search.take(claimer, deadline)) is not None:
+            if (item := await self._accept(claimer, claim)) is not None:
+                return item
         return None
+
+    async def _accept(self, claimer: Claimer, claim: Claim) -> ItemT | None:
+        """Return the claimed item, unless it has been abandoned too often to run now."""
+        item = self._item_type(self, claimer, claim)
+        if not self._is_exhausted(item.attempts - 1) and claim.entry.version <= MAX_DELIVERIES_IN_PLACE:
+            return item
+        item.attempts -= 1  # fail it on behalf of the worker that abandoned it
+        await item._exit(Exception)
+        return None
+
+    async def _work(
+        self,
+        runner: Threads | Tasks,
+        handler: Handler,
+        concurrency: int,
+        until_empty: bool,
+        grace: Duration,
+        handle_signals: bool,
+    ) -> None:
+        check_handler(handler, runner)
+        if type(concurrency) is not int or concurrency < 1:
+            raise InvalidRequest(f"concurrency must be a positive integer, not {concurrency!r}")
+        work = Work(self, runner, handler, to_seconds(grace, "grace"))
+        self._works.append(work)  # before the check, so that a concurrent `stop` is not missed
+        try:
+            if not self._is_stopped:
+                with work.stopping_on_signals() if handle_signals else nullcontext():
+                    await work.run(concurrency, until_empty)
+        finally:
+            self._works.remove(work)
+
+    def stop(self) -> None:
+        """Make `work` take no more jobs, and return when the running ones have finished or its `grace` is over.
+
+        This does not wait, and is safe in any thread, task or signal handler. It also applies to later calls of `work`
+        on this object, so it cannot come too early. Other methods are not affected.
+        """
+        self._is_stopped = True
+        for work in self._works.copy():
+            work.stop()
 
 
 class Queue(_Queue[Client, Item]):
@@ -256,9 +323,7 @@ class Queue(_Queue[Client, Item]):
 
         queue = Queue(client, "emails")
         queue.put("to alice")
-
-        with queue.take() as job:
-            send(job.value)
+        queue.work(lambda item: send(item.value))
 
     A job can be started more than once, but is acknowledged only once.
 
@@ -304,9 +369,38 @@ class Queue(_Queue[Client, Item]):
 
         Raises:
             Unavailable, OutcomeUnknown: A request was still failing when `timeout` expired.
-            Closed: The client was closed.
+            Closed: The client was closed, or `close` ended the wait.
         """
         return finish(self._take(timeout))
+
+    def work(
+        self,
+        handler: Callable[[Item], object],
+        *,
+        concurrency: int = 1,
+        until_empty: bool = False,
+        grace: Duration = 5.0,
+        handle_signals: bool = False,
+    ) -> None:
+        """Call `handler(item)` for each job until `stop` is called, through any outage.
+
+        A return acknowledges the job. An `Exception` is logged, and the job is retried. Any other `BaseException` stops
+        the work, and is raised here.
+
+        Args:
+            handler: The function that does a job. It runs in a worker thread, or with `AsyncQueue` in a task.
+            concurrency: The number of jobs that may run at once.
+            until_empty: Also return once `size()` is 0, which includes delayed items and those of other workers.
+            grace: How long running jobs may continue after a stop. Then their items become `lost` and return to the
+                queue without using up an attempt. Asynchronous handlers are canceled; blocking ones may run on.
+            handle_signals: Stop on SIGTERM and SIGINT during this call. This requires the main thread.
+
+        Raises:
+            TypeError: `handler` does not take an item, or is of the wrong kind, blocking or asynchronous.
+            InvalidRequest: Another argument is invalid, or the credentials do not allow taking items.
+            Closed: The client was closed.
+        """
+        finish(self._work(Threads(), handler, concurrency, until_empty, grace, handle_signals))
 
 
 class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
@@ -333,3 +427,15 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
     async def take(self, timeout: Duration | None = None) -> AsyncItem | None:
         """See `Queue.take`."""
         return await self._take(timeout)
+
+    async def work(
+        self,
+        handler: Callable[[AsyncItem], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        until_empty: bool = False,
+        grace: Duration = 5.0,
+        handle_signals: bool = False,
+    ) -> None:
+        """See `Queue.work`. Canceling this call stops it without a grace period."""
+        await self._work(Tasks(), handler, concurrency, until_empty, grace, handle_signals)

@@ -93,6 +93,23 @@ class Claimer:
                 return Miss()
             await self.revoke([lease])  # the claim may have been applied, or may still be
             raise
+        return self._outcome(lease, place, result)
+
+    async def acknowledge_and_claim(self, claim: Claim) -> Claim | Miss | None:
+        """Delete a claimed item and claim the oldest one with the same lease. Return None if `claim` was lost.
+
+        After an error, the caller must release `claim` or else revoke its lease, which may hold the next claim.
+        """
+        place = self._line.key
+        try:
+            result = await self._end(claim, [txn.delete(claim.entry.key)], txn.claim(self._name, claim.lease.id, place))
+        except InvalidRequest as error:
+            if reason_of(error) is Reason.NO_CLAIM:
+                self._client.level.note_below(LEVEL_5)
+            raise
+        return self._outcome(claim.lease, place, result) if result.succeeded else None
+
+    def _outcome(self, lease: AnyLease, place: bytes | None, result: txn.TxnResult) -> Claim | Miss:
         if not result.succeeded or (entry := result.results[-1]) is None:
             self._spares.append(lease)
             return Miss(result.revision if result.succeeded else None)
@@ -103,14 +120,17 @@ class Claimer:
 
     async def release(self, claim: Claim, operations: list[txn.Operation]) -> bool:
         """End a claim together with these operations, and return whether it still existed."""
+        result = await self._end(claim, operations)
+        if result.succeeded:
+            self._spares.append(claim.lease)
+        return result.succeeded
+
+    async def _end(self, claim: Claim, operations: list[txn.Operation], *last: txn.Operation) -> txn.TxnResult:
         unguard(claim.lease)  # deleting the claim must not cost the lease, which the next item reuses
         stored = txn.key(claim.key)
         # Not `Item.held`: after an outage the claim may have survived although its lease counts as lost here.
         is_ours = [stored.create_revision == claim.token, stored.lease == claim.lease.id]
-        result = await self._client.txn(is_ours, [*operations, txn.delete(stored)])
-        if result.succeeded:
-            self._spares.append(claim.lease)
-        return result.succeeded
+        return await self._client.txn(is_ours, [*operations, txn.delete(stored), *last])
 
     async def revoke(self, leases: Iterable[AnyLease]) -> None:
         deadline = Deadline(REVOKE_SECONDS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Protocol
@@ -12,7 +13,7 @@ from zraft.client.adapters import abandon, full_key
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
 from zraft.client.waiting import finish
-from zraft.errors import OutcomeUnknown, QuotaExceeded, Unavailable
+from zraft.errors import OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.protocol.key_layout import ITEMS
 from zraft.protocol.limits import MAX_TTL_MS
 from zraft.recipes.adapters import sync_method
@@ -28,7 +29,6 @@ class _Source(Protocol):
     """What an item needs of the queue that it was taken from."""
 
     _name: bytes
-    _claimer: Claimer
 
     def _new_name(self) -> bytes: ...
     def _is_exhausted(self, attempts: int) -> bool: ...
@@ -39,8 +39,10 @@ class _Source(Protocol):
 
 
 class _Item:
-    def __init__(self, queue: _Source, claim: Claim) -> None:
+    def __init__(self, queue: _Source, claimer: Claimer, claim: Claim) -> None:
         self._queue = queue
+        self._claimer = claimer
+        self._is_withdrawn = False
         self._claim: Claim | None = claim  # dropped when it ends, or this would keep a later item's lease alive
         self._fence = full_key(claim.lease, claim.key)
         self._entry = claim.entry
@@ -60,8 +62,12 @@ class _Item:
 
     @property
     def lost(self) -> bool:
-        """Whether the claim expired or was deleted, so that another worker may have the item."""
-        return (claim := self._claim) is not None and claim.lease.lost
+        """Whether the claim expired, was deleted or outlasted a `stop`, so that another worker may have the item."""
+        return self._is_withdrawn if (claim := self._claim) is None else claim.lease.lost
+
+    @property
+    def _label(self) -> str:
+        return f"job {self.id} of queue {self._queue._name.decode(errors='replace')!r}"
 
     async def _done(self) -> bool:
         """Acknowledge the item, which removes it from the queue.
@@ -104,14 +110,49 @@ class _Item:
             return await queue._schedule(self._entry.value, 0.0, self.attempts, self._move)
 
     async def _move(self, insert: list[Operation]) -> bool:
+        return await self._release(self._replacement(insert))
+
+    def _replacement(self, insert: list[Operation]) -> list[Operation]:
         # The comparison keeps an item that an operator has deleted from coming back.
         item_key = self._entry.key
-        return await self._release([txn([key(item_key).version > 0], then=[delete(item_key), *insert])])
+        return [txn([key(item_key).version > 0], then=[delete(item_key), *insert])]
+
+    def _withdraw(self) -> Claim | None:
+        """Mark the item as lost, so that its holder can no longer settle it, and return its claim for `_put_back`."""
+        self._is_withdrawn = True
+        claim, self._claim = self._claim, None
+        return claim
+
+    async def _put_back(self, claim: Claim | None) -> bool:
+        """Undo this delivery. Return False if the request failed, in which case the claim expires."""
+        if claim is None:
+            return True
+        # A version cannot decrease, so the item needs a new key. The old due time keeps its position.
+        items = self._queue._name + ITEMS
+        name = self._queue._new_name()
+        if due := re.match(rb"[0-9a-f]{16}-", self._entry.key.removeprefix(items)):
+            name = due[0] + name[due.end() :]
+        if self.attempts > 1:
+            name += b"+%d" % (self.attempts - 1)
+        try:
+            await self._claimer.release(claim, self._replacement([put(items + name, self._entry.value)]))
+        except ZraftError as error:
+            abandon(claim.lease)
+            log.warning("%s could not be put back, so this attempt may count: %s", self._label, error)
+            return False
+        return True
+
+    def _warn_of_loss(self) -> None:
+        log.warning(
+            "%s finished after its claim was lost, so it was not acknowledged and may run again; likely causes: "
+            "a blocked event loop, a call that held the GIL, or an outage, for longer than the queue's ttl",
+            self._label,
+        )
 
     async def _release(self, operations: list[Operation]) -> bool:
         if (claim := self._claim) is None:
             return False
-        if was_held := await self._queue._claimer.release(claim, operations):
+        if was_held := await self._claimer.release(claim, operations):
             self._claim = None
         elif self._claim is not None:
             abandon(claim.lease)
@@ -121,14 +162,18 @@ class _Item:
         if error_type is not None and self._pid != os.getpid():
             return  # a forked child is unwinding, while its parent still works on the item
         try:
+            if self._claim is None:
+                return
             if error_type is None:
-                await self._done()
-            elif issubclass(error_type, Exception) and self._claim is not None:
+                # The claim may have survived, but the job may have stopped early on `lost` or a failed fence.
+                if (self.lost and self._pid == os.getpid()) or not await self._done():
+                    self._warn_of_loss()
+            elif issubclass(error_type, Exception):
                 with suppress(Unavailable, OutcomeUnknown):  # the caller's exception matters more
                     await self._give_back()
         finally:
             if self._claim is not None:  # nobody can settle the item after the block, so let other workers have it
-                await self._queue._claimer.revoke([self._claim.lease])
+                await self._claimer.revoke([self._claim.lease])
 
 
 class Item(_Item):

@@ -19,6 +19,7 @@ from zraft.client import txn
 from zraft.client.adapters import AnyLease, abandon, abandon_when_dropped, clean_up, revoke
 from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.requests import delete_key
+from zraft.client.waiting import finish
 from zraft.errors import Compacted, InvalidRequest, LeaseNotFound, ZraftError
 from zraft.protocol.codec import prefix_end
 from zraft.recipes.adapters import RecipeClient
@@ -186,7 +187,7 @@ class Line:
         keys = txn.between(before.watched_from, before.key + b"\0")
         watch = await self._client.watch(keys, since=before.revision, keys_only=True, puts=False)
         try:
-            with suppress(Compacted):
+            with suppress(Compacted), deadline.interruptible(lambda: finish(watch.close())):
                 await watch.next(min(self._check_seconds(before), deadline.remaining))
         finally:
             await watch.close()

@@ -29,6 +29,7 @@ from zraft.client.aio import AsyncClient
 from zraft.client.contention import Turn
 from zraft.client.sync import Client
 from zraft.client.txn import between
+from zraft.client.waiting import finish
 from zraft.errors import Compacted
 from zraft.protocol.codec import prefix_end
 from zraft.protocol.key_layout import CLAIMS, ITEMS
@@ -88,6 +89,7 @@ class Search:
                     if not await self._wait_while_empty(watching, deadline, is_poll):
                         return None
                 await turns.enter_context(Turn(self._client.turns)).wait(("claim", self.items))
+                deadline.raise_if_interrupted()
                 if has_asked and self._empty_at is not None:
                     continue
                 has_asked = True
@@ -165,7 +167,9 @@ class Search:
                 if not is_poll:
                     await self.line.on_timeout()
                 return False
-            if await watching.wait(("watch", self.items), self._now() + deadline.remaining):
+            with deadline.interruptible(watching.interrupt):
+                has_turn = await watching.wait(("watch", self.items), self._now() + deadline.remaining)
+            if has_turn:
                 await self._wait(deadline, is_poll)
         return True
 
@@ -177,20 +181,24 @@ class Search:
         is_first_wait = self._lookups == 1 and self.line.key is None
         try:
             if is_poll or self.line.may_watch or (is_first_wait and deadline.remaining <= MAX_FIRST_WAIT_SECONDS):
-                # A watcher whose turns were dissolved must queue again, or every idle worker would end up watching.
-                await self._watch(revision, Deadline(min(deadline.remaining, STALL_SECONDS)))
+                await self._watch(revision, deadline)
             elif await self.line.wait(revision, deadline):
                 self._empty_at = None
         except BaseException:
-            self.line.on_interrupted()
+            if not deadline.is_interrupted:  # otherwise the caller leaves the line
+                self.line.on_interrupted()
             raise
 
     async def _watch(self, revision: int, deadline: Deadline) -> None:
         """Follow the changes after `revision` until they make an item available."""
+        # A watcher whose turns were dissolved must queue again, or every idle worker would end up watching.
+        turn = Deadline(min(deadline.remaining, STALL_SECONDS))
         watch = await self._client.watch(between(self.claims, prefix_end(self.items)), since=revision, keys_only=True)
         try:
-            while self._empty_at is not None and not deadline.expired:
-                if (batch := await watch.next_batch(deadline.remaining)) is None:
+            while self._empty_at is not None and not turn.expired:
+                with deadline.interruptible(lambda: finish(watch.close())):
+                    batch = await watch.next_batch(turn.remaining)
+                if batch is None:
                     break
                 if count := self._scanner.count_available(batch.changes):
                     self._expect(count)

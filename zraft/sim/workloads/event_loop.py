@@ -43,6 +43,8 @@ class SimLoop:
         self._add(handle)
         return handle
 
+    call_soon_threadsafe = call_soon
+
     def call_at(
         self, when: float, callback: Callable[..., object], *args: Any, context: Any = None
     ) -> asyncio.TimerHandle:

@@ -1,0 +1,220 @@
+"""`AsyncQueue.work`, lost claims and interrupted waits, in virtual time."""
+
+import asyncio
+
+import pytest
+
+import zraft
+from tests.unit.recipes.test_queue_search import at_both_levels, at_level_5, record_requests
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.client.adapters import abandon
+from zraft.recipes import AsyncQueue
+from zraft.recipes.queue.claimer import Claimer
+
+pytestmark = pytest.mark.slow
+
+
+async def filled(node, count, **options):
+    queue = AsyncQueue(node.client, "jobs", **options)
+    for number in range(count):
+        await queue.put(str(number))
+    return queue
+
+
+async def remaining(queue):
+    """Return the values and attempts of the available items."""
+    found = []
+    while item := await queue.take(0):
+        async with item:
+            found.append((int(item.value), item.attempts))
+    return found
+
+
+class Handler:
+    def __init__(self, seconds=0):
+        self.seconds = seconds
+        self.items = []
+
+    async def __call__(self, item):
+        self.items.append(item)
+        await asyncio.sleep(self.seconds)
+
+    @property
+    def values(self):
+        return [int(item.value) for item in self.items]
+
+
+@at_level_5
+@in_virtual_time
+async def test_a_job_takes_one_request(node, level):
+    queue = await filled(node, 50)
+    requests = record_requests(node)
+    sent = []
+
+    async def handle(item):
+        sent.append(len(requests))
+        if len(sent) == 50:
+            queue.stop()
+
+    await queue.work(handle)
+    assert sent[-1] - sent[0] == 49
+    assert await queue.size() == 0
+
+
+@at_both_levels
+@in_virtual_time
+async def test_failures_are_logged_and_retried_until_the_queue_is_empty(node, level, caplog):
+    queue = await filled(node, 3, max_attempts=3, retry_delay=0)
+    failed = []
+
+    async def handle(item):
+        if item.value == b"0":
+            failed.append(item.id)
+            raise zraft.Closed("another client")
+        if item.value == b"1":
+            await item.done()
+
+    await queue.work(handle, until_empty=True)
+    assert len(failed) == 3 and all(each in caplog.text for each in failed)
+    assert await remaining(queue.dead_letters) == [(0, 1)]
+    assert "lost" not in caplog.text
+
+
+@at_both_levels
+@pytest.mark.parametrize("grace", [0, 1])
+@in_virtual_time
+async def test_a_stop_at_any_moment_uses_up_no_attempt(node, level, grace):
+    for milliseconds in range(14):
+        queue = await filled(node, 8)
+        handler = Handler(0.002)
+        asyncio.get_running_loop().call_later(milliseconds / 1000, queue.stop)
+        await queue.work(handler, concurrency=2, grace=grace)
+        finished = [int(item.value) for item in handler.items if not item.lost]
+        assert not grace or finished == handler.values
+        assert await remaining(queue) == [(number, 1) for number in range(8) if number not in finished]
+
+
+@at_both_levels
+@pytest.mark.parametrize("ending", ["stop", "close", "cancel", "cancel all"])
+@in_virtual_time
+async def test_unfinished_jobs_keep_their_position_and_attempts(node, level, ending):
+    queue = await filled(node, 3)
+    await (await queue.take()).give_back()
+    handler = Handler(1000)
+    others = asyncio.all_tasks()
+    work = asyncio.create_task(queue.work(handler, concurrency=2, grace=3))
+    await asyncio.sleep(1)
+    assert (await queue.counts()).claimed == 2
+    started = node.now
+    if ending == "stop":
+        queue.stop()
+    elif ending == "close":
+        await queue.close()
+    else:
+        for task in asyncio.all_tasks() - others - {work} if ending == "cancel all" else ():
+            task.cancel()
+        work.cancel()
+    await asyncio.wait([work])
+    assert work.cancelled() == ending.startswith("cancel")
+    assert node.now - started == pytest.approx(3 if ending == "stop" else 0, abs=0.1)
+    assert [item.lost for item in handler.items] == [True, True]
+    assert await remaining(queue) == [(0, 2), (1, 1), (2, 1)]
+
+
+@at_both_levels
+@in_virtual_time
+async def test_an_acknowledgment_waits_out_an_outage(node, level):
+    queue = await filled(node, 2)
+    handler = Handler(1)
+    work = asyncio.create_task(queue.work(handler, until_empty=True))
+    await asyncio.sleep(0.5)
+    node.is_down = True
+    await asyncio.sleep(20)
+    node.is_down = False
+    await work
+    assert handler.values == [0, 1]
+
+
+@at_level_5
+@in_virtual_time
+async def test_an_outage_does_not_prevent_a_stop(node, level):
+    queue = await filled(node, 20)
+    work = asyncio.create_task(queue.work(Handler(1000), concurrency=30, grace=1))
+    await asyncio.sleep(1)
+    node.is_down = True
+    queue.stop()
+    await work
+    assert node.now < 8
+
+
+@at_level_5
+@pytest.mark.parametrize("error", [zraft.OutcomeUnknown, zraft.Unavailable, zraft.QuotaExceeded])
+@in_virtual_time
+async def test_a_failed_combined_request_neither_repeats_nor_strands_a_job(node, level, error, monkeypatch, caplog):
+    send = Claimer.acknowledge_and_claim
+
+    async def fail(*arguments):
+        if error is zraft.OutcomeUnknown:
+            await send(*arguments)
+        raise error("injected")
+
+    monkeypatch.setattr(Claimer, "acknowledge_and_claim", fail)
+    handler = Handler()
+    await (await filled(node, 3)).work(handler, until_empty=True)
+    assert handler.values == [0, 1, 2]
+    assert "claim was lost" not in caplog.text
+
+
+@at_both_levels
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize("claim_survives", [False, True])
+@in_virtual_time
+async def test_a_job_that_lost_its_claim_is_reported_and_repeated(node, level, in_block, claim_survives, caplog):
+    queue = await filled(node, 1)
+    ids = []
+
+    async def handle(item):
+        ids.append(item.id)
+        if item.attempts == 1 and claim_survives:
+            abandon(item._claim.lease)
+        elif item.attempts == 1:
+            await node.client.delete(f"jobs/claims/{item.id}")
+
+    if in_block:
+        async with await queue.take() as item:
+            await handle(item)
+    await queue.work(handle, until_empty=True)
+    assert len(ids) == 2
+    assert caplog.text.count(f"job {ids[0]} of queue 'jobs' finished after its claim was lost") == 1
+
+
+async def forgets_to_await(item):
+    return asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("handler", [lambda item: None, forgets_to_await])
+@in_virtual_time
+async def test_a_wrong_handler_acknowledges_nothing(node, handler):
+    queue = await filled(node, 1)
+    with pytest.raises(TypeError, match="async def"):
+        await queue.work(handler)
+    assert await remaining(queue) == [(0, 1)]
+
+
+@at_both_levels
+@pytest.mark.parametrize("clients_ahead", [0, 3])
+@in_virtual_time
+async def test_close_ends_only_the_takes_of_its_object(node, level, clients_ahead):
+    for number in range(clients_ahead):
+        await node.client.set(f"jobs/.idle/{number:016}", "")
+    queue = await filled(node, 0)
+    takes = [asyncio.create_task(queue.take())]
+    unaffected = asyncio.create_task(AsyncQueue(node.client, "jobs").take())
+    takes.append(asyncio.create_task(queue.take(100)))
+    await asyncio.sleep(0.3)
+    await queue.close()
+    await asyncio.sleep(0.02)
+    assert [type(take.exception()) for take in takes] == [zraft.Closed] * 2
+    await queue.put("0")
+    await (await unaffected).give_back()
+    assert await remaining(queue) == [(0, 2)]

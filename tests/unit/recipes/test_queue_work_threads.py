@@ -1,0 +1,129 @@
+"""What `work` and `close` do with threads and signals."""
+
+import asyncio
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import zraft
+from tests.unit.client.fake_node import Store
+from zraft.client.sync import Watch
+from zraft.recipes import AsyncQueue, Queue
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def store():
+    return Store(level=5)
+
+
+@pytest.fixture
+def queue(client):
+    queue = Queue(client, "jobs")
+    queue.put("first")
+    return queue
+
+
+def test_jobs_run_concurrently(queue):
+    queue.put("second")
+    both = threading.Barrier(2)
+    arrivals = []
+    queue.work(lambda item: arrivals.append(both.wait(30)), concurrency=3, until_empty=True)
+    assert sorted(arrivals) == [0, 1]
+
+
+def test_a_handler_that_outlasts_the_grace_period_is_never_acknowledged(queue, client):
+    may_end = threading.Event()
+    started = []
+
+    def handle(item):
+        started.append((item, threading.current_thread()))
+        queue.stop()
+        may_end.wait(60)
+
+    queue.work(handle, grace=0)
+    ((item, thread),) = started
+    assert item.lost and thread.is_alive() and not item.done()
+    with pytest.raises(zraft.LockLost):
+        client.set("effect", "", fence=item)
+    may_end.set()
+    thread.join()
+    assert queue.take(0).attempts == 1
+
+
+def test_a_stop_cannot_come_too_early(queue):
+    queue.stop()
+    queue.work(print, until_empty=True)
+    assert queue.size() == 1
+
+
+def test_a_base_exception_ends_the_work_and_counts_as_an_attempt(queue):
+    def handle(item):
+        raise SystemExit(3)
+
+    with pytest.raises(SystemExit):
+        queue.work(handle)
+    assert queue.take(0).attempts == 2
+
+
+def test_closing_the_client_ends_the_work(queue, client):
+    with pytest.raises(zraft.Closed):
+        queue.work(lambda item: client.close(), concurrency=2)
+
+
+async def coroutine(item):
+    pass
+
+
+def generator(item):
+    yield
+
+
+@pytest.mark.parametrize("handler", [coroutine, lambda item: coroutine(item), generator, lambda: None, None])
+def test_a_wrong_handler_costs_neither_a_job_nor_an_attempt(queue, handler):
+    with pytest.raises(TypeError, match="work"):
+        queue.work(handler, until_empty=True)
+    assert queue.take(0).attempts == 1
+
+
+@pytest.mark.parametrize("options", [{"concurrency": 0}, {"grace": -1}, {"handle_signals": True}])
+def test_invalid_options_are_rejected(queue, options):
+    with ThreadPoolExecutor() as pool, pytest.raises(zraft.InvalidRequest, match=next(iter(options))):
+        pool.submit(queue.work, print, until_empty=True, **options).result()
+
+
+def test_signal_handlers_are_installed_only_on_request(queue):
+    original = signal.getsignal(signal.SIGTERM)
+    queue.work(lambda item: os.kill(os.getpid(), signal.SIGTERM), handle_signals=True, grace=60)
+    assert queue.size() == 0
+    queue.put("second")
+    seen = []
+    queue.work(lambda item: seen.append(signal.getsignal(signal.SIGTERM)), until_empty=True)
+    assert seen == [original]
+
+
+def test_a_thread_stops_asynchronous_work(queue, node):
+    async def main():
+        async with zraft.AsyncClient([node.endpoint]) as client:
+            jobs = AsyncQueue(client, "jobs")
+            await jobs.work(lambda item: asyncio.to_thread(jobs.stop), grace=60)
+
+    asyncio.run(main(), debug=True)  # which rejects calls that are not thread-safe
+    assert queue.size() == 0
+
+
+def test_close_ends_a_take_in_another_thread(client, monkeypatch):
+    queue = Queue(client, "jobs")
+    is_waiting = threading.Event()
+    next_batch = Watch.next_batch
+    monkeypatch.setattr(Watch, "next_batch", lambda *arguments: is_waiting.set() or next_batch(*arguments))
+    with ThreadPoolExecutor() as pool:
+        take = pool.submit(queue.take, 30)
+        assert is_waiting.wait(30)
+        queue.close()
+        with pytest.raises(zraft.Closed, match="the queue was closed"):
+            take.result()
