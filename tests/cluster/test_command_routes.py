@@ -60,7 +60,9 @@ COMMANDS = [
     ("objects load", "{object}-copy {folder}/dump", 0, "loaded", {}),
     ("objects recover", "{object} tests.unit.recipes.journal:Journal", 0, "recovered", {}),
     ("objects show", "{object}", 0, "version", {}),
+    ("queues cancel", "{queue}/dead {job}", 0, "canceled 1 job", {}),
     ("queues list", "{queue}", 0, "{queue} 0 0 0 1", {}),
+    ("queues purge", "{queue} --state dead --yes", 0, "purged 1 dead letter", {}),
     ("queues requeue", "{queue} --all", 0, "requeued 1 dead letter", {}),
     ("queues show", "{queue} --state dead", 0, "dead ... job", {}),
     ("quota list", "", 0, "limited/", {}),
@@ -146,7 +148,7 @@ class Route:
             self.facts["object"] = name = f"journal-{self.facts['before']}"
             self.facts["queue"] = f"queue-{self.facts['before']}"
             if command.startswith("queues"):
-                Queue(client, self.facts["queue"]).dead_letters.put("job")
+                self.facts["job"] = Queue(client, self.facts["queue"]).dead_letters.put("job")
             if command.startswith("objects"):
                 Replicated(client, name, Journal).close()
         if command == "objects load":

@@ -1,17 +1,21 @@
 """zraft-cli queues against a real node."""
 
 import json
+import os
+import socket
 
 import pytest
 from click.testing import CliRunner
 
-from zraft import Client
+from zraft import Client, Unavailable
 from zraft.auth import directory
 from zraft.cli import main
 from zraft.cli.client_commands import queues
+from zraft.cli.shared import output
 from zraft.protocol.kinds import Role
-from zraft.recipes import Queue
+from zraft.recipes import Queue, QueueCounts
 from zraft.recipes.queue import admin as queue_admin
+from zraft.recipes.queue.purge import Purge
 from zraft.testing import Cluster
 
 
@@ -33,10 +37,12 @@ def client(cluster):
 
 @pytest.fixture
 def run(cluster):
-    def run(*words, credentials=None, status=0):
+    def run(*words, credentials=None, status=0, command="queues", stdin=None):
         path = cluster.folder / f"keys/{credentials}.key" if credentials else cluster.credentials
-        arguments = ["-e", cluster.endpoints[0], "--timeout", "30", "queues", *words]
-        result = CliRunner().invoke(main.cli, arguments, env={"ZRAFT_CREDENTIALS": str(path)}, catch_exceptions=False)
+        arguments = ["-e", cluster.endpoints[0], "--timeout", "30", command, *words]
+        result = CliRunner().invoke(
+            main.cli, arguments, stdin, env={"ZRAFT_CREDENTIALS": str(path)}, catch_exceptions=False
+        )
         assert result.exit_code == status, result.output
         return result.output
 
@@ -65,6 +71,14 @@ def test_counts_and_items_with_their_holders(client, run, monkeypatch):
         assert delayed["state"] == "delayed" and 0 < delayed["left"] <= 600
         text = run("show", "app/jobs", "--limit", "2")
         assert f"\t{lease} app\t" in text and "100 bytes" in text and "more items follow" in text
+        assert text.splitlines()[1].endswith(f"\t{socket.gethostname()}:{os.getpid()}")
+        assert (held["host"], held["pid"], delayed["pid"]) == (socket.gethostname(), os.getpid(), None)
+        assert " min\t" in run("show", "app/jobs", "--state", "delayed")
+
+
+def test_durations_have_readable_units():
+    texts = [output.duration(seconds) for seconds in (0.2, 119, 120, 7200, 30 * 86_400 - 1)]
+    assert texts == ["0 s", "119 s", "2 min", "2 h", "30 days"]
 
 
 def test_names_ids_and_values_are_escaped(client, run):
@@ -98,6 +112,11 @@ def test_requeuing_reports_what_it_could_not_move(client, run):
         ("list", "app", 1, "permission"),
         ("show app/typo", "app", 1, "does not exist"),
         ("requeue app/jobs --all", "reader", 1, "write"),
+        ("cancel app/jobs 42", "app", 2, "not a job id"),
+        ("purge app/jobs --state dead", "app", 2, "--yes"),
+        ("purge app/jobs --state dead --yes", "reader", 1, "write"),
+        ("purge app/jobs --yes", "app", 0, "still in the queue: 1 dead"),
+        ("purge app/job --state dead --yes", "app", 0, "does not exist"),
         ("requeue app/jobs", "app", 2, "--all"),
         ("requeue app/jobs id --all", "app", 2, "--all"),
     ],
@@ -106,3 +125,58 @@ def test_permissions_and_mistakes(client, run, line, credentials, status, words)
     Queue(client, "app/jobs").dead_letters.put("job")
     assert words in run(*line.split(), credentials=credentials, status=status).splitlines()[-1]
     assert Queue(client, "app/jobs").counts().dead == 1
+
+
+def test_canceling_uses_the_ids_of_put_and_explains_what_it_kept(client, run):
+    queue = Queue(client, "app/jobs")
+    ids = [queue.put("held"), queue.put("waiting"), queue.put("later", delay=600)]
+    dead = queue.dead_letters.put("dead")
+    with queue.take() as held:
+        assert [each["id"] for each in json.loads(run("show", "app/jobs", "-o", "json"))] == ids
+        report, error = run("cancel", "app/jobs", *ids, ids[1], dead, "-o", "json", status=1).splitlines()
+        assert json.loads(report) == {"canceled": 2, "claimed": [held.id], "dead": [dead], "missing": []}
+        assert "held by a worker" in error and "'app/jobs/dead'" in error
+    assert "not in the queue" in run("cancel", "app/jobs", held.id, status=1)
+    assert run("cancel", "app/jobs/dead", dead) == "canceled 1 job\n"
+    assert queue.counts() == QueueCounts(0, 0, 0, 0)
+
+
+def test_a_purge_removes_only_what_was_confirmed(client, run, monkeypatch):
+    monkeypatch.setattr(queues, "_can_ask", lambda: True)
+    queue = Queue(client, "app/jobs")
+    queue.put("waiting")
+    queue.put("later", delay=600)
+    assert "Remove 2 jobs (1 waiting, 1 delayed)" in run("purge", "app/jobs", stdin="\n", status=1)
+    monkeypatch.setattr("click.confirm", lambda *_, **__: queue.put("added during the prompt"))
+    assert "purged 2 jobs" in run("purge", "app/jobs")
+    assert [entry.value for entry in client.range("app/jobs/")] == [b"added during the prompt"]
+
+
+def test_keys_that_only_resemble_a_queue_are_not_purged(client, run):
+    client.set("app/shop/items/42", "shoes")
+    assert "kept 1 key not written by a queue" in run("purge", "app/shop", "--yes", status=1)
+    assert client.get("app/shop/items/42") == b"shoes"
+
+
+def test_a_failed_purge_reports_its_progress(client, run, monkeypatch):
+    remove_page = Purge.remove_page
+
+    async def remove_then_fail(purge):
+        await remove_page(purge)
+        raise Unavailable("no leader")
+
+    monkeypatch.setattr(Purge, "remove_page", remove_then_fail)
+    Queue(client, "app/jobs").put("job")
+    assert "purged at least 1 job so far" in run("purge", "app/jobs", "--yes", status=3)
+
+
+def test_an_import_warns_that_delayed_jobs_become_due(client, run, tmp_path):
+    queue = Queue(client, "app/jobs")
+    queue.put("held")
+    queue.put("later", delay=600)
+    client.set("app/flight", "delayed", ttl=600)
+    with queue.take():
+        (tmp_path / "keys").write_text(run("app/", command="export"))
+    client.delete_prefix("app/")
+    assert "workers can take 1 delayed job immediately" in run(str(tmp_path / "keys"), command="import")
+    assert queue.counts() == QueueCounts(2, 0, 0, 0)

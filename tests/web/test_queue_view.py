@@ -5,6 +5,7 @@ from playwright.sync_api import expect
 
 from tests.web.data_api import all_pages, encode
 from tests.web.data_page import MARKUP, browse, button
+from zraft.client.processes import this_process
 from zraft.recipes import Queue, QueueCounts
 from zraft.web.data_reader import PAGE_ROWS
 
@@ -45,7 +46,9 @@ def test_inspect_and_requeue(page, console, client):
         expect(page.locator("#data tbody td")).to_have_text([f"view/{MARKUP}", "0", "0", "1", "3"])
         page.get_by_role("link", name=f"view/{MARKUP}").click()
         lease = client.range(f"view/{MARKUP}/claims/")[0].lease
-        expect(page.locator("#data tbody td")).to_contain_text([MARKUP, f"Claimed by lease {lease}", "1"])
+        expect(page.locator("#data tbody td")).to_contain_text(
+            [MARKUP, f"Claimed by {this_process()}, lease {lease}", "1"]
+        )
     page.get_by_role("link", name="Dead 3").click()
     button(page, "Requeue").nth(1).click()
     expect(page.get_by_role("link", name="Dead 2")).to_be_visible()
@@ -63,3 +66,36 @@ def test_a_read_only_console_cannot_requeue(page, cluster, make_console, client)
     expect(page.get_by_role("button", name="Requeue")).to_have_count(0)
     assert console.request("POST", "/api/queue/requeue", {"name": encode(b"watched"), "all": True}).status == 403
     assert queue.counts() == QueueCounts(0, 0, 0, 1)
+
+
+def test_only_unclaimed_dead_letters_can_be_changed(console, client):
+    queue = Queue(client, "guarded")
+    queue.put("claimed")
+    queue.put("waiting")
+    queue.put("delayed", delay=600)
+    queue.dead_letters.put("dead and claimed")
+    queue.dead_letters.put("dead")
+    client.set("guarded/items/note", "not a job")
+    with queue.take(), queue.dead_letters.take():
+        for entry in [*client.range("guarded/items/"), *client.range("guarded/dead/items/")]:
+            is_editable = entry.value in (b"dead", b"not a job")
+            body = {"key": encode(entry.key), "value": encode(b"edited"), "mod_revision": str(entry.mod_revision)}
+            for path in ("/api/entry", "/api/entry/delete"):
+                assert console.request("POST", path, body).status == (200 if is_editable else 400)
+            assert client.get(entry.key) == (b"edited" if is_editable else entry.value)
+
+
+def test_jobs_have_exact_ids_and_open_read_only(page, console, client):
+    queue = Queue(client, "exact")
+    held = queue.put("held")
+    later = queue.put("later", delay=30 * 86_400)
+    lease = client.grant_lease(600, 2**63 - 25).id  # a JavaScript number would round it
+    client.set(f"exact/claims/{held}", "", lease=lease)
+    page.goto(f"{console.url}#/data/queues?queue=exact")
+    expect(page.locator("#data tbody td")).to_contain_text([held, f"by lease {lease}", later, "due in 30 days"])
+    button(page, "later").click()
+    expect(page.get_by_role("dialog")).to_contain_text("A queued job is read-only")
+    expect(button(page, "Save").or_(button(page, "Delete"))).to_have_count(0)
+    button(page, "Close").click()
+    button(page, str(lease)).click()
+    expect(page.get_by_role("dialog")).to_contain_text(f"exact/claims/{held}")

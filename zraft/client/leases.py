@@ -48,6 +48,16 @@ class LeaseState(_LeaseFields):
     owner: str = ""  # programs may unpack the five fields that were released
 
 
+class LeaseDetails(NamedTuple):
+    """What operators see of a lease. `process` is the `HOST:PID` of its holder, or "" if that is unknown."""
+
+    id: int
+    ttl: float
+    left: float
+    owner: str
+    process: str
+
+
 def _owned_by(owner: str, state: LeaseState) -> LeaseState:
     state.owner = owner
     return state
@@ -84,6 +94,16 @@ def show(lease: int) -> Request:
         return _owned_by(owner, LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision, list(keys)))
 
     return query("show lease", convert, Query.LEASE, lease)
+
+
+def details(lease: int) -> Request:
+    """Look up a lease; the response is its `LeaseDetails`."""
+
+    def convert(result: tuple[Any, ...]) -> LeaseDetails:
+        _, ttl_ms, left_ms, _, _, owner, process, *_ = (*result, "", "")  # older nodes omit the last fields
+        return LeaseDetails(lease, ttl_ms / 1000, left_ms / 1000, owner, process)
+
+    return show(lease)._replace(convert=convert)
 
 
 def page_of_leases(after: int | None, limit: int = PAGE_LEASES, owner: str | None = None) -> Request:

@@ -193,7 +193,8 @@ def _lease(store: Store, step: int, lease_id: int, now_ms: int, permissions: Per
     yield len(keys) // 8  # for the copy
     keys = yield from smallest(keys, len(keys), step)
     owner = Packer().pack(lease.owner if permissions is None or lease.owner == permissions.name else "")
-    return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, (yield from pack_rows(keys, step)), revision, owner)
+    rows = yield from pack_rows(keys, step)
+    return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, rows, revision, owner, Packer().pack(lease.process))
 
 
 def _leases(

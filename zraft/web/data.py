@@ -13,9 +13,10 @@ from aiohttp import web
 
 from zraft.client import txn
 from zraft.client.adapters import AsyncAdapter
-from zraft.client.leases import LeaseState
+from zraft.client.leases import LeaseDetails
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
+from zraft.protocol.key_layout import ITEMS, claim_of
 from zraft.recipes.holders import Line
 from zraft.recipes.queue import admin as queue_admin
 from zraft.web.api import CLIENT, ApiError, json_body
@@ -26,6 +27,9 @@ from zraft.web.sampler import SAMPLER
 
 PREVIEW_BYTES = 80
 VALUE_PREVIEW_BYTES = 200
+QUEUED_JOB = (
+    "A queued job is read-only, because an edit would use up an attempt. Remove it with zraft-cli queues cancel."
+)
 
 T = TypeVar("T")
 
@@ -69,7 +73,19 @@ async def get_entry(request: web.Request) -> web.Response:
     key, keys_only = _bytes(request.query, "key"), "keys_only" in request.query
     revision = _revision({"revision": "0", **request.query}, "revision")
     entry, stale = await _read(request, lambda reader: reader.entry(key, keys_only, revision))
-    return web.json_response({"entry": entry and _with_value(entry), "stale": stale})
+    reason = QUEUED_JOB if await _is_queued_job(request, key) else None
+    return web.json_response({"entry": entry and _with_value(entry), "stale": stale, "read_only_reason": reason})
+
+
+async def _is_queued_job(request: web.Request, key: bytes) -> bool:
+    """Return whether the key is a queue's item, other than a dead letter that no worker has claimed."""
+    queue, separator, item_id = key.rpartition(ITEMS)
+    if not separator or not queue_admin.is_id(item_id):
+        return False
+    if not queue.endswith(queue_admin.DEAD):
+        return True
+    claim, _ = await _read(request, lambda reader: reader.entry(claim_of(queue, key)))
+    return claim is not None
 
 
 @routes.get("/api/versions")
@@ -100,6 +116,8 @@ async def delete_entry(request: web.Request) -> web.Response:
 
 async def _write_if_unchanged(request: web.Request, key: bytes, revision: int, write: txn.Operation) -> web.Response:
     """Execute `write` if the key was last modified at `revision` (0 if missing). Otherwise return what is stored."""
+    if await _is_queued_job(request, key):
+        raise ApiError(400, "invalid", QUEUED_JOB)
     result = await request.app[CLIENT].txn([txn.key(key).mod_revision == revision], [write], [txn.range(txn.key(key))])
     if result.succeeded:
         return web.json_response({"succeeded": True, "revision": str(result.revision)})
@@ -229,8 +247,13 @@ def _lock(name: bytes, line: Line) -> dict[str, Any]:
     return {"name": _encode(name), "contenders": contenders, "holders": line.count_holders(), "total": line.total}
 
 
-def _queue_item(item: queue_admin.ListedItem, lease: LeaseState | None) -> dict[str, Any]:
-    claim = lease and {"lease": str(lease.id), "owner": lease.owner or None, "left": lease.left}
+def _queue_item(item: queue_admin.ListedItem, lease: LeaseDetails | None) -> dict[str, Any]:
+    claim = lease and {
+        "lease": str(lease.id),
+        "owner": lease.owner or None,
+        "left": lease.left,
+        "process": _encode(lease.process.encode()) or None,
+    }
     fields = {"id": _encode(item.id), "state": item.state, "attempts": item.attempts, "claim": claim}
     return {**_metadata(item.entry), **fields}
 

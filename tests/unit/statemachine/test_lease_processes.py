@@ -35,7 +35,7 @@ def test_a_snapshot_keeps_both_the_owner_and_the_process():
     user.raw(header + encode_command(session, 1, 0, Op.GRANT, 1, 1000, False, "host:12"))
     user.raw(header + encode_command(session, 2, 0, Op.TRANSACTION, (), ((1, b"a/1", b"writer", 1),), ()))
     user.machine = restored(chunks_of(user.machine))
-    assert user.query(Query.LEASE, 1)[-1] == "app"
+    assert user.query(Query.LEASE, 1)[5:] == ("app", "host:12")
     assert user.query(Query.CONTENDERS, b"a", 1, True)[3] == ("host:12",)
 
 

@@ -119,7 +119,7 @@ class ModelComparison(RuleBasedStateMachine):
         assert self.query(Query.LEASES, None, 10) == (0, tuple(rows), False, model.revision, ("",) * len(rows))
         for lease, ttl, left in rows:
             keys = tuple(key for key, entry in sorted(model.keys.items()) if entry[5] == lease)
-            assert self.query(Query.LEASE, lease) == (0, ttl, left, keys, model.revision, "")
+            assert self.query(Query.LEASE, lease)[:6] == (0, ttl, left, keys, model.revision, "")
 
     @invariant()
     def counters_match_a_recount(self):

@@ -138,7 +138,7 @@ def import_command(
 
     The whole input is validated first, but a large import is not atomic. Other keys are left unchanged. Keys that were
     attached to a lease are skipped; their owners must set them again. A key that is overwritten loses its lease, which
-    is reported. For replicated objects, use `objects load`.
+    is reported. Delayed jobs become due immediately. For replicated objects, use `objects load`.
     """
     source = name_of(file)
     with seekable_input(file) as path:

@@ -22,6 +22,7 @@ from zraft.cli.client_commands.json_input import InputError, checked_at, input_e
 from zraft.cli.shared.output import counted
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.node.config.lenient import encoding_of
+from zraft.protocol.key_layout import CLAIMS
 
 ONE_LINE = 'write each object on one line, as `jq -c` does, or in a list ("key" or "value" marks a record)'
 _RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)
@@ -45,10 +46,11 @@ class ImportFile:
     def check(self) -> tuple[int, list[str]]:
         """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
         from zraft.client.requests import checked_key, checked_value
+        from zraft.recipes.queue.admin import DELAYED
         from zraft.recipes.replicated.store.layout import object_name
 
         detector = Base64Detector(_is_native_layout(self._path))
-        total = leased = flagged = value_bytes = 0
+        total = leased = delayed = flagged = value_bytes = 0
         format_name = self._format
         with input_errors_in(self._source):
             for format_name, location, data in self._records():
@@ -58,6 +60,7 @@ class ImportFile:
                     record = DECODERS[format_name](data)
                     if record.is_leased:
                         leased += 1
+                        delayed += CLAIMS in record.key and record.value == DELAYED
                         continue
                     with checked_at(""):
                         checked_key(record.key)
@@ -73,6 +76,9 @@ class ImportFile:
         if leased:
             reason = "imported keys never expire, so the application must set such keys again"
             warnings.append(f"skipped {counted(leased, 'key')} with a lease: {reason}")
+        if delayed:
+            jobs = counted(delayed, "delayed job")
+            warnings.append(f"warning: delays are not imported, so workers can take {jobs} immediately")
         if flagged:
             warnings.append(f"imported {counted(flagged, 'key')} without Consul flags, which zraft does not store")
         return total, warnings

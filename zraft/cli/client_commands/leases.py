@@ -56,8 +56,8 @@ def renew_command(session: CliSession, lease: int) -> None:
 def revoke_command(session: CliSession, lease: int | None, owner: str | None) -> None:
     """Revoke a lease and delete its keys.
 
-    With --owner, the application loses its locks, queue claims and keys with a TTL. Stop it first, or it may grant new
-    leases. Exits with status 1 if it has none.
+    With --owner, the application loses its locks, queue claims and keys with a TTL, and its delayed jobs become due.
+    Stop it first, or it may grant new leases. Exits with status 1 if it has none.
     """
     if (lease is None) == (owner is None):
         raise click.UsageError("specify either an ID or --owner")

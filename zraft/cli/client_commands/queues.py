@@ -1,15 +1,23 @@
-"""zraft-cli queues: shows job queues and their items, and requeues dead letters."""
+"""zraft-cli queues: shows job queues and their items, removes jobs, and requeues dead letters."""
 
 from __future__ import annotations
 
 import os
+import sys
 from dataclasses import asdict, astuple
+from typing import TYPE_CHECKING
 
 import click
 
 from zraft.cli.shared import output
+from zraft.cli.shared.files import progress_bar
 from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, note
 from zraft.cli.shared.session import CliSession, SessionGroup
+from zraft.errors import ZraftError
+from zraft.protocol.key_layout import ITEMS
+
+if TYPE_CHECKING:
+    from zraft.client.sync import Client
 
 STATES = ("waiting", "delayed", "claimed", "dead")  # importing them would slow --help
 PAGE_ROWS = 500
@@ -19,7 +27,7 @@ VALUE_COLUMNS = 40
 @click.group("queues", cls=SessionGroup, invoke_without_command=True, short_help="Inspect and repair job queues.")
 @click.pass_context
 def queues_group(context: click.Context) -> None:
-    """Inspect job queues, and requeue their dead letters. The default command is `list`."""
+    """Inspect job queues, remove jobs, and requeue dead letters. The default command is `list`."""
     if context.invoked_subcommand is None:
         context.invoke(list_command, prefix="")
 
@@ -59,8 +67,9 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
     """List the items of the queue NAME in order. Exit with status 1 if it has neither items nor dead letters.
 
     HOLDER is the worker's lease and, if it has restricted credentials, their name. LEFT is the time until a delay ends,
-    or until a claim expires unless it is renewed. JSON has the whole values.
+    or until a claim expires unless it is renewed. PROCESS is the worker's HOST:PID. JSON has the whole values.
     """
+    from zraft.client.processes import parse_process
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
     from zraft.recipes.queue import admin as queue_admin
@@ -83,19 +92,22 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
                     continue  # a worker has finished it
                 lease = leases.get(item.lease)
                 owner, left = (lease.owner, lease.left) if lease else ("", None)
+                process = lease.process if lease else ""
+                host, pid = parse_process(process)
                 data.append(
                     {"id": output.json_bytes(item.id), "state": item.state, "attempts": item.attempts,
-                     "lease": item.lease or None, "owner": owner or None, "left": left,
+                     "lease": item.lease or None, "owner": owner or None, "left": left, "host": host, "pid": pid,
                      "value": output.json_bytes(value) if session.as_json else None}
                 )  # fmt: skip
                 holder = f"{item.lease} {owner}".strip() if item.lease and item.state != "delayed" else "-"
                 rows.append(
                     (output.printable(item.id), item.state, output.shown(item.attempts), holder,
-                     "-" if left is None else f"{left:.0f} s", output.truncate(value, VALUE_COLUMNS))
+                     "-" if left is None else output.duration(left), output.truncate(value, VALUE_COLUMNS),
+                     output.printable(process.encode()) or "-")
                 )  # fmt: skip
             if not start:
                 break
-    session.print_table(data, ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE"), rows)
+    session.print_table(data, ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE", "PROCESS"), rows)
     if start:
         note("note: more items follow: raise --limit" + ("" if state else ", or select a --state"))
     if counts.dead and state is None and not session.as_json:
@@ -138,6 +150,115 @@ def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str,
     )
     if problems := [f"{_some(each)}: {reason}" for each, reason in reasons if each]:
         raise Failure("; ".join(problems), ExitStatus.FAILED)
+
+
+@queues_group.command("cancel", short_help="Remove jobs that have not started.")
+@click.argument("name")
+@click.argument("ids", nargs=-1, required=True, metavar="ID...")
+@click.pass_obj
+def cancel_command(session: CliSession, name: str, ids: tuple[str, ...]) -> None:
+    """Remove waiting or delayed jobs from the queue NAME. Dead letters are in the queue NAME/dead.
+
+    An ID is what `put` returns and `queues show` lists. The status is 1 if a job is running or does not exist; the
+    others are still canceled.
+    """
+    from zraft.recipes import Queue
+    from zraft.recipes.queue.admin import is_id
+
+    for job in ids:
+        if not is_id(os.fsencode(job)):
+            raise click.UsageError(f"{job!r} is not a job id; `zraft-cli queues show NAME` lists them")
+    canceled = 0
+    kept: dict[str, list[bytes]] = {"claimed": [], "dead": [], "missing": []}
+    with session.connect() as client:
+        queue = Queue(client, os.fsencode(name))
+        try:
+            for job in dict.fromkeys(ids):
+                if queue.cancel(job):
+                    canceled += 1
+                else:
+                    kept[_why_kept(client, os.fsencode(name), job.encode())].append(job.encode())
+        except (ZraftError, KeyboardInterrupt):
+            _note_progress("canceled", canceled, "job")
+            raise
+    data = {why: list(map(output.json_bytes, each)) for why, each in kept.items()}
+    session.print({"canceled": canceled, **data}, f"canceled {output.counted(canceled, 'job')}")
+    reasons = {
+        "claimed": "held by a worker",
+        "dead": f"among the dead letters, so name the queue {name + '/dead'!r}",
+        "missing": f"not in the queue {name!r} (finished, canceled, or retried with a new id)",
+    }
+    if problems := [f"{_some(each)}: {reasons[why]}" for why, each in kept.items() if each]:
+        raise Failure("; ".join(problems), ExitStatus.FAILED)
+
+
+def _why_kept(client: Client, queue: bytes, job: bytes) -> str:
+    from zraft.recipes.queue.admin import DEAD
+
+    if client.get(queue + ITEMS + job) is not None:
+        return "claimed"
+    return "missing" if client.get(queue + DEAD + ITEMS + job) is None else "dead"
+
+
+@queues_group.command("purge", short_help="Remove all jobs that have not started.")
+@click.option("--state", type=click.Choice(("waiting", "delayed", "dead")), help="Remove only these items.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation. Required without a terminal.")
+@click.argument("name")
+@click.pass_obj
+def purge_command(session: CliSession, state: str | None, yes: bool, name: str) -> None:
+    """Remove the waiting and delayed jobs of the queue NAME, after a confirmation.
+
+    Jobs that a worker holds are kept, as are those added after the command started. A large purge is not atomic, but
+    it is safe to interrupt.
+    """
+    from zraft.client.waiting import finish
+    from zraft.recipes.adapters import awaited
+    from zraft.recipes.queue.admin import count_items
+    from zraft.recipes.queue.purge import Purge
+
+    if not yes and not _can_ask():
+        raise click.UsageError("purged jobs cannot be recovered: add --yes to confirm")
+    queue = os.fsencode(name)
+    noun = "dead letter" if state == "dead" else "job"
+    with session.connect() as connected:
+        client = awaited(connected)
+        purge = Purge(client, queue, state, connected.revision())
+        before = asdict(finish(count_items(client, queue)))
+        chosen = {each: before[each] for each in ([state] if state else ["waiting", "delayed"])}
+        total = sum(chosen.values())
+        if total:
+            question = f"Remove {output.counted(total, noun)} ({_by_state(chosen)}) from the queue {name!r}?"
+            if not yes and not click.confirm(question, err=True):
+                raise Failure("nothing was removed", ExitStatus.FAILED)
+        try:
+            with progress_bar(output.counted(total, noun)) as show:
+                while total and finish(purge.remove_page()):
+                    show(min(purge.removed, total), total)
+            after = asdict(finish(count_items(client, queue)))
+        except (ZraftError, KeyboardInterrupt):
+            _note_progress("purged", purge.removed, noun)
+            raise
+    data = {"purged": purge.removed, "skipped": purge.foreign, "remaining": after}
+    session.print(data, f"purged {output.counted(purge.removed, noun)}")
+    if purge.foreign:
+        raise Failure(f"kept {output.counted(purge.foreign, 'key')} not written by a queue", ExitStatus.FAILED)
+    if not any(before.values()):  # not an error, because repeating the command must stay safe
+        note(f"note: {_no_such_queue(name)}")
+    elif any(after.values()) and not session.as_json:
+        note(f"note: still in the queue: {_by_state(after)}")
+
+
+def _can_ask() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def _by_state(counts: dict[str, int]) -> str:
+    return ", ".join(f"{count:,} {state}" for state, count in counts.items() if count)
+
+
+def _note_progress(verb: str, count: int, noun: str) -> None:
+    if count:  # otherwise "it was not applied" would seem to cover the whole command
+        note(f"{verb} at least {output.counted(count, noun)} so far; run the same command again to continue")
 
 
 def _no_such_queue(name: str) -> str:

@@ -81,6 +81,14 @@ def counted(count: int, noun: str, plural: str = "") -> str:
     return f"{count} {noun if count == 1 else plural or f'{noun}s'}"
 
 
+def duration(seconds: float) -> str:
+    """Round a duration as the console does: "45 s", "3 min", "5 h", "30 days"."""
+    for unit, unit_seconds in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * unit_seconds:
+            return f"{seconds / unit_seconds:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
 def note_wildcard(key: bytes) -> None:
     """Warn if a key or prefix looks like a pattern, as Redis has them."""
     if b"*" in key:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from zraft.client import leases, txn
-from zraft.client.leases import LeaseState
+from zraft.client.leases import LeaseDetails
 from zraft.client.pages import PAGE_BYTES, PAGE_ENTRIES, page_request
 from zraft.client.values import Entries, KeyValue
 from zraft.errors import ZraftError
@@ -77,6 +77,11 @@ def deliveries(item: KeyValue) -> int:
     """Return how often an item has been claimed. Each claim rewrites it, and its id has the count before a move."""
     earlier = re.search(rb"\+(\d{1,15})\Z", item.key)
     return item.version - 1 + (int(earlier[1]) if earlier else 0)
+
+
+def is_id(item_id: bytes) -> bool:
+    """Return whether a queue could have given an item this id."""
+    return re.fullmatch(_ID, item_id) is not None
 
 
 def id_text(item_id: bytes) -> str:
@@ -203,11 +208,11 @@ def _listed(item_id: bytes, entry: KeyValue, claim: KeyValue | None, is_dead: bo
     return ListedItem(item_id, entry, "claimed", max(1, deliveries(entry)), lease)  # 0.2.0 does not count deliveries
 
 
-async def read_leases(client: RecipeClient, items: Sequence[ListedItem]) -> dict[int, LeaseState]:
+async def read_leases(client: RecipeClient, items: Sequence[ListedItem]) -> dict[int, LeaseDetails]:
     """Return the leases of these items by id, except those that have ended or that the client may not inspect."""
-    requests = [leases.show(item.lease)._replace(cleans_up=True) for item in items if item.lease]
+    requests = [leases.details(item.lease)._replace(cleans_up=True) for item in items if item.lease]
     outcomes = await client.send(requests) if requests else []
-    return {each.id: each for each in outcomes if isinstance(each, LeaseState)}
+    return {each.id: each for each in outcomes if isinstance(each, LeaseDetails)}
 
 
 async def requeue(client: RecipeClient, name: bytes, ids: Sequence[bytes] | None) -> Requeued:
@@ -243,7 +248,7 @@ async def _move(client: RecipeClient, name: bytes, letters: Sequence[KeyValue], 
     moves, now_ns = {}, time.time_ns()
     for position, letter in enumerate(letters):
         item_id = letter.key.removeprefix(name + DEAD + ITEMS)
-        if re.fullmatch(_ID, item_id) and not letter.lease:  # otherwise no queue wrote it
+        if is_id(item_id) and not letter.lease:  # otherwise no queue wrote it
             stored, claim = txn.key(letter.key), txn.key(name + DEAD + CLAIMS + item_id)
             new_id = b"%016x-%s" % (now_ns + position, item_id.split(b"-")[1][:8])
             moves[item_id] = txn.txn(

@@ -23,11 +23,12 @@ export function bytes(value) {
   return `${(value / 1024 ** power).toFixed(power ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
-/** Format a duration in seconds: "45 s", "3 min". */
+/** Format a duration in seconds: "45 s", "3 min", "5 h", "30 days". */
 export function seconds(value) {
   if (value == null) return MISSING;
   if (value < 120) return `${Math.round(value)} s`;
-  return value < 7200 ? `${Math.round(value / 60)} min` : `${Math.round(value / 3600)} h`;
+  if (value < 2 * 3600) return `${Math.round(value / 60)} min`;
+  return value < 2 * 86_400 ? `${Math.round(value / 3600)} h` : `${Math.round(value / 86_400)} days`;
 }
 
 /** Format a duration in milliseconds: "2.5 ms", "1.2 s". */

@@ -28,11 +28,11 @@ export function isReadOnly() {
 /** Open the editor for a base64url key. If the key does not exist, the editor shows its history. */
 export async function editKey(key, onClose) {
   try {
-    const { entry, stale } = await get("/api/entry", { key });
+    const { entry, stale, read_only_reason: readOnlyReason } = await get("/api/entry", { key });
     if (openEditor?.key === key) return; // a double click
     await openEditor?.close(); // a link was opened over another key
     if (openEditor?.dialog.open) showKeyInAddress(openEditor.key);
-    else openEditor = new Editor({ key, entry, stale, onClose });
+    else openEditor = new Editor({ key, entry, stale, readOnlyReason, onClose });
   } catch (error) {
     toast(error.message, "bad");
   }
@@ -44,8 +44,8 @@ export function createKey(prefix, onClose) {
 }
 
 class Editor {
-  constructor({ key = null, entry = null, stale = false, prefix = "", onClose }) {
-    const readOnly = isReadOnly();
+  constructor({ key = null, entry = null, stale = false, readOnlyReason = null, prefix = "", onClose }) {
+    const readOnly = isReadOnly() || readOnlyReason !== null;
     const options = { onError: (message) => this.report(message), fileName: () => fileName(this.targetKey()) };
     const button = (kind, text, onclick) => h(kind, { type: "button", onclick }, text);
     this.key = key;
@@ -67,6 +67,7 @@ class Editor {
       { spellcheck: "false", autocapitalize: "off", onsubmit: (event) => this.save(event) },
       key === null && h("label.field", "Key", this.name),
       [this.facts, this.freshness, this.problem],
+      entry && readOnlyReason && h("p.muted", readOnlyReason),
       h("div.versions", this.draft.element, this.stored.element, this.history.element),
       !readOnly && this.ttl.element,
       h(

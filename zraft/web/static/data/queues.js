@@ -82,7 +82,8 @@ export function queueItems({ prefix, queue, state }, { counts, rows }, open, pre
 function claimOf({ state, claim }, open) {
   if (!claim) return null;
   if (state === "delayed") return h("span.muted", `due in ${seconds(claim.left)}`);
-  return [h("span.muted", "by lease ", leaseButton(claim.lease, open)), " ", h("bdi.muted", claim.owner)];
+  const process = claim.process && [nameOf(claim.process), ", "];
+  return [h("span.muted", "by ", process, "lease ", leaseButton(claim.lease, open)), " ", h("bdi.muted", claim.owner)];
 }
 
 async function requeueAll(name, total) {

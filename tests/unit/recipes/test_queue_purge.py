@@ -1,0 +1,71 @@
+"""Purging a queue."""
+
+import asyncio
+
+import pytest
+
+from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
+from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.recipes import AsyncQueue, QueueCounts
+from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.admin import MAX_NAME_BYTES
+from zraft.recipes.queue.purge import Purge
+
+
+async def purge(client, name, state=None):
+    run = Purge(awaited(client), name, state, await client.revision())
+    while await run.remove_page():
+        pass
+    return run.removed
+
+
+@pytest.mark.parametrize(
+    ("state", "left"),
+    [(None, (0, 0, 1, 3)), ("waiting", (0, 3, 1, 3)), ("delayed", (2, 0, 1, 3)), ("dead", (2, 3, 1, 1))],
+)
+@in_virtual_time
+async def test_only_the_chosen_state_is_removed_even_under_a_full_quota(node, monkeypatch, state, left):
+    monkeypatch.setattr("zraft.recipes.queue.purge.PAGE_ITEMS", 2)
+    queue = AsyncQueue(node.client, "a/jobs")
+    for _ in range(3):
+        await queue.put("now")
+        await queue.put("later", delay=600)
+        await queue.dead_letters.put("dead")
+    async with await queue.take(), await queue.dead_letters.take():
+        limit_to_usage(node)
+        assert await purge(node.client, b"a/jobs", state) == 9 - sum(left)
+        counts = await queue.counts()
+        assert counts == QueueCounts(*left)
+        assert len(await node.client.range("a/jobs/claims/")) == counts.delayed + counts.claimed
+
+
+@pytest.mark.parametrize("level", [5])  # below it, workers choose an item first, and lose every race with the purge
+@in_virtual_time
+async def test_each_job_is_either_delivered_or_counted_by_one_purge(node, monkeypatch, level):
+    monkeypatch.setattr("zraft.recipes.queue.purge.MAX_LIST", 4)
+    queue = AsyncQueue(node.client, "jobs")
+    for _ in range(100):
+        await queue.put("job")
+    delivered = []
+
+    async def work():
+        while item := await queue.take(0):
+            delivered.append(await item.done())
+
+    first, second, *_ = await asyncio.gather(purge(node.client, b"jobs"), purge(node.client, b"jobs"), work(), work())
+    assert 0 < len(delivered) < 100 and all(delivered)
+    assert first + second + len(delivered) == 100
+    assert not await node.client.range("jobs/")
+
+
+@pytest.mark.parametrize(
+    ("name_bytes", "value_bytes", "jobs"), [(1, MAX_LARGE_VALUE_BYTES, 5), (MAX_NAME_BYTES - 4, 1, 130)]
+)
+@in_virtual_time
+async def test_the_largest_payloads_and_names_are_purged(node, name_bytes, value_bytes, jobs):
+    name = b"q" * name_bytes
+    queue = AsyncQueue(node.client, name)
+    for _ in range(jobs):
+        await queue.put(bytes(value_bytes))
+    assert await purge(node.client, name) == jobs
+    assert await queue.size() == 0

@@ -1,0 +1,56 @@
+"""Removes the jobs of a queue that have not started, for `zraft-cli queues purge`."""
+
+from __future__ import annotations
+
+from zraft.errors import InvalidRequest
+from zraft.protocol.limits import MAX_LIST
+from zraft.protocol.rejections import Reason, reason_of
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.queue.admin import DEAD, cancellation, is_id, list_items
+
+PAGE_ITEMS = 8 * MAX_LIST
+
+
+class Purge:
+    """One pass over the items that existed at `revision`. `state` selects them as for `list_items`.
+
+    Deleting the queue's prefix would take running jobs with it. Instead, each item is canceled: the cluster deletes it
+    together with its delay, unless a worker has claimed it by then. So a job is either removed or delivered, and no
+    claim outlives its item to distort the counts, wherever the pass stops.
+
+    Attributes:
+        removed: The number of items that this object has removed.
+        foreign: The number of keys that it kept because no queue wrote them, such as `shop/items/42`.
+    """
+
+    def __init__(self, client: RecipeClient, name: bytes, state: str | None, revision: int) -> None:
+        self._client = client
+        self._name = name
+        self._state = state
+        self._revision = revision
+        self._start = b""
+        self.removed = 0
+        self.foreign = 0
+
+    async def remove_page(self) -> bool:
+        """Remove the next items, and return whether more follow."""
+        items, following = await list_items(self._client, self._name, self._state, self._start, PAGE_ITEMS)
+        jobs = [item for item in items if is_id(item.id)]
+        await self._cancel([job.id for job in jobs if job.entry.create_revision <= self._revision])
+        self.foreign += len(items) - len(jobs)
+        self._start = following
+        return bool(following)
+
+    async def _cancel(self, ids: list[bytes]) -> None:
+        queue = self._name + DEAD if self._state == "dead" else self._name
+        size = MAX_LIST
+        while batch := ids[:size]:
+            try:
+                outcome = await self._client.txn([], [cancellation(queue, each) for each in batch])
+            except InvalidRequest as error:
+                if len(batch) == 1 or reason_of(error) not in (Reason.TOO_MANY_CHANGES, Reason.TOO_LARGE):
+                    raise
+                size = len(batch) // 2  # the limits count the payloads, which were not read
+            else:
+                self.removed += sum(outcome.results)
+                ids = ids[size:]
