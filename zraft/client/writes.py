@@ -185,13 +185,13 @@ def _request(name: str, transaction: Operation, lease_ids: Mapping[Ttl, int]) ->
     return request._replace(convert=convert, accepted_code=ResultCode.LEASE_UNKNOWN)
 
 
-def _ttls(fields: object, result: TxnResult | None = None) -> list[Ttl]:
+def _ttls(fields: object, result: object = None) -> list[Ttl]:
     """Return the TTLs of all puts in an operation or, given its result, of those that were executed."""
     if isinstance(fields, Put):
         return [fields.lease] if isinstance(fields.lease, Ttl) else []
     ttls = []
     if isinstance(fields, Transaction):
-        if result is None:
+        if not isinstance(result, TxnResult):  # a recipe may have converted it, so any put may have run
             for each in (*fields.then, *fields.otherwise):
                 ttls += _ttls(each)
         else:

@@ -231,6 +231,8 @@ class Acquisition:
 
     async def _advance(self, place: _Place, deadline: Deadline) -> Position | None:
         """Read the position and, if that gives us a semaphore's permit, wake the next waiter."""
+        if self._is_released:  # or the wait would last until an outage ends
+            return None
         skip = READER if self._terms.is_reader else None
         position = await read_position(self._client, place.key, skip, deadline.request_timeout)
         if self._terms.limit > 1 and position is not None and position.behind and self._is_turn(position):

@@ -34,6 +34,7 @@ class Claim:
         self.thread = threading.current_thread()
         self.pid = os.getpid()
         self.admitted = acquisition._client.waiting.signal()
+        self.is_withdrawn = False
 
     @property
     def owner_has_ended(self) -> bool:
@@ -85,7 +86,7 @@ class Claims:
         """Queue `claim` and wait for a slot. Returns whether it got one in time; `remove` it in either case."""
         self._queue.append(claim)
         while claim not in self.admitted():
-            if deadline.expired:
+            if deadline.expired or claim.is_withdrawn:
                 return False
             await claim.admitted.wait(min(POLL_SECONDS, deadline.remaining))
         if self._capacity > 1:
@@ -102,6 +103,17 @@ class Claims:
             if not other.acquisition.key and other.pid == os.getpid():
                 other.admitted.set()
         return True
+
+    def withdraw_waiters(self) -> list[Claim]:
+        """Mark all claims as withdrawn and return them, unless the caller means to release a holder's claim."""
+        claims = [claim for claim in self._queue.copy() if claim.pid == os.getpid()]
+        if self.holding() or self.caller_is_in_block:
+            return []
+        for claim in claims:  # all before any is removed, which admits the next one
+            claim.is_withdrawn = True
+            claim.acquisition._abandon()
+            claim.admitted.set()
+        return claims
 
     def of_caller(self) -> list[Claim]:
         """Return the claims that the caller may mean: its own or else, for a helper, all of them, lost ones first."""

@@ -37,9 +37,25 @@ class _Election(LockBase):
 
         Raises:
             InvalidRequest: The caller is already the leader, or an argument is invalid.
+            Closed: `resign` was called while this call was waiting.
             Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
         """
         return await self._enter(value, timeout, blocking)
+
+    async def _resign(self) -> None:
+        """Give up leadership or, if this object does not lead, end its waiting campaigns, which raise `Closed`.
+
+        Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
+        deleted in the background.
+
+        Raises:
+            InvalidRequest: This object neither leads nor campaigns.
+        """
+        waiters = self._claims.withdraw_waiters()
+        for claim in waiters:
+            await self._end(claim)
+        if not waiters:
+            await self._leave()
 
     async def _proclaim(self, value: Data) -> None:
         """Publish a new value without giving up leadership.
@@ -83,7 +99,7 @@ class Election(_Election):
 
     campaign = sync_method(_Election._campaign)
     proclaim = sync_method(_Election._proclaim)
-    resign = sync_method(_Election._leave)
+    resign = sync_method(_Election._resign)
     leader = sync_method(_Election._leader)
 
     def run(self, function: Callable[[], T], value: Data = b"") -> T:
@@ -120,7 +136,7 @@ class AsyncElection(_Election):
 
     campaign = _Election._campaign
     proclaim = _Election._proclaim
-    resign = _Election._leave
+    resign = _Election._resign
     leader = _Election._leader
 
     async def run(self, function: Callable[[], Awaitable[T]], value: Data = b"") -> T:

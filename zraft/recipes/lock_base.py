@@ -15,7 +15,7 @@ from zraft.client.leases import REVOKE_SECONDS, Loss, checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison
-from zraft.errors import InvalidRequest
+from zraft.errors import Closed, InvalidRequest
 from zraft.protocol.limits import MAX_KEY_BYTES
 from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
 from zraft.recipes.adapters import awaited, check_client, sync_method
@@ -190,6 +190,8 @@ class LockBase:
             self._callers.add((self._full_name, claim.pid, claim.owner))
             if await self._claims.admit(claim, deadline):
                 is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
+            if claim.is_withdrawn:
+                raise Closed(f"{self._title}: the campaign was ended by resign()")
             return is_acquired
         finally:
             if not is_acquired:
