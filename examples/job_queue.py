@@ -5,34 +5,32 @@ python job_queue.py work                 # on each worker machine
 """
 
 import argparse
-import logging
 import sys
 import time
 
 import zraft
-from zraft.recipes import Queue
+from zraft.recipes import Item, Queue
+
+
+def greet(job: Item) -> None:
+    """Returning acknowledges the job. After an exception it is retried."""
+    time.sleep(0.1)  # the work
+    print(f"Hello, {job.value.decode()}!", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("put", help="add a job for each name").add_argument("names", nargs="+")
-    commands.add_parser("work", help="process jobs until Ctrl-C")
+    commands.add_parser("work", help="process jobs until Ctrl-C or SIGTERM")
     arguments = parser.parse_args()
     with zraft.Client() as client:
         queue = Queue(client, "greetings", ttl=2, max_attempts=5)
         if arguments.command == "put":
             for name in arguments.names:
                 queue.put(name)
-            return
-        while True:
-            job = queue.take()
-            try:
-                with job:  # acknowledged at the end of this block, or retried after an exception
-                    time.sleep(0.1)  # the work
-                    print(f"Hello, {job.value.decode()}!", flush=True)
-            except Exception:
-                logging.exception("attempt %d at %r failed", job.attempts, job.value)
+        else:
+            queue.work(greet, handle_signals=True)
 
 
 if __name__ == "__main__":
