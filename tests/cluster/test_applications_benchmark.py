@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from zraft.recipes import Queue
-
 SCRIPT = Path(__file__).parents[2] / "benchmarks" / "applications.py"
 
 pytestmark = [pytest.mark.thorough, pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")]
@@ -20,14 +18,7 @@ def run(directory, loads):
     return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=100)
 
 
-@pytest.mark.parametrize(
-    "loads",
-    [
-        "take-16,take-64",
-        pytest.param("work-1,work-64", marks=pytest.mark.skipif(not hasattr(Queue, "work"), reason="no Queue.work")),
-        "lock,compare-and-put,range-20",
-    ],
-)
+@pytest.mark.parametrize("loads", ["take-16,take-64", "work-1,work-64", "lock,compare-and-put,range-20"])
 def test_each_load_gets_a_row_and_missing_stores_are_skipped(tmp_path, loads):
     done = run(tmp_path, loads)
     assert done.returncode == 0, done.stderr

@@ -6,8 +6,8 @@ import os
 import random
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from threading import Event
+from concurrent.futures import Future
+from threading import Event, Thread
 
 from zraft import Client
 from zraft.local.cluster import eventually
@@ -18,6 +18,20 @@ STOP = "stop"
 WORKERS = 2
 TTL = 600  # nothing expires, so a repeated job or a second holder is always a bug
 TIMEOUT_SECONDS = 60
+
+
+def in_background(function: Callable[..., None], *arguments: object) -> Future[None]:
+    """Run a function in a daemon thread. The threads of an executor would keep a failed process from exiting."""
+    future: Future[None] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function(*arguments))
+        except Exception as error:
+            future.set_exception(error)
+
+    Thread(target=run, daemon=True).start()
+    return future
 
 
 class Contenders:
@@ -33,9 +47,8 @@ class Contenders:
         self._client = Client(endpoints, TIMEOUT_SECONDS)
         self._marker = marker
         self._stopping = Event()
-        pool = ThreadPoolExecutor(2 + WORKERS)
-        self._loops = [pool.submit(self._repeat, step) for step in (self._produce, self._count)]
-        self._workers = [pool.submit(self._work) for _ in range(WORKERS)]
+        self._loops = [in_background(self._repeat, step) for step in (self._produce, self._count)]
+        self._workers = [in_background(self._work) for _ in range(WORKERS)]
 
     def _repeat(self, step: Callable[[], None]) -> None:
         # Random pauses leave the lock free and the workers idle at times, and contended at others.
