@@ -5,13 +5,15 @@ import asyncio
 import pytest
 
 import zraft
-from tests.unit.recipes.test_queue_search import at_both_levels, at_level_5, record_requests
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.adapters import abandon
 from zraft.recipes import AsyncQueue
 from zraft.recipes.queue.claimer import Claimer
 
 pytestmark = pytest.mark.slow
+
+at_both_levels = pytest.mark.parametrize("level", [4, 5])
+at_level_5 = pytest.mark.parametrize("level", [5])
 
 
 async def filled(node, count, **options):
@@ -46,13 +48,12 @@ class Handler:
 
 @at_level_5
 @in_virtual_time
-async def test_a_job_takes_one_request(node, level):
+async def test_a_job_takes_one_log_entry(node, level):
     queue = await filled(node, 50)
-    requests = record_requests(node)
     sent = []
 
     async def handle(item):
-        sent.append(len(requests))
+        sent.append(node.store.machine.last_applied)
         if len(sent) == 50:
             queue.stop()
 
