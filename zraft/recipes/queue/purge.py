@@ -48,9 +48,9 @@ class Purge:
             try:
                 outcome = await self._client.txn([], [cancellation(queue, each) for each in batch])
             except InvalidRequest as error:
-                if len(batch) == 1 or reason_of(error) not in (Reason.TOO_MANY_CHANGES, Reason.TOO_LARGE):
+                if len(batch) == 1 or reason_of(error) is not Reason.TOO_MANY_CHANGES:
                     raise
-                size = len(batch) // 2  # the limits count the payloads, which were not read
+                size = len(batch) // 2  # below feature level 3, the limit counts the deleted payloads
             else:
                 self.removed += sum(outcome.results)
                 ids = ids[size:]
