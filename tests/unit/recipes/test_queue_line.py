@@ -295,3 +295,13 @@ async def test_a_claim_forgets_only_the_place_that_it_deleted(node, level, has_j
     line.on_claimed(deleted)
     assert [place.key for place in await node.client.range(LINE)] == [line.key] * has_joined_again
     assert (line.key is not None) == has_joined_again
+
+
+@in_virtual_time
+async def test_a_trickle_of_short_jobs_does_not_move_the_line(node, level):
+    fleet = Fleet(node)
+    await fleet.start(6)
+    await fleet.run_jobs()
+    places = await node.client.range(LINE)
+    assert max([await fleet.run_jobs() for _ in range(10)]) < 0.05
+    assert await node.client.range(LINE) == places

@@ -50,6 +50,11 @@ RESCAN_SECONDS = 60.0
 
 That saves reading all delayed items. It can be wrong only if an operator has deleted items but not their claims."""
 
+HEAD_START_SECONDS = 0.02
+"""A client that has lost an item leaves the next single one to the winner for this long.
+
+Otherwise every job of a trickle would cost three claims and move the line."""
+
 STALL_SECONDS = 10.0
 
 
@@ -72,6 +77,7 @@ class Search:
         self._expected = 0
         self._empty_at: int | None = None
         self._is_busy = False
+        self._was_beaten = False
         self._rescan_at = -inf
         self._lookups = 0  # reads and claims
 
@@ -101,6 +107,7 @@ class Search:
         self._lookups += 1
         if isinstance(outcome, Claim):
             self._is_busy = True
+            self._was_beaten = False
             return outcome
         self._expect(0)
         if outcome.empty_at is not None:
@@ -136,6 +143,7 @@ class Search:
         else:
             return None
         if claim is None:
+            self._was_beaten = True
             self.line.on_missed()
         return claim
 
@@ -200,7 +208,12 @@ class Search:
                     batch = await watch.next_batch(turn.remaining)
                 if batch is None:
                     break
-                if count := self._scanner.count_available(batch.changes):
+                count = self._scanner.count_available(batch.changes)
+                yields = count == 1 and self._was_beaten
+                if yields and (later := await watch.next_batch(min(HEAD_START_SECONDS, turn.remaining))) is not None:
+                    count = self._scanner.count_available([*batch.changes, *later.changes])
+                    batch = later
+                if count:
                     self._expect(count)
                 elif self._empty_at is not None:
                     self._empty_at = batch.revision
