@@ -12,6 +12,7 @@ apply-undurable: {profile: lossy, invariant: applied <= committed and durable}
 approves-at-once: {profile: repairs, invariant: files are kept until the replacement is committed}
 believes-any-condition: {profile: stale-leader, invariant: a read sees what was committed}
 busy-counts-as-slow: {profile: slow-clusters, invariant: only a slow leader hands over}
+cancels-a-held-job: {profile: recipes, invariant: cancel reports and removes only unclaimed jobs}
 candidacy-before-durable: {profile: kills-in-writes, invariant: durable before sent}
 change-before-noop: {profile: early-changes, invariant: no change before the leader's own first entry}
 chooses-a-claimed-item: {profile: recipes, invariant: applied once}
@@ -21,7 +22,7 @@ commit-past-append: {profile: lossy, invariant: only damage needs a repair}
 compacts-to-the-newest: {profile: snapshots, invariant: a damaged snapshot can be replaced}
 compacts-unsaved: {profile: snapshots, invariant: a damaged snapshot can be replaced}
 comparison-sees-own-writes: {profile: transactions, invariant: the sum of all accounts stays the same}
-confirms-what-is-lost: {profile: recipes, invariant: a queue item is acknowledged once}
+confirms-what-is-lost: {profile: recipes, invariant: only its holder acknowledges a queue item}
 cuts-damage: {profile: corrupt-logs, invariant: durable data is recovered}
 deletes-free-no-quota: {profile: tenants, invariant: applied once}
 double-counted-votes: {profile: elections, invariant: elected by a majority}

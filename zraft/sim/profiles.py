@@ -6,7 +6,7 @@ a profile, the seed determines only the schedule, except that `limits` also draw
 
 from __future__ import annotations
 
-from zraft.protocol.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.sim.options import MOSTLY_READS, REPAIRS_IN_CHANGES, Options
 
 # The first election needs every node, so an earlier fault could keep the cluster from ever starting.
@@ -18,6 +18,12 @@ _READERS = _LIGHT._replace(
     faults=("leader-in-minority",), fault_interval_ms=1_000, clients=5, read_ratios=(1.0, 1.0, 0.5), think_ms=40
 )
 _SNAPSHOTS = _LIGHT._replace(think_ms=30, snapshot_entries=2, sync_us=3_000)
+_QUEUES = _LIGHT._replace(
+    faults=("transfer", "kill-actor", "crash-process", "leader-in-minority"),
+    fault_interval_ms=2_000,
+    clients=1,
+    programs=5,
+)
 _SLOW_NODES = _LIGHT._replace(
     election_timeout_ms=(500, 800), sample_ms=100, read_ratios=(0.0,), think_ms=50, first_fault_ms=2_500,
     fault_interval_ms=100,
@@ -118,4 +124,6 @@ PROFILES = {
     "replaced-cluster": _LIGHT._replace(
         nodes=1, faults=("transfer",), bootstrap_level=LEVEL_1, clients=4, former_ms=500
     ),
+    "queues": _QUEUES,
+    "queues-level-4": _QUEUES._replace(bootstrap_level=LEVEL_4),
 }  # fmt: skip

@@ -8,10 +8,10 @@ from typing import Any
 from zraft import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.values import key_value
-from zraft.protocol.key_layout import CLAIMS
+from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.protocol.txn_schema import Field
 from zraft.recipes.lock_base import LockBase
-from zraft.recipes.queue import claimer
+from zraft.recipes.queue import api, claimer
 from zraft.sim.mutants.mutant import mutant
 
 
@@ -54,6 +54,19 @@ def _item_goes_with_its_worker(patch: Any) -> None:
 
     _claim_by_name(patch)
     patch(claimer, "_count_delivery", delete)
+
+
+@mutant("cancels-a-held-job", "one-worker-an-item")
+def _cancels_a_held_job(patch: Any) -> None:
+    """Cancels a job without checking whether a worker holds it."""
+
+    def cancellation(name: bytes, item_id: bytes) -> txn.Operation:
+        deletes = [txn.delete(name + kind + item_id) for kind in (ITEMS, CLAIMS)]
+        return txn.txn([txn.key(name + ITEMS + item_id).version > 0], deletes)._replace(
+            convert=lambda result, revision: result[0]
+        )
+
+    patch(api, "cancellation", cancellation)
 
 
 def _claim_by_name(patch: Any) -> None:

@@ -1,17 +1,23 @@
-"""A workload for the lock and queue recipes, and their invariants.
+"""A workload for the lock and queue recipes, whose queue `checks.queue_model` checks.
 
-Each program repeatedly picks one action: acquire the lock and make fenced writes, add an item to the queue, or take and
-acknowledge an item. A program may be paused until its leases expire, or be killed and replaced.
+Each program repeatedly picks one action: acquire the lock and make fenced writes, add a job (also in a transaction),
+cancel one, take one, or run `work` for a while. It may be paused until its leases expire, or be killed and replaced.
 """
 
 from __future__ import annotations
 
 import asyncio
+from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from random import Random
 
+from zraft import txn
+from zraft.client.aio import AsyncTransaction
 from zraft.errors import LockLost, OutcomeUnknown, Unavailable, Unsupported
 from zraft.protocol.levels import LEVEL_2
-from zraft.recipes import AsyncLock, AsyncQueue
+from zraft.recipes import AsyncItem, AsyncLock, AsyncQueue
+from zraft.sim.checks.queue_model import EFFECT, ORDER, QueueModel
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -22,18 +28,20 @@ WAIT_SECONDS = 1.0  # timeout for acquiring the lock or taking an item
 STEP_SECONDS = 0.2  # maximum pause between two steps
 PAUSE_PROBABILITY = 0.3  # while a program holds the lock or an item
 GIVE_BACK_PROBABILITY = 0.2
+DELAY_PROBABILITY = 0.25
+MAX_CONCURRENCY = 3
 LIFE_US = (1_000_000, 10_000_000)
 PAUSE_US = (100_000, 3_000_000)
 MAX_ITEMS = 10
-GUARDED, ITEMS, CLAIMS = b"guarded", b"jobs/items/", b"jobs/claims/"
+GUARDED = b"guarded"
 
 
 class Coordination:
-    """Runs and checks the recipe workload. `programs` holds the running programs, and `items` mirrors the queue."""
+    """Runs and checks the recipe workload. `programs` holds the running programs."""
 
     def __init__(self, shared: Shared, network: SimNetwork) -> None:
         self.programs: dict[str, Program] = {}
-        self.items: set[bytes] = set()
+        self._model = QueueModel(shared.counts)
         self._shared = shared
         self._network = network
         self._rng = Random(f"coordination {shared.seed}")
@@ -42,9 +50,11 @@ class Coordination:
         self._checked = 0  # how many changes of the store were checked
         self._token = 0  # the token of the last fenced write
         self._numbered = 0
-        self._added: set[bytes] = set()
-        self._confirming: set[bytes] = set()  # items that a program has tried to acknowledge
-        self._confirmed: dict[bytes, str] = {}  # item -> the program whose acknowledgment succeeded
+
+    @property
+    def items(self) -> dict[bytes, bytes]:
+        """The jobs in the queue, by id."""
+        return self._model.items
 
     # --- programs
 
@@ -84,17 +94,21 @@ class Coordination:
 
     async def _run(self, program: Program) -> None:
         lock = AsyncLock(program.client, "lock", ttl=TTL_SECONDS)
-        queue = AsyncQueue(program.client, "jobs", ttl=TTL_SECONDS, retry_delay=TTL_SECONDS)
+        queue = _queue_of(program)
         while not program.is_killed:
             await asyncio.sleep(program.rng.random() * STEP_SECONDS)
             dice = 1.0 if self._is_calm else program.rng.random()
             try:
-                if dice < 0.35:
+                if dice < 0.25:
                     await self._hold(program, lock)
-                elif dice < 0.55:
+                elif dice < 0.6:
                     await self._add(program, queue)
-                else:
+                elif dice < 0.7:
+                    await self._cancel(program, queue)
+                elif dice < 0.85:
                     await self._confirm(program, queue)
+                else:
+                    await self._serve(program)
             except (Unavailable, OutcomeUnknown, Unsupported) as error:
                 self._trace(program, f"-> {error}")
 
@@ -126,11 +140,72 @@ class Coordination:
         is_usable = self._shared.invariants.reference.level >= LEVEL_2
         if is_usable and len(self.items) < MAX_ITEMS:
             self._numbered += 1
-            item = b"%d" % self._numbered
-            await queue.put(item)
+            job = b"%d" % self._numbered
+            job_id = await self._put(program, queue, job)
+            self._trace(program, f"has added job {job.decode()} as {job_id}")
             self.poll()
-            if item not in self._added:
-                raise Violation("no queue item is lost", f"item {item.decode()} from {program.name} was not stored")
+            self._model.check_put(job, None if job_id is None else job_id.encode())
+
+    async def _put(self, program: Program, queue: AsyncQueue, job: bytes) -> str | None:
+        """Return the job's id, or None if its transaction took the other branch."""
+        delay = TTL_SECONDS if program.rng.random() < DELAY_PROBABILITY else 0.0
+        method = program.rng.choice(["put", "txn", "transact"])
+        if method == "put":
+            return await queue.put(job, delay=delay)
+        self._model.transactional.add(job)
+        think_seconds = program.rng.random() * STEP_SECONDS  # provokes conflicts
+
+        async def order(transaction: AsyncTransaction) -> str:
+            await transaction.get(ORDER)
+            await asyncio.sleep(think_seconds)
+            transaction.set(ORDER, job)
+            return queue.put_in(transaction, job, delay=delay)
+
+        if method == "transact":
+            return await program.client.transact(order)
+        is_unchanged = txn.key(ORDER).mod_revision <= await program.client.revision()
+        await asyncio.sleep(think_seconds)
+        result = await program.client.txn([is_unchanged], [txn.put(ORDER, job), queue.put_operation(job, delay=delay)])
+        return result.results[1] if result.succeeded else None
+
+    async def _cancel(self, program: Program, queue: AsyncQueue) -> None:
+        if not self.items:
+            return
+        job_id, job = program.rng.choice(list(self.items.items()))
+        self._model.canceling[job_id] += 1
+        result = await queue.cancel(job_id.decode())
+        self._trace(program, f"cancels job {job.decode()} -> {result}")
+        self.poll()
+        self._model.check_cancel(job, job_id, result)
+
+    async def _serve(self, program: Program) -> None:
+        """Run `work`, and stop it at a random moment unless the faults are over."""
+        rng = program.rng
+        queue = _queue_of(program)  # a stop is final for its object
+        if not self._is_calm:
+            program.loop.call_later(rng.random() * WAIT_SECONDS, queue.stop)
+        await queue.work(
+            partial(self._handle, program),
+            concurrency=rng.randint(1, MAX_CONCURRENCY),
+            until_empty=rng.random() < 0.5,
+            grace=rng.choice([0.0, STEP_SECONDS]),
+        )
+
+    async def _handle(self, program: Program, item: AsyncItem) -> None:
+        self._trace(program, f"handles job {item.value.decode()} with token {item.token}")
+        try:
+            await self._work(program)
+            await program.client.set(EFFECT, b"%d" % item.token, fence=item)
+        except LockLost:  # a normal return, which must not acknowledge the job
+            self._shared.counts["items-taken-over"] += 1
+            return
+        except asyncio.CancelledError:
+            self._model.withdrawn[item.token] = item.attempts - 1
+            raise
+        if not self._is_calm and program.rng.random() < GIVE_BACK_PROBABILITY:
+            raise RuntimeError("the job has failed on purpose")
+        self._shared.counts["items-handled"] += 1
+        self._model.finished[item.token] = item.value
 
     async def _confirm(self, program: Program, queue: AsyncQueue) -> None:
         item = await queue.take(WAIT_SECONDS)
@@ -142,16 +217,13 @@ class Coordination:
             self._trace(program, f"gives back item {item.value.decode()}")
             await item.give_back()
             return
-        self._confirming.add(item.value)
+        self._model.finished[item.token] = item.value
         if not await item.done():
             self._trace(program, f"has lost item {item.value.decode()}")
             self._shared.counts["items-taken-over"] += 1
             return
-        if item.value in self._confirmed:
-            what = f"{self._confirmed[item.value]} and {program.name} both acknowledged item {item.value.decode()}"
-            raise Violation("a queue item is acknowledged once", what)
-        self._confirmed[item.value] = program.name
-        self._shared.counts["items-confirmed"] += 1
+        self.poll()
+        self._model.check_done(item.value, item.id.encode(), item.token)
 
     # --- invariants
 
@@ -159,24 +231,19 @@ class Coordination:
         """Check the store's changes since the previous call."""
         changes = self._shared.invariants.reference.changes
         unchecked = changes[self._checked :] if self._shared.options.programs else []
-        # A retry moves an item to another key within one revision.
-        written = {(revision, value) for revision, key, value, _ in unchecked if key.startswith(ITEMS)}
-        for revision, key, value, before in unchecked:
-            if key == GUARDED and value is not None:
-                token = int(value)
-                if token < self._token:
-                    what = f"revision {revision} used token {token} after a write with token {self._token}"
-                    raise Violation("no write with an older token follows one with a newer token", what)
-                self._token = token
-            elif key.startswith(CLAIMS) and value is not None and before is not None:
-                what = f"revision {revision} overwrote the active claim {key.decode()}"
-                raise Violation("a queue item has one worker at a time", what)
-            elif key.startswith(ITEMS) and value is not None:
-                self.items.add(value)
-                self._added.add(value)
-            elif key.startswith(ITEMS) and before is not None and (revision, before) not in written:
-                self.items.remove(before)
-                if before not in self._confirming:
-                    what = f"revision {revision} removed the unacknowledged item {before.decode()}"
-                    raise Violation("no queue item is lost", what)
         self._checked = len(changes)
+        for revision, of_revision in groupby(unchecked, itemgetter(0)):
+            values = {key: value for _, key, value, _ in of_revision}
+            if (token := values.get(GUARDED)) is not None:
+                self._check_token(revision, int(token))
+            self._model.apply(revision, values)
+
+    def _check_token(self, revision: int, token: int) -> None:
+        if token < self._token:
+            what = f"revision {revision} used token {token} after a write with token {self._token}"
+            raise Violation("no write with an older token follows one with a newer token", what)
+        self._token = token
+
+
+def _queue_of(program: Program) -> AsyncQueue:
+    return AsyncQueue(program.client, "jobs", ttl=TTL_SECONDS, retry_delay=TTL_SECONDS)

@@ -10,7 +10,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
 
-from zraft.client import aio, processes
+from zraft.client import aio, contention, processes
 from zraft.recipes import acquisition, waiting
 from zraft.recipes.queue import api as queue
 from zraft.recipes.queue import line as queue_line
@@ -118,6 +118,6 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
         (queue, "time", clock), (queue, "secrets", drawn),
         (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic),
         (acquisition, "randbelow", lambda limit: _loop().rng.randrange(limit)),
-        (aio, "suspended_seconds", lambda: 0.0),
+        (aio, "suspended_seconds", lambda: 0.0), (contention, "random", chosen),
         (queue_line, "PLACE_TTL", 2.0), (processes, "this_process", lambda: "simulated:1"),
     )  # fmt: skip
