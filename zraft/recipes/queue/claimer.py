@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from zraft.client import txn
 from zraft.client.adapters import AnyLease, abandon_when_dropped, guard_soon, revoke, unguard
@@ -49,7 +49,7 @@ class Claimer:
         self._claims = name + CLAIMS
         self._ttl = ttl
         self._line = line
-        self._leases: WeakSet[AnyLease] = WeakSet()
+        self._leases: WeakKeyDictionary[AnyLease, None] = WeakKeyDictionary()  # ordered, so that simulations repeat
         self._spares: list[AnyLease] = []
 
     @property
@@ -159,7 +159,7 @@ class Claimer:
             await self._line.leave()
             lease = await self._client.lease(self._ttl)
         abandon_when_dropped(lease)  # a garbage-collected item returns to the queue
-        self._leases.add(lease)
+        self._leases[lease] = None
         return lease
 
 
