@@ -8,7 +8,8 @@ import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Closed, InvalidRequest
-from zraft.recipes import AsyncElection, AsyncLock, Election
+from zraft.recipes import AsyncElection, AsyncLock, Election, acquisition
+from zraft.recipes.contenders import read_position
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +69,22 @@ async def test_resign_ends_a_campaign_during_an_outage(node, level):
         node.is_down = False
         await asyncio.sleep(10)
         assert len(await node.client.range("cron/")) == 1
+
+
+@in_virtual_time
+async def test_resign_ends_a_campaign_that_cannot_read_its_position(node, monkeypatch):
+    def read_in_outage(*arguments):
+        node.is_down = True
+        return read_position(*arguments)
+
+    await AsyncElection(node.client, "cron").campaign()
+    monkeypatch.setattr(acquisition, "read_position", read_in_outage)
+    standby = AsyncElection(node.client, "cron")
+    run = asyncio.create_task(standby.run(must_not_run))
+    await asyncio.sleep(5)
+    await standby.resign()
+    with pytest.raises(Closed):
+        await run
 
 
 @in_virtual_time
