@@ -175,10 +175,10 @@ class Api:
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
         read, revision = read_of(request), max(0, request.revision)
-        ask = self._store.ask_any_node if request.serializable else self._ask
         with RangeReader(self._store, self._load) as reader:
-            found = await ask(reader.read, read, revision, request.serializable)
-            if not found.revision:  # a new cluster, whose revision only `_ask` makes nonzero
+            if request.serializable:
+                found = await self._store.ask_serializable(lambda stale: reader.read(read, revision, stale))
+            else:
                 found = await self._ask(reader.read, read, revision)
             place, header = reader.place, self._header(found.revision)
             response = await compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
@@ -201,12 +201,14 @@ class Api:
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
         check(request)
-        stale = is_serializable(request)
         with RangeReader(self._store, self._load) as reader:
             old_reads = HistoricalReads(lambda old: self._ask(reader.read, read_of(old), old.revision))
             parts = await parts_of(request, old_reads)
             try:
-                done = await (self._store.ask_any_node if stale else self._ask)(self._client.txn, *parts, stale=stale)
+                if is_serializable(request):
+                    done = await self._store.ask_serializable(lambda stale: self._client.txn(*parts, stale=stale))
+                else:
+                    done = await self._ask(self._client.txn, *parts)
             except errors.EtcdError as error:
                 raise old_reads.original_error(error) from None
         response = txn_response(done, self._header(done.revision))

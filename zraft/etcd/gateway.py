@@ -101,6 +101,7 @@ class Gateway:
         self._gateways = gateways or {}
         self._origins = origins
         self._node = node
+        self._reported: dict[int, int] = {}
         self._certificates = certificates
         self._identities = Identities(credentials, self._new_api, self.load.connections) if credentials else None
         self._policy = policy or AuthPolicy()
@@ -145,7 +146,7 @@ class Gateway:
             await self._identities.close()
 
     def _new_api(self, client: AsyncClient) -> Api:
-        store = GatewayStore(client, self._node)
+        store = GatewayStore(client, self._node, self._reported)
         members = MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http")
         api = Api(store, members, self.load)
         api.methods |= HEALTH_METHODS

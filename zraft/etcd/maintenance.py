@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
+from zraft.client.survey import members_of
 from zraft.diagnosis import most_authoritative
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
@@ -24,7 +25,7 @@ ALARM_MARGIN_BYTES = 2 * 1024 * 1024
 """NOSPACE is active when the largest request may not fit. A store rejects writes before it reaches its quota."""
 
 REFRESH_SECONDS = 5.0
-"""How long members are cached. They are refreshed in the background, because that takes a second if a node is down."""
+"""How long members are cached. They are refreshed in the background, because that takes a second without a leader."""
 
 
 class Maintenance:
@@ -72,7 +73,7 @@ class Maintenance:
 
     async def _report(self) -> Mapping[str, Any]:
         """Return the status of the leader, or else of the most up-to-date node. A stalled actor's fields are absent."""
-        report = most_authoritative(await self._store.ask_any_node(self._store.client.status, all_members=True))
+        report = most_authoritative(await self._store.ask_any_node(self._store.reports))
         if report is None:
             raise errors.timed_out()
         if "cluster_id" in report and not cluster_id_in(report):  # a new or restored cluster before its first election
@@ -82,10 +83,8 @@ class Maintenance:
         return report
 
     def _header(self, report: Mapping[str, Any]) -> pb.ResponseHeader:
-        header = self._store.header(report.get("revision"))
         # Status requests do not make the client notice a restore.
-        header.cluster_id = cluster_id_in(report) or header.cluster_id
-        return header
+        return self._store.header(report.get("revision"), cluster_id_in(report))
 
     def _alarms(self, report: Mapping[str, Any]) -> list[pb.AlarmMember]:
         quota = report.get("quota_bytes") or 0
@@ -122,8 +121,11 @@ class MemberDirectory:
         with suppress(EtcdError):  # the old list is better than none
             await self._fetch()
 
+    async def _members(self) -> list[dict[str, Any]]:
+        return members_of(await self._store.reports())
+
     async def _fetch(self) -> None:
-        members = await self._store.ask_any_node(self._store.client.members)
+        members = await self._store.ask_any_node(self._members)
         self._fetched_at = asyncio.get_running_loop().time()
         self._known = [
             Member(

@@ -63,6 +63,8 @@ class MemoryClient(AsyncClient):
                 }
             ]
         assert isinstance(step, Request) and not isinstance(step, At)
+        if step.kind is RequestKind.STATUS:
+            return (await self.status())[0]
         if step.kind in (RequestKind.WRITE, RequestKind.COMMAND):
             self.number += 1
             result = decode_result(

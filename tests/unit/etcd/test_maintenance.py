@@ -1,10 +1,12 @@
 """Status, alarms, log growth and the Auth service."""
 
+import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.unit.etcd.memory_client import MEMBERS, call, with_api
+from zraft.errors import Unavailable
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.rpc_pb2 import NOSPACE
 from zraft.protocol.quotas import encode_quota_entry
@@ -96,3 +98,28 @@ async def test_the_header_of_a_login_costs_one_request(client, api):
     for checks in (0, 1):
         assert (await api.header()).cluster_id == 0xFF
         assert (client.status.call_count, client.range.call_count) == (1, checks)
+
+
+async def never(*args, **options):
+    await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("path", ["maintenance/status", "maintenance/alarm", "cluster/member/list"])
+@with_api
+async def test_even_the_first_request_does_not_wait_for_a_member_that_is_down(client, api, path):
+    reports = await client.status()
+
+    async def status(all_members=False, timeout=60):
+        return reports if timeout < 0.5 else await never()
+
+    client.status = status
+    api._store.adapter.send = AsyncMock(return_value=reports[0])
+    assert (await call(api, path)).header.cluster_id == 0xFF
+
+
+@pytest.mark.parametrize("leader", [never, AsyncMock(side_effect=Unavailable("timed out"))])
+@with_api
+async def test_status_does_not_wait_for_a_leader(client, api, leader):
+    client.report = {"role": "follower", "leader": None}
+    api._store.adapter.send = leader
+    assert (await call(api, "maintenance/status")).errors == ["etcdserver: no leader"]
