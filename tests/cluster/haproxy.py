@@ -4,6 +4,7 @@ import re
 import shutil
 import socket
 import subprocess
+import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -28,6 +29,8 @@ class HAProxy:
 
         text = re.sub(r"server (n\d) \S+", server, CONFIGURATION.read_text())
         text = text.replace("bind *:7100", f"bind {HOST}:{port}")
+        if sys.platform != "linux":
+            text = re.sub(r".*tcpka-.*\n", "", text)
         assert CLOSE_SESSIONS in text and "*:" not in text and "10.0.0." not in text
         self.cluster, self.port, self.endpoint = cluster, port, f"tcp://{HOST}:{port}"
         self.path = cluster.folder / f"haproxy-{port}.cfg"
