@@ -104,3 +104,16 @@ async def test_one_host_cannot_crowd_out_the_others(hashing, monkeypatch):
     assert sorted(hashing.started) == [b"guess", b"right"]
     hashing.permits.release(6)
     assert await asyncio.gather(*admitted) == [False] * 5 + [True]
+
+
+@scenario
+async def test_a_hash_that_finishes_before_it_is_awaited_is_cached_for_the_next_login(hashing, monkeypatch):
+    def run_at_once(executor, function, *arguments):
+        future = asyncio.Future()
+        future.set_result(function(*arguments))
+        return future
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "run_in_executor", run_at_once)
+    hashing.permits.release(3)
+    assert all(await asyncio.gather(*(hashing.login("a", b"right") for _ in range(3))))
+    assert hashing.started == [b"right"]

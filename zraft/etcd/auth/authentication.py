@@ -98,15 +98,18 @@ class Logins:
         if attempt in self._results:
             self._slots.release()
             return self._results[attempt]
-        hashing = asyncio.get_running_loop().run_in_executor(None, expected.matches, password)
-        hashing.add_done_callback(partial(self._finish, attempt))  # the thread continues if the client gives up
-        return await asyncio.shield(hashing)
+        return await asyncio.shield(self._hash(attempt, password, expected))  # a thread cannot be canceled
 
-    def _finish(self, attempt: bytes, hashing: asyncio.Future[bool]) -> None:
-        self._slots.release()
-        self._results[attempt] = hashing.result()
+    async def _hash(self, attempt: bytes, password: bytes, expected: PasswordHash) -> bool:
+        """Release the caller's slot and cache the result, both before the next login can run."""
+        try:
+            matches = await asyncio.to_thread(expected.matches, password)
+        finally:
+            self._slots.release()
+        self._results[attempt] = matches
         if len(self._results) > MAX_RESULTS:
             del self._results[next(iter(self._results))]
+        return matches
 
 
 class Authentication:
