@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Coroutine
-from typing import Any
+from collections.abc import AsyncIterator
+from contextlib import aclosing
 
+from zraft.etcd.batches import Batcher
 from zraft.etcd.errors import EtcdError, LeaseNotFound
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from zraft.etcd.store import GatewayStore
 
-MAX_CONCURRENT_REQUESTS = 1024
-"""The number of requests that one stream may have in progress."""
+_LEASE_ID_BYTES = 40
 
 
 class RenewalStream:
@@ -25,51 +23,22 @@ class RenewalStream:
         self._is_shared = False
 
     async def responses(self, requests: AsyncIterator[LeaseKeepAliveRequest]) -> AsyncIterator[LeaseKeepAliveResponse]:
-        """Renew concurrently, and yield the responses in request order. Raises `EtcdError`."""
-        pending: deque[asyncio.Task[LeaseKeepAliveResponse]] = deque()
-        slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
-        wakeup = asyncio.Event()
+        """Yield a response to each request, in order. Repeated requests share a write. Raises `EtcdError`."""
+        batcher: Batcher[int, tuple[int, int]] = Batcher(self._renew, key_of=int, size_of=lambda _: _LEASE_ID_BYTES)
+        lease_ids = (request.ID async for request in requests)
+        monitor = self._store.leader.monitor if self._needs_leader else None
+        async with aclosing(batcher.results(lease_ids, monitor)) as results:
+            async for lease_id, (ttl, revision) in results:
+                yield LeaseKeepAliveResponse(header=self._store.header(revision), ID=lease_id, TTL=ttl)
 
-        def start(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-            task = asyncio.create_task(work)
-            task.add_done_callback(on_done)
-            return task
-
-        def on_done(task: asyncio.Task[Any]) -> None:
-            if not task.cancelled():
-                task.exception()  # only the first error is raised, and asyncio would log the others
-            wakeup.set()
-
-        async def read() -> None:
-            async for request in requests:
-                await slots.acquire()
-                pending.append(start(self._renew(request)))
-
-        reading = start(read())
-        monitoring = start(self._store.leader.monitor()) if self._needs_leader else None
-        try:
-            while pending or not reading.done():
-                if pending and pending[0].done():
-                    yield pending.popleft().result()
-                    slots.release()
-                elif monitoring is not None and monitoring.done():
-                    await monitoring  # it ends only with an error
-                else:
-                    wakeup.clear()
-                    await wakeup.wait()
-            await reading  # raises the error with which the requests ended, if any
-        finally:
-            for task in (reading, monitoring, *pending):
-                if task is not None:
-                    task.cancel()
-
-    async def _renew(self, request: LeaseKeepAliveRequest) -> LeaseKeepAliveResponse:
+    async def _renew(self, lease_id: int) -> tuple[int, int]:
+        """Return the TTL and the revision, or zeros if the lease cannot be renewed."""
         store = self._store
         if self._first_lease is None:
-            self._first_lease = request.ID
-        self._is_shared |= self._first_lease != request.ID
+            self._first_lease = lease_id
+        self._is_shared |= self._first_lease != lease_id
         try:
-            lease = await store.ask_until_available(store.client.renew_lease, request.ID)
+            lease = await store.ask_until_available(store.client.renew_lease, lease_id)
         except LeaseNotFound:
             pass
         except EtcdError:
@@ -77,5 +46,5 @@ class RenewalStream:
                 raise  # no other lease is affected, and only an error can give the reason
             await store.ask_until_available(store.client.revision)  # revoked credentials fail the whole stream
         else:
-            return LeaseKeepAliveResponse(header=store.header(lease.revision), ID=request.ID, TTL=int(lease.ttl))
-        return LeaseKeepAliveResponse(header=store.header(), ID=request.ID)  # TTL 0 makes a client give up the lease
+            return int(lease.ttl), lease.revision
+        return 0, 0  # TTL 0 makes a client give up the lease

@@ -79,6 +79,7 @@ async def test_pings_are_answered_while_a_bounded_number_of_requests_wait(rig, m
         return await read(*args, **kwargs)
 
     monkeypatch.setattr(rig.stores["plain"], "range", read_with_quorum)
+    monkeypatch.setattr("zraft.etcd.batches.MAX_BATCH_BYTES", 1)  # so that the requests wait in the WebSocket
     socket = await connect(rig, autoping=False)
     await socket.send_json(CREATE)
     for _ in range(requests):

@@ -20,6 +20,7 @@ from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
+    SMALL_BYTES,
     Load,
     decompress,
     incomplete_request,
@@ -244,11 +245,16 @@ class RpcCall:
         return data
 
     async def _stream(self) -> None:
+        undrained_bytes = 0
         async with aclosing(self._method.handler(self._requests(), self._needs_leader)) as responses:
             async for response in responses:
-                await self._load.wait_to_send(response.ByteSize())
+                size = response.ByteSize()
+                await self._load.wait_to_send(size)
                 self._send(_framed(response), ())
-                await self._connection.drain(self._id)
+                undrained_bytes += _PREFIX.size + size
+                if undrained_bytes >= SMALL_BYTES:  # small responses share a system call and a turn of the event loop
+                    undrained_bytes = 0
+                    await self._connection.drain(self._id)
 
     def _send(self, data: bytes, trailers: Headers) -> None:
         if not self._ended:

@@ -1,0 +1,134 @@
+"""Requests that a client repeats, or sends all at once, share their work."""
+
+import asyncio
+
+import pytest
+
+from tests.unit.etcd.memory_client import with_api
+from tests.unit.etcd.raw_client import until
+from tests.unit.etcd.watch_client import Stream, watching
+from zraft.errors import PermissionDenied
+from zraft.etcd import batches, watches
+
+
+class Delayed:
+    """Records the calls of a client method, and holds back their results until `released` is set."""
+
+    def __init__(self, client, name):
+        self.calls = []
+        self.released = asyncio.Event()
+        self._method = getattr(client, name)
+        setattr(client, name, self._call)
+
+    async def _call(self, *args, **kwargs):
+        result = await self._method(*args, **kwargs)
+        self.calls.append(args)
+        await self.released.wait()
+        return result
+
+
+async def receive(stream, count):
+    return [await stream.next() for _ in range(count)]
+
+
+async def settle():
+    for _ in range(100):
+        await asyncio.sleep(0)
+
+
+@with_api
+async def test_repeated_renewals_share_a_write_and_each_gets_a_response(client, api, monkeypatch):
+    monkeypatch.setattr(batches, "MAX_CONCURRENT_CALLS", 2)
+    for lease in (1, 2, 3):
+        await client.grant_lease(60 + lease, lease)
+    writes = Delayed(client, "renew_lease")
+    stream = Stream(api, path="lease/keepalive")
+    leases = [2, 2, 1, 3, 1] * 400
+    for lease in leases:
+        stream.send(ID=lease)
+    responses = asyncio.create_task(receive(stream, len(leases)))
+    await settle()
+    assert writes.calls == [(2,), (1,)]
+    writes.released.set()
+    assert [(each.ID, each.TTL) for each in await responses] == [(lease, 60 + lease) for lease in leases]
+    assert writes.calls == [(2,), (1,), (3,)]
+
+
+@with_api
+async def test_a_renewal_never_shares_a_write_from_before_its_arrival(client, api):
+    await client.grant_lease(60, 1)
+    writes = Delayed(client, "renew_lease")
+    stream = Stream(api, path="lease/keepalive")
+    stream.send(ID=1)
+    responses = asyncio.create_task(receive(stream, 2))
+    await until(lambda: writes.calls)
+    await client.revoke_lease(1)
+    stream.send(ID=1)
+    await settle()
+    writes.released.set()
+    assert [each.TTL for each in await responses] == [60, 0]
+
+
+@with_api
+async def test_watches_that_arrive_together_are_read_together_and_created_in_order(client, api):
+    reads = Delayed(client, "range")
+    stream = Stream(api)
+    for number in range(1, 201):
+        stream.send(create_request={"key": b"%d" % (number % 5), "watch_id": number})
+    responses = asyncio.create_task(receive(stream, 200))
+    await settle()
+    assert len(reads.calls) == 5
+    reads.released.set()
+    assert [each.watch_id for each in await responses] == list(range(1, 201))
+    assert len(reads.calls) == 5
+
+
+@with_api
+async def test_repeated_progress_requests_share_a_read_and_each_gets_a_response(client, api):
+    stream = await watching(api)
+    reads = Delayed(client, "revision")
+    reads.released.set()
+    for _ in range(5):
+        stream.send(progress_request={})
+    assert [each.watch_id for each in await receive(stream, 5)] == [watches.NO_WATCH] * 5
+    assert len(reads.calls) == 1
+
+
+@pytest.mark.parametrize(("key_bytes", "most"), [(1, 140), (10_000, 2)])
+@with_api
+async def test_requests_stay_in_the_transport_if_the_client_does_not_read(client, api, monkeypatch, key_bytes, most):
+    monkeypatch.setattr(batches, "MAX_BATCH_BYTES", 10_000)
+    stream = await watching(api)
+    for _ in range(200):
+        stream.send(create_request={"key": bytes(key_bytes)})
+    for _ in range(5):
+        await settle()
+    assert 0 < 200 - stream.requests.qsize() <= most
+    await stream.responses.aclose()
+
+
+@pytest.mark.parametrize(
+    ("node", "stale_reads"),
+    [("current", [True]), ("behind the gateway", [True]), ("behind", [True, False]), ("denies", [True, False])],
+)
+@with_api
+async def test_a_resumed_watch_needs_a_quorum_only_if_one_node_cannot_confirm_it(client, api, node, stale_reads):
+    async def read(keys, limit, stale=False):
+        reads.append(stale)
+        if stale and node == "denies":
+            raise PermissionDenied("the permissions are outdated")
+        return old if stale and node != "current" else current
+
+    reads = []
+    await api.health_error()
+    old = await client.range("a")
+    await client.set("a", "")
+    current = await client.range("a")
+    if node == "behind the gateway":
+        await api.auth_status(None)
+    client.range = read
+    stream = Stream(api)
+    stream.send(create_request={"key": b"a", "start_revision": current.revision + 1})
+    assert (await stream.next()).header.revision == current.revision
+    assert reads == stale_reads
+    assert await stream.revisions_until(await client.set("a", "")) == [current.revision + 1]
