@@ -20,7 +20,7 @@ from zraft.messages import VACANT, EntryKind, RequestVote, VoteResponse
 from zraft.protocol.levels import LEVEL_3
 from zraft.raft import reconfiguration
 from zraft.raft.leader import Leader
-from zraft.raft.membership import Membership
+from zraft.raft.membership import Membership, base_revision_of, epoch_of
 from zraft.raft.node import RaftState
 
 MIN_CLOCK_US = 1_700_000_000_000_000  # November 2023; a clock before that was never set
@@ -60,6 +60,20 @@ def choose_base_revision(unix_us: int, used: int, cluster_id: int, warn: Callabl
         "earlier history"
     )
     return used + FALLBACK_GAP + cluster_id % FALLBACK_GAP
+
+
+def history_origin(config: bytes, index: int, revision: int) -> int:
+    """Return a revision after which a snapshot's history has no restore or other jump, or `revision` if none is known.
+
+    `config` is the data of the snapshot's CONFIG entry. Revisions jump only to its epoch or its base revision.
+    """
+    epoch = epoch_of(config)
+    if not epoch and index > INDEX_JUMP:  # 0.2.0 and earlier did not record the revision of a restore
+        return revision
+    if epoch and Membership.decode(config).is_provisional:  # the jump is still to come
+        return revision
+    jumped_to = max(base_revision_of(config), epoch if epoch <= revision else 0)
+    return max(0, jumped_to - 1)  # a watch may include the revision of the jump
 
 
 def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:

@@ -8,6 +8,11 @@ From feature level 2 on, the history also keeps the replaced records, which read
 From level 3 on, a range delete or the end of a lease can make a *bulk revision*, which is too large for one response.
 Watches receive it in fragments. If it would crowd out the rest of the history, its replaced records are dropped, and
 then its keys. It is then compacted only for the watches and reads that need what was dropped.
+
+A watch of one key can start in evicted history if the key was *quiet*: its record at `begin` is no newer than the
+watch's position, which proves that no evicted change touched it. An absent key or a range has no such proof, because a
+deletion leaves no record. Neither has a position before `origin`: it may come from another cluster, in which the key
+had another value.
 """
 
 from __future__ import annotations
@@ -15,8 +20,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import chain, groupby, islice
-from operator import attrgetter
+from itertools import chain, compress, groupby, islice
+from operator import attrgetter, not_
 from typing import Any, NamedTuple
 
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
@@ -241,6 +246,7 @@ class BulkIndex:
 class History:
     """All changes after revision `begin`.
 
+    - `origin`: a revision after which there was no restore or other jump. It is at most `begin`, and not replicated;
     - `readable`: the revision after which all replaced records are available;
     - `added_bytes`: the cumulative size of all runs ever added;
     - `max_bytes`: the memory limit on this node;
@@ -248,7 +254,7 @@ class History:
     """
 
     def __init__(self, begin: int = 0, max_bytes: int | None = None) -> None:
-        self.begin = self.readable = begin
+        self.origin = self.begin = self.readable = begin
         self.added_bytes = self.scanned = 0
         self.max_bytes = HISTORY_BYTES if max_bytes is None else max_bytes
         self._free_bytes = self.max_bytes + SLACK_BYTES
@@ -257,6 +263,9 @@ class History:
         self._head = 0
         self._bulk: dict[int, BulkIndex] = {}  # by revision, in ascending order
         self._blocks = KeyBlocks()
+        # For `has_deleted`: the keys deleted up to a revision, and the revision whose eviction releases them.
+        self._deleted: set[bytes] = set()
+        self._deleted_through = self._deleted_expiry = 0
 
     def __len__(self) -> int:
         return len(self._runs) - self._head
@@ -325,6 +334,9 @@ class History:
             runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
         self._blocks.forget(self.retained)
+        if 0 < self._deleted_expiry <= self.retained:
+            self._deleted.clear()
+            self._deleted_through = self._deleted_expiry = 0
         self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.retained}
 
     @property
@@ -470,6 +482,22 @@ class History:
                 break
             keys += run.keys
         return keys
+
+    def has_deleted(self, key: bytes) -> bool:
+        """Whether the history lists a deletion of the key, or did so recently.
+
+        The index is built on demand, so that writes pay nothing and thousands of watches share one scan.
+        """
+        indexed = self._deleted_through
+        for run in self._from_newest():
+            if run.last <= indexed:
+                break
+            self.scanned += len(run.keys)
+            if not all(run.records):
+                self._deleted.update(compress(run.keys, map(not_, run.records)))
+            self._deleted_through = max(self._deleted_through, run.last)
+        self._deleted_expiry = self._deleted_expiry or self._deleted_through
+        return key in self._deleted
 
     def saved(self, max_bytes: int | None = None) -> deque[Run]:
         """Return the runs to include in a snapshot, oldest first.

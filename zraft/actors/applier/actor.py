@@ -44,6 +44,7 @@ from zraft.messages import (
 from zraft.protocol.status import ApplierStatus
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import unpack_rows
+from zraft.raft.bootstrap import history_origin
 from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of, quota_setters_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
@@ -126,6 +127,8 @@ class Applier(Actor):
         if loaded is not None:
             self.use_machine(loaded.machine)
             self.term, self.config = loaded.header.term, loaded.header.config
+            origin = history_origin(self.config, loaded.header.index, self.machine.revision)
+            self.machine.history.origin = min(origin, self.machine.history.origin)
             self.taker.on_loaded(loaded.machine, loaded.size, loaded.began_ms, loaded.free_bytes)
             text = "loaded the snapshot of the first %d entries: %d keys"
             log.info(text, loaded.header.index, self.machine.key_count)
