@@ -45,6 +45,10 @@ class _Adapter(Generic[ClientT]):
         return self._client._timeout
 
     @property
+    def has_credentials(self) -> bool:
+        return self.root._credentials is not None
+
+    @property
     def turns(self) -> Turns:
         return self._client._turns
 

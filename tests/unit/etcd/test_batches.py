@@ -132,3 +132,18 @@ async def test_a_resumed_watch_needs_a_quorum_only_if_one_node_cannot_confirm_it
     assert (await stream.next()).header.revision == current.revision
     assert reads == stale_reads
     assert await stream.revisions_until(await client.set("a", "")) == [current.revision + 1]
+
+
+@pytest.mark.parametrize(("has_credentials", "seconds", "count"), [(False, 60, 1), (False, 0, 3), (True, 60, 3)])
+@with_api
+async def test_watches_that_resume_in_turn_share_a_read(client, api, monkeypatch, has_credentials, seconds, count):
+    monkeypatch.setattr(watches, "SHARE_READ_SECONDS", seconds)
+    client._credentials = object() if has_credentials else None
+    revision = await client.set("other", "")
+    reads = Delayed(client, "range")
+    reads.released.set()
+    stream = Stream(api)
+    for key in (b"a", b"b", b"c"):
+        stream.send(create_request={"key": key, "start_revision": revision})
+        assert (await stream.next()).created
+    assert len(reads.calls) == count
