@@ -73,7 +73,9 @@ def test_counts_and_items_with_their_holders(client, run, monkeypatch):
         assert f"\t{lease} app\t" in text and "100 bytes" in text and "more items follow" in text
         assert text.splitlines()[1].endswith(f"\t{socket.gethostname()}:{os.getpid()}")
         assert (held["host"], held["pid"], delayed["pid"]) == (socket.gethostname(), os.getpid(), None)
-        assert " min\t" in run("show", "app/jobs", "--state", "delayed")
+        assert " s\t" in run("show", "app/jobs", "--state", "delayed")
+        monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+        assert " min " in run("show", "app/jobs", "--state", "delayed")
 
 
 def test_durations_have_readable_units():

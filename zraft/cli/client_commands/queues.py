@@ -102,7 +102,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
                 holder = f"{item.lease} {owner}".strip() if item.lease and item.state != "delayed" else "-"
                 rows.append(
                     (output.printable(item.id), item.state, output.shown(item.attempts), holder,
-                     "-" if left is None else output.duration(left), output.truncate(value, VALUE_COLUMNS),
+                     _time_left(left), output.truncate(value, VALUE_COLUMNS),
                      output.printable(process.encode()) or "-")
                 )  # fmt: skip
             if not start:
@@ -246,6 +246,12 @@ def purge_command(session: CliSession, state: str | None, yes: bool, name: str) 
         note(f"note: {_no_such_queue(name)}")
     elif any(after.values()) and not session.as_json:
         note(f"note: still in the queue: {_by_state(after)}")
+
+
+def _time_left(seconds: float | None) -> str:
+    if seconds is None:
+        return "-"
+    return output.duration(seconds) if sys.stdout.isatty() else f"{seconds:.0f} s"  # scripts rely on one unit
 
 
 def _can_ask() -> bool:
