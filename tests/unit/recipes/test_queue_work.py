@@ -1,6 +1,7 @@
 """`AsyncQueue.work`, lost claims and interrupted waits, in virtual time."""
 
 import asyncio
+import signal
 
 import pytest
 
@@ -9,6 +10,7 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.adapters import abandon
 from zraft.recipes import AsyncQueue
 from zraft.recipes.queue.claimer import Claimer
+from zraft.recipes.queue.work import QUOTA_RETRY_SECONDS
 
 pytestmark = pytest.mark.slow
 
@@ -219,3 +221,88 @@ async def test_close_ends_only_the_takes_of_its_object(node, level, clients_ahea
     await queue.put("0")
     await (await unaffected).give_back()
     assert await remaining(queue) == [(0, 2)]
+
+
+@at_level_5
+@pytest.mark.parametrize("is_early", [False, True])
+@in_virtual_time
+async def test_a_stopped_queue_works_again(node, level, is_early):
+    queue = await filled(node, 0)
+    handler = Handler()
+    works = asyncio.gather(queue.work(handler), queue.work(handler))
+    if not is_early:
+        await asyncio.sleep(1)
+    queue.stop()
+    await asyncio.wait_for(works, 10)
+    await queue.put("0")
+    await queue.work(handler, until_empty=True)
+    assert handler.values == [0]
+
+
+@at_level_5
+@in_virtual_time
+async def test_work_waits_for_a_full_quota(node, level, monkeypatch, caplog):
+    async def reject(_):
+        raise zraft.QuotaExceeded("no more leases")
+
+    queue = await filled(node, 1)
+    handler = Handler()
+    with monkeypatch.context() as patch:
+        patch.setattr(Claimer, "_new_lease", reject)
+        work = asyncio.create_task(queue.work(handler, until_empty=True))
+        await asyncio.sleep(1.5 * QUOTA_RETRY_SECONDS)
+    await work
+    assert caplog.text.count("will try again: no more leases") == 2
+    assert [item.attempts for item in handler.items] == [1]
+
+
+@at_level_5
+@in_virtual_time
+async def test_a_second_ctrl_c_ends_the_grace_period(node, level):
+    queue = await filled(node, 1)
+    work = asyncio.create_task(queue.work(Handler(1000), grace=100, handle_signals=True))
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGINT):
+        await asyncio.sleep(1)
+        assert not work.done()
+        signal.raise_signal(number)
+    await asyncio.wait_for(work, 1)
+    assert await remaining(queue) == [(0, 1)]
+
+
+@at_level_5
+@in_virtual_time
+async def test_a_signal_stops_the_work_of_every_queue(node, level):
+    original = signal.getsignal(signal.SIGTERM)
+    queues = [AsyncQueue(node.client, name) for name in "abc"]
+    works = [asyncio.create_task(queue.work(Handler(), handle_signals=True)) for queue in queues]
+    await asyncio.sleep(1)
+    queues[0].stop()
+    await works[0]
+    assert signal.getsignal(signal.SIGTERM) != original
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.wait_for(asyncio.gather(*works), 1)
+    assert signal.getsignal(signal.SIGTERM) == original
+
+
+@at_level_5
+@in_virtual_time
+async def test_a_fatal_error_is_logged_although_nobody_awaits_the_work(node, level, caplog):
+    async def handle(item):
+        raise asyncio.CancelledError  # as from awaiting a canceled task
+
+    queue = await filled(node, 1)
+    await asyncio.wait([asyncio.create_task(queue.work(handle))])
+    assert "work has ended with CancelledError" in caplog.text
+
+
+@at_both_levels
+@in_virtual_time
+async def test_unfinished_jobs_are_put_back_concurrently(node, level):
+    queue = await filled(node, 50)
+    work = asyncio.create_task(queue.work(Handler(1000), concurrency=50, grace=0))
+    await asyncio.sleep(2)
+    assert (await queue.counts()).claimed == 50
+    queue.stop()
+    await asyncio.sleep(0.01)
+    assert (await queue.counts()).waiting == 50
+    await work

@@ -1,6 +1,7 @@
 """What `work` and `close` do with threads and signals."""
 
 import asyncio
+import multiprocessing
 import os
 import signal
 import threading
@@ -55,10 +56,11 @@ def test_a_handler_that_outlasts_the_grace_period_is_never_acknowledged(queue, c
     assert queue.take(0).attempts == 1
 
 
-def test_a_stop_cannot_come_too_early(queue):
+def test_a_stop_cannot_come_too_early(queue, caplog):
     queue.stop()
     queue.work(print, until_empty=True)
     assert queue.size() == 1
+    assert "stop() was called before" in caplog.text
 
 
 def test_a_base_exception_ends_the_work_and_counts_as_an_attempt(queue):
@@ -127,3 +129,37 @@ def test_close_ends_a_take_in_another_thread(client, monkeypatch):
         queue.close()
         with pytest.raises(zraft.Closed, match="the queue was closed"):
             take.result()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_can_be_terminated(queue):
+    child = multiprocessing.get_context("fork").Process(target=signal.raise_signal, args=[signal.SIGTERM])
+    queue.work(lambda item: child.start(), until_empty=True, handle_signals=True)
+    child.join()
+    assert child.exitcode == -signal.SIGTERM
+
+
+def test_a_forked_child_that_leaves_the_handler_does_not_become_a_worker(queue):
+    queue.put("second")
+
+    def handle(item):
+        item._pid = -1  # as a child sees it
+
+    queue.work(handle, until_empty=True)
+    assert queue.size() == 2
+
+
+def test_a_job_is_put_back_when_no_thread_can_start(queue, monkeypatch):
+    may_end = threading.Event()
+
+    def refuse(*_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    def handle(item):
+        monkeypatch.setattr("zraft.recipes.queue.runners.Threads.start", refuse)
+        queue.stop()
+        may_end.wait(60)
+
+    queue.work(handle, grace=0)
+    may_end.set()
+    assert queue.take(0).attempts == 1

@@ -28,6 +28,7 @@ from zraft.recipes.queue.claimer import Claim, Claimer
 from zraft.recipes.queue.item import MAX_TTL, AsyncItem, Item, _Item
 from zraft.recipes.queue.runners import Handler, Tasks, Threads, check_handler
 from zraft.recipes.queue.search import Search
+from zraft.recipes.queue.signals import listening
 from zraft.recipes.queue.work import Work
 from zraft.recipes.waiting import Deadline, retrying
 
@@ -301,17 +302,22 @@ class _Queue(Generic[ClientT, ItemT]):
         work = Work(self, runner, handler, to_seconds(grace, "grace"))
         self._works.append(work)  # before the check, so that a concurrent `stop` is not missed
         try:
-            if not self._is_stopped:
-                with work.stopping_on_signals() if handle_signals else nullcontext():
+            if self._is_stopped:
+                log.warning("queue %r: work takes no jobs, because stop() was called before it started", self._name)
+                await self._client.waiting.sleep(0)  # tasks that were created with this one must see the stop too
+            else:
+                with listening(work.on_signal) if handle_signals else nullcontext():
                     await work.run(concurrency, until_empty)
         finally:
             self._works.remove(work)
+            if not self._works:
+                self._is_stopped = False
 
     def stop(self) -> None:
         """Make `work` take no more jobs, and return when the running ones have finished or its `grace` is over.
 
-        This does not wait, and is safe in any thread, task or signal handler. It also applies to later calls of `work`
-        on this object, so it cannot come too early. Other methods are not affected.
+        This does not wait, and is safe in any thread, task or signal handler. If `work` has not started yet, its next
+        call logs a warning and returns. Once all calls have returned, the object can work again.
         """
         self._is_stopped = True
         for work in self._works.copy():

@@ -123,10 +123,10 @@ class _Item:
         claim, self._claim = self._claim, None
         return claim
 
-    async def _put_back(self, claim: Claim | None) -> bool:
-        """Undo this delivery. Return False if the request failed, in which case the claim expires."""
+    async def _put_back(self, claim: Claim | None) -> None:
+        """Undo this delivery. If the request fails, the claim expires."""
         if claim is None:
-            return True
+            return
         # A version cannot decrease, so the item needs a new key. The old due time keeps its position.
         items = self._queue._name + ITEMS
         name = self._queue._new_name()
@@ -139,8 +139,6 @@ class _Item:
         except ZraftError as error:
             abandon(claim.lease)
             log.warning("%s could not be put back, so this attempt may count: %s", self._label, error)
-            return False
-        return True
 
     def _warn_of_loss(self) -> None:
         log.warning(

@@ -181,7 +181,7 @@ class Coordination:
     async def _serve(self, program: Program) -> None:
         """Run `work`, and stop it at a random moment unless the faults are over."""
         rng = program.rng
-        queue = _queue_of(program)  # a stop is final for its object
+        queue = _queue_of(program)  # a late stop must not end the next call
         if not self._is_calm:
             program.loop.call_later(rng.random() * WAIT_SECONDS, queue.stop)
         await queue.work(
