@@ -17,7 +17,8 @@ RECIPES = [each for name in recipes.__all__ if inspect.isclass(each := getattr(r
     + [each for each in RECIPES if not issubclass(each, Exception)],
 )
 def test_an_unexpected_argument(cls):
+    instance = cls() if cls in (zraft.Client, zraft.AsyncClient) else object.__new__(cls)
     methods = {"__init__": cls.__init__, **members(cls)}
     for name in filter(lambda name: inspect.isfunction(methods[name]), methods):
         with pytest.raises(TypeError, match=rf"^{cls.__name__}\.{name}\(\) got an unexpected keyword argument 'x'"):
-            methods[name](object.__new__(cls), x=1).send(None)  # a coroutine checks its arguments only once it runs
+            methods[name](instance, x=1).send(None)  # a coroutine checks its arguments only once it runs
