@@ -65,7 +65,7 @@ SCOPE = {
         recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py
         recipes/test_replicated_values.py recipes/test_replicated_model.py recipes/test_replicated_deploys.py
         recipes/test_replicated_code_ids.py recipes/test_replicated_changes.py recipes/test_replicated_recovery.py
-        recipes/test_replicated_confirmation.py
+        recipes/test_replicated_confirmation.py recipes/test_replicated_unencodable.py
         recipes/test_replicated_failures.py recipes/test_replicated_transfer.py recipes/test_replicated_threads.py
         recipes/test_replicated_checkpoints_in_virtual_time.py recipes/test_replicated.py
         recipes/test_replicated_checkpoints.py""",

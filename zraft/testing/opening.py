@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from zraft.errors import StorageError
-from zraft.recipes.replicated.errors import Diverged
+from zraft.recipes.replicated.errors import Diverged, VersionMismatch
+from zraft.recipes.replicated.machine.code import is_comparable, is_same_code
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
 from zraft.recipes.replicated.machine.replica import Replica, skipped_by
@@ -42,8 +43,14 @@ def _replayed(models: dict[int, Model], dump: Dump) -> Replica:
     entries = [CommandEntry.decode(value) for _, value in dump.entries]
     for position, entry in enumerate(entries, replica.position + 1):
         replica.skips.update(skipped_by(entry, position))
-    for entry, (_, value) in zip(entries, dump.entries, strict=True):
+    last_code = b""
+    for entry, (code, value) in zip(entries, dump.entries, strict=True):
         replica.apply(entry, len(value), revision=0)
+        if entry.calls or entry.upgrade_to:
+            last_code = code
         if replica.position == checksum.position and replica.checksum().value != checksum.value:
             raise Diverged(f"its commands give another state at position {checksum.position}: give it a new version")
+    is_changed = is_comparable(last_code) and not is_same_code(last_code, replica.model.code)
+    if is_changed and not replica.checksum().has_state:
+        raise VersionMismatch(f"its last commands are from other code and cannot be verified: {replica.encoding_error}")
     return replica

@@ -1,4 +1,4 @@
-"""Each row of the guide's table of changes, for nested classes and in successive releases. `check` agrees."""
+"""Each kind of change to a class, for nested classes and in successive releases. `check` agrees."""
 
 import asyncio
 import sys
@@ -111,6 +111,31 @@ async def test_a_change_that_needs_nothing_shares_the_object(node, release, tmp_
                 await old.call.add(amount=number + 1)
             await new.checkpoint()
             assert await old.call.counts() == await new.call.counts() == [10, 20, 30, 40, 50]
+
+
+REPORTING = """
+    @query
+    def report(self) -> "Report":
+        return Report(*[len(self.orders)] * len(Report.__annotations__))
+
+@dataclass
+class Report:
+    booked: int
+"""
+
+
+@pytest.mark.parametrize("fields", [["sold"], ["booked", "free"]])
+@in_virtual_time
+async def test_a_class_that_only_a_query_names_is_free_to_change(node, release, tmp_path, fields):
+    async with opened(node, release(base=SOURCE + REPORTING).Shop) as old:
+        await old.call.add(1)
+        app = release(("booked: int", "; ".join(f"{name}: int" for name in fields)), base=SOURCE + REPORTING)
+        check(app.Shop, [], dump=await save(node, tmp_path / "dump"))
+        async with opened(node, app.Shop) as new:
+            await new.call.add(2)
+            await new.checkpoint()
+            assert vars(await new.call.report()) == dict.fromkeys(fields, 2)
+            assert vars(await old.call.report()) == {"booked": 2}
 
 
 @in_virtual_time

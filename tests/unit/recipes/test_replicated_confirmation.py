@@ -47,6 +47,21 @@ async def test_an_edit_with_the_same_id_is_refused_beside_a_busy_object(node, ha
         assert (old.error, (await published(node)).position) == (None, 0)
 
 
+@pytest.mark.parametrize("pause", [0.05, 60], ids=["busy", "idle"])
+@pytest.mark.parametrize("openings", [1, 3])
+@in_virtual_time
+async def test_openings_cost_a_replica_with_a_large_state_one_checksum(node, pause, openings):
+    encodings = []
+    async with opened(node, shop(10, True, lambda: encodings.append(node.block(0.4)))) as old:
+        old._running().reader.checksum()
+        await old.call.buy()
+        encodings.clear()
+        async with busy(old.call.visit, pause):
+            cls = shop(10, True, lambda: node.block(0.4))
+            assert await asyncio.gather(*(total(node, cls) for _ in range(openings))) == [10] * openings
+        assert (len(encodings), (await published(node)).position) == (1, 0)
+
+
 @in_virtual_time
 async def test_a_busy_replica_without_marks_confirms_with_a_checkpoint(node):
     async with opened(node, shop()) as old, busy(old.call.visit):

@@ -136,7 +136,7 @@ async def test_beside_a_busy_object_an_edit_fails_alone_and_a_refactoring_opens(
 async def test_a_canary_that_had_nothing_to_replay_publishes_nothing_and_fails_alone(node, checkpoint_every):
     async with opened(node, Account, checkpoint_every=checkpoint_every) as account, opened(node, Edited) as canary:
         delay_checkpoints(account, 0.5)
-        account._running()._checksums.quiet_seconds = lambda: 0.4
+        account._running().reader.checksum_seconds = 0.02  # so the log counts as quiet after 0.4 s
         await account.call.deposit(10)
         await asyncio.sleep(1)
         assert (type(canary.error), account.error, await total(node)) == (Diverged, None, 9)

@@ -1,7 +1,8 @@
 """An object goes through random commands, checkpoints, upgrades, mistaken deploys, crashes and rollbacks.
 
 Every replica that serves has the state of a plain Python model. A mistake is refused, and changes nothing. Most
-replicas keep the log busy, so that deploys and crashes meet commands that no checksum covers yet.
+replicas keep the log busy, so that deploys and crashes meet commands that no checksum covers yet. Processes exit in
+every way, also while the state cannot be encoded.
 """
 
 import asyncio
@@ -19,7 +20,8 @@ from tests.sampling import sampled
 from tests.unit.client.fake_node import Store
 from tests.unit.recipes import virtual_node
 from tests.unit.recipes.application import edited
-from tests.unit.recipes.replicated_scene import busy, crash
+from tests.unit.recipes.replicated_scene import busy, crash, raising
+from zraft import Closed
 from zraft.recipes import AsyncReplicated, ReplicaFailed, VersionMismatch
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
@@ -63,6 +65,14 @@ class V1:
         self.payments.append({payment}(amount, Kind.CASH if is_cash else Kind.CARD))
         self.balance += self.payments[-1].reward()
         return self.payments[-1].amount
+
+    @command
+    def spoil(self):
+        self.days.append(range(3))
+
+    @command
+    def repair(self):
+        self.days.pop()
 
     @command
     def ping(self):
@@ -120,6 +130,22 @@ MISTAKES = [
     "rollback",
     "clock in migration",
 ]
+
+
+async def exit_with_hook(replica):
+    """End without `close`, but with what `atexit` runs for a blocking replica."""
+    await replica._running().store_checksum()
+    await crash(replica)
+
+
+async def exit_without_client(replica):
+    """End after closing only the client, so that the hook can record nothing."""
+    replica._running()._client.txn = lambda *_, **__: raising(Closed("the client is closed"))()
+    await exit_with_hook(replica)
+
+
+EXITS = [AsyncReplicated.close, exit_with_hook, exit_without_client, crash]
+"""An unclosed asyncio replica and a worker of a process pool run no hook, so they end like `crash`."""
 
 
 @dataclass(frozen=True)
@@ -185,7 +211,7 @@ class Lifetime:
         self.replicas = [await self.start(self.release)]
         weights = {self.call: 12, self.bad_call: 1, self.checkpoint: 1, self.restart: 2, self.refactor: 1}
         weights |= {self.upgrade: 1, self.abandon_upgrade: 1, self.mistake: 6, self.dump_or_load: 1}
-        weights |= {self.crash_during_deploy: 1}
+        weights |= {self.crash_during_deploy: 1, self.deploy_over_unencodable_state: 1}
         for _ in range(steps):
             [step] = self.rng.choices(list(weights), list(weights.values()))
             self.counts[step.__name__] += 1
@@ -227,20 +253,39 @@ class Lifetime:
     async def checkpoint(self):
         await self.rng.choice(self.replicas).checkpoint()
 
-    async def stop_all(self, may_crash):
+    async def stop_all(self):
         for replica in self.replicas:
-            self.has_crashed |= (crashes := may_crash and self.rng.random() < 0.7)
-            await (crash(replica) if crashes else replica.close())
+            [leave] = self.rng.choices(EXITS, [2, 1, 1, 3])
+            self.counts[leave.__name__] += 1
+            self.has_crashed |= leave is not AsyncReplicated.close
+            await leave(replica)
         self.replicas = []
 
     async def restart(self):
         """Start the same code, after a crash at the worst time. A mistake may come in between."""
         await self.call()
-        await self.stop_all(may_crash=True)
+        await self.stop_all()
         if self.rng.random() < 0.5:
             await self.mistake()
         self.replicas = [await self.start(self.release) for _ in range(self.rng.randint(1, 2))]
         self.has_crashed = False
+
+    async def deploy_over_unencodable_state(self):
+        """No checksum can confirm an edit, however the replicas exit. Unchanged code opens, and reports the state."""
+        await self.replicas[0].call.spoil()
+        await self.replicas[0].call.deposit(100)
+        self.expected["balance"] += 99
+        await self.traffic.aclose()
+        if self.rng.random() < 0.7:
+            await self.stop_all()
+        with pytest.raises(ReplicaFailed):
+            await self.start(replace(self.release, mistake=self.rng.choice(["edited", "helper", "constant"])))
+        await self.stop_all()
+        self.replicas = [await self.start(self.release)]
+        self.has_crashed = False
+        assert "unsupported type range" in str(self.replicas[0].error)
+        await self.replicas[0].call.repair()
+        await self.replicas[0].checkpoint()
 
     async def roll_out(self, release, **versions):
         """Start the new processes beside the old ones, use both, and stop the old ones."""
@@ -352,4 +397,5 @@ def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch,
 def test_many_lifetimes_meet_every_refusal(monkeypatch, deploy):
     counts = sum((live(seed, 100, monkeypatch, deploy) for seed in range(100, 400)), Counter())
     refusable = set(MISTAKES) - {"new command", "clock in migration"}
+    assert counts["deploy_over_unencodable_state"] and all(counts[leave.__name__] for leave in EXITS), counts
     assert counts["voted"] and all(counts[f"refused: {mistake}"] for mistake in refusable), counts

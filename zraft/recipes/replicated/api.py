@@ -117,10 +117,10 @@ class _Replicated(Generic[T]):
 
     @property
     def error(self) -> Exception | None:
-        """Why updates or checkpoints are failing, or None."""
-        engine = self._running()
-        reader = engine.reader
-        return reader.failure or reader.outage or reader.replica.checkpoint_error or engine.checkpointer.error
+        """Why updates, checksums or checkpoints are failing, or None."""
+        reader = self._running().reader
+        state_error = reader.replica.checkpoint_error or reader.replica.encoding_error
+        return reader.failure or reader.outage or state_error or reader.replica.publish_error
 
 
 class Replicated(_Replicated[T]):

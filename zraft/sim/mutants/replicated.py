@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.runtime.appender import Appender
 from zraft.recipes.replicated.runtime.checkpoints import Checkpointer
 from zraft.recipes.replicated.runtime.log_reader import LogReader
@@ -36,5 +37,13 @@ async def _queries_without_the_head(original: Any, self: Any) -> int:
 @mutant("applies-own-command-early", "replicas-follow-the-log", scenario="replicated")
 def _applies_own_command_early(patch: Any) -> None:
     """Applies a command when it is acknowledged, ahead of earlier commands that the watch has yet to deliver."""
-    patch(Appender, "_committed", lambda self, key, entry, revision: self._reader.apply(key, entry, revision))
+    send = Appender._send
+
+    async def send_and_apply(self: Any, batch: Any) -> None:
+        await send(self, batch)
+        if batch.revision:
+            entry = CommandEntry(-1, b"", batch.calls, batch.upgrade_to, batch.is_extended)
+            self._reader.apply(batch.key, entry.encode(), batch.revision)
+
+    patch(Appender, "_send", send_and_apply)
     patch(LogReader, "_is_append", lambda *_arguments: True)  # which would notice that the position is ahead

@@ -6,22 +6,14 @@ from typing import Any
 
 import msgpack
 
-from zraft.recipes.replicated.errors import not_replicable
-
-_TUPLE = 0
-_TUPLE_MARK = msgpack.ExtType(_TUPLE, b"")
+_TUPLE_MARK = msgpack.ExtType(0, b"")
 """The first item of an array that is a tuple."""
 
-SUPPORTED = "None, bool, 64-bit int, float, str, bytes, list, tuple or dict"
 
-
-def pack(value: object, where: str = "value") -> bytes:
-    """Encode a value. Raises a `TypeError` that starts with `where` if it contains an unsupported type."""
-    try:
-        # Strict, because a subclass such as `defaultdict` would silently lose its behavior.
-        packed: bytes = msgpack.packb(value, strict_types=True, default=_mark_tuple)
-    except (TypeError, ValueError, OverflowError) as error:
-        raise not_replicable(f"{where} cannot be replicated ({error}): use {SUPPORTED}") from None
+def pack(value: object) -> bytes:
+    """Encode a value. Raises `TypeError`, `ValueError` or `OverflowError` unless it has only basic types."""
+    # Strict, because a subclass such as `defaultdict` would silently lose its behavior.
+    packed: bytes = msgpack.packb(value, strict_types=True, default=_mark_tuple)
     return packed
 
 

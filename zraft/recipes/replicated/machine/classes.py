@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable
 from enum import Enum, Flag
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, NamedTuple, TypeVar
 
 from zraft.recipes.replicated.errors import not_replicable
@@ -203,15 +203,11 @@ def field_names(cls: type[Any]) -> list[str]:
     return [field.name for field in dataclasses.fields(cls)]
 
 
-_cached_names: dict[type, frozenset[str]] = {}
-
-
+@cache
 def cached_names(cls: type[Any]) -> frozenset[str]:
     """Return the attributes that are not state: those of `cached_property`, and the one that `Generic` adds."""
-    if cls not in _cached_names:
-        names = [name for base in cls.__mro__ for name, each in vars(base).items() if isinstance(each, cached_property)]
-        _cached_names[cls] = frozenset([*names, "__orig_class__"])
-    return _cached_names[cls]
+    names = [name for base in cls.__mro__ for name, each in vars(base).items() if isinstance(each, cached_property)]
+    return frozenset([*names, "__orig_class__"])
 
 
 def check_declared(value: object, fields: Iterable[str], ignored: Iterable[str]) -> None:

@@ -139,10 +139,15 @@ class Model:
         return model
 
     def check_nested_fields(self, schema: Schema) -> None:
-        """Reject records that would store the same values differently than those in the schema, and diverge."""
+        """Reject records that would store the same values differently than those in the schema, and diverge.
+
+        The schema also has the classes that only queries name, because a loosely annotated field may hold them. They
+        normally never reach the store, so they may change.
+        """
+        replicated = {stored.cls for stored in annotated_classes(self.cls, self.commands.values()).values()}
         for name, stored in self._query_codec.matching(schema.classes).items():
             kind, *recorded = schema.classes[name]
-            if kind == stored.kind and isinstance(stored, RecordClass):
+            if kind == stored.kind and isinstance(stored, RecordClass) and stored.cls in replicated:
                 self._check_fields(stored, set(recorded))
 
     def _check_fields(self, stored: RecordClass, recorded: set[str]) -> None:

@@ -61,11 +61,13 @@ class Checksum(NamedTuple):
     """Covers the results of the first `position` entries, and the state after them.
 
     `contents` is a weaker hash of a snapshot, which does not depend on its order. Only a mark has it.
+    `has_state` is false if the state could not be encoded. It is not stored, because equal values agree on it.
     """
 
     position: int = 0
     value: bytes = bytes(16)
     contents: bytes = bytes(8)
+    has_state: bool = True
 
     def encode(self) -> bytes:
         return _CHECKSUM.pack(self.position, self.value)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import NamedTuple
 
 from zraft.errors import ZraftError
@@ -56,6 +55,8 @@ class Replica:
         skips: The calls that must not run, because a later entry says that they failed.
         schemas: The stored schemas, by version.
         needs_extension: Whether the state cannot be stored in the basic format, in which the object still is.
+        encoding_error: Why the last checksum could not encode the state, unless a checkpoint has succeeded since.
+        publish_error: Why publishing the checkpoint last failed. A reload discards it with the checkpoint.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class Replica:
         self.skips: set[Place] = set()
         self.checkpoint: PendingCheckpoint | None = None
         self.checkpoint_error: Exception | None = None
+        self.encoding_error: Exception | None = None
         self.publish_error: ZraftError | None = None
         self._hashes = {self.position: self.running_hash}
         self._undecided: set[int] = set()
@@ -111,18 +113,17 @@ class Replica:
 
     def checksum(self) -> Checksum:
         """Hash the results so far and the current state. This takes time in proportion to the size of the state."""
-        data = b""
-        with suppress(Exception):  # the next checkpoint reports it
+        try:
             data = self.model.encode(self.state)
+            self.encoding_error = None
+        except Exception as error:  # not fatal, so that a later command or an upgrade can repair the state
+            data = b""
+            self.encoding_error = detached(error)
         self.needs_extension |= is_extended(data) and not self.is_extended
-        checksum = Checksum(self.position, digest(self.running_hash + digest(data)))
+        checksum = Checksum(self.position, digest(self.running_hash + digest(data)), has_state=bool(data))
         if self.model.has_snapshot:
             return checksum._replace(contents=digest(self.running_hash + unordered_digest(data))[:8])
         return checksum
-
-    def overruled_by(self, entry: CommandEntry) -> list[Place]:
-        """Return the calls that this replica has run, although the next entry says that they failed."""
-        return [place for place in skipped_by(entry, self.position + 1) if place not in self.skips]
 
     def apply(self, entry: CommandEntry, size: int, revision: int, verify: bool = True) -> list[Outcome]:
         """Apply the next entry, which was stored in `size` bytes, and return the outcome of each call in it."""
@@ -199,7 +200,8 @@ class Replica:
             running_hash=self.running_hash,
             is_extended=self.is_extended,
         )
-        self.checkpoint, self.checkpoint_error = PendingCheckpoint(self._manifest, data, not calls), None
+        self.checkpoint = PendingCheckpoint(self._manifest, data, not calls)
+        self.checkpoint_error = self.encoding_error = None
 
 
 class TrialReplica(Replica):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from copy import copy
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -133,12 +134,10 @@ class Codec:
 
         Without `keep_buffers`, a bytearray among basic types becomes bytes.
         """
-        try:
+        with suppress(TypeError, ValueError, OverflowError):
             data = basic_values.pack(value)
             if not keep_buffers or not _has_buffers(value):
                 return data
-        except TypeError:
-            pass
         try:
             return EXTENDED + self._pack_extended(value)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -191,16 +190,12 @@ class Codec:
         return self._classes[name].decode(data)
 
 
-def _children(level: list[object]) -> list[object]:
-    """Return the items of the basic containers among these values. This is much faster than recursion."""
-    return gc.get_referents(*[each for each in level if type(each) in _CONTAINERS])
-
-
 def is_too_deep(value: object) -> bool:
     """Return whether a value that has been packed is nested too deeply for an argument."""
     level = [value]
     for _ in range(MAX_ARGUMENT_DEPTH):
-        level = _children(level)
+        # The items of the basic containers. This is much faster than recursion.
+        level = gc.get_referents(*[each for each in level if type(each) in _CONTAINERS])
         if not level:
             return False
     return True

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -22,8 +21,6 @@ from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import placeholder
 from zraft.recipes.replicated.store.layout import Layout, head_value
 from zraft.recipes.replicated.store.loading import read_status
-
-log = logging.getLogger("zraft.recipes.replicated.appender")  # the released name, which log filters may match
 
 MAX_CALL_BYTES = 1_000_000
 BATCH_BYTES = 64 * 1024
@@ -97,9 +94,8 @@ class Appender:
     @staticmethod
     def _fits(batch: CallBatch, version: int, call: bytes, deadline: float) -> bool:
         is_compatible = batch.version == version and bool(batch.calls)
-        return (
-            is_compatible and batch.size + len(call) <= BATCH_BYTES and abs(deadline - batch.deadline) < GRACE_SECONDS
-        )
+        has_room = batch.size + len(call) <= BATCH_BYTES
+        return is_compatible and has_room and abs(deadline - batch.deadline) < GRACE_SECONDS
 
     async def checkpoint(self, version: int, deadline: float, upgrade_to: int = 0, extend: bool = False) -> None:
         """Append an entry without calls, at which replicas take a checkpoint after the upgrade, if any."""
@@ -144,7 +140,7 @@ class Appender:
         return Closed(f"{self._keys.title}: it is closed")
 
     def has_work(self) -> bool:
-        return bool(self._queue or self._unchecked)
+        return self._reader.failure is None and bool(self._queue or self._unchecked)
 
     async def step(self) -> None:
         reader, sent = self._reader, self._sent
@@ -169,8 +165,8 @@ class Appender:
 
     async def _check_when_quiet(self) -> None:
         reader, batch = self._reader, self._unchecked
-        quiet = reader.waiting.now() + self._checksums.quiet_seconds()
-        if await reader.wait(lambda: self._queue, quiet) or batch is None:
+        await self._checksums.wait_until_quiet(lambda: self._queue)
+        if self._queue or batch is None:
             return
         await reader.wait(lambda: self._queue or batch.is_finished, batch.deadline)
         # A later caller goes first. A request has no caller, and its checkpoint may fail.
@@ -223,12 +219,8 @@ class Appender:
             reader.outcomes.pop(batch.key, None)
             batch.key = b""
             raise await self._rejection(batch)
-        self._committed(batch.key, entry, result.revision)
+        # The entry must not be applied here: entries of other replicas may precede it.
         batch.revision = result.revision
-
-    def _committed(self, key: bytes, entry: bytes, revision: int) -> None:
-        """The entry must not be applied here: entries of other replicas may precede it."""
-        log.debug("%r (%d bytes) was committed at revision %d", key, len(entry), revision)
 
     async def _rejection(self, batch: CallBatch) -> ZraftError:
         reader = self._reader

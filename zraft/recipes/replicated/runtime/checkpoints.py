@@ -51,11 +51,6 @@ class Checkpointer:
         self._patience = TAKEOVER_SECONDS
         self._needs_space = self._is_trim_due = self._is_read_only = False
 
-    @property
-    def error(self) -> ZraftError | None:
-        """Why the last step failed. The replica keeps it, because a reload discards the checkpoint and its retries."""
-        return self._reader.replica.publish_error
-
     def free_space(self) -> None:
         """Trim the whole log soon. In a full store it cannot grow to the next regular checkpoint."""
         self._needs_space = True
@@ -71,9 +66,6 @@ class Checkpointer:
     def _is_obsolete(self) -> bool:
         checkpoint = self._reader.replica.checkpoint
         return checkpoint is not None and checkpoint.manifest.position <= self._reader.manifest.position
-
-    def _is_no_longer_witness(self) -> bool:
-        return self._is_obsolete() or not self._reader.verification.is_witness
 
     async def step(self) -> None:
         reader, replica = self._reader, self._reader.replica
@@ -105,8 +97,8 @@ class Checkpointer:
         if reader.replica.needs_extension and reader.verification.may_publish:
             await self._extend()
         if (checkpoint := reader.replica.checkpoint) is not None:
-            if reader.verification.is_witness:
-                await reader.wait(self._is_no_longer_witness, reader.waiting.now() + WITNESS_SECONDS)
+            takeover = reader.waiting.now() + WITNESS_SECONDS
+            await reader.wait(lambda: self._is_obsolete() or not reader.verification.is_witness, takeover)
             if not self._is_obsolete():
                 if not reader.verification.may_publish:
                     return

@@ -2,11 +2,13 @@
 
 In a quiet log, the checksum of the last position is stored directly. A busy log moves on before it arrives, and others
 no longer have that state. So a caller first writes a *probe*, at which every replica computes a checksum and keeps it.
-The caller then stores its own as the *mark*. Both normally travel with commands, and cost no request.
+The caller then stores its own as the *mark*. Both normally travel with commands, and cost no request. A starting
+replica writes a probe too, instead of waiting for the next one.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from zraft.client.txn import Operation, key, put, txn
@@ -33,28 +35,42 @@ class Checksums:
         self._keys = keys
         self._reader = reader
 
-    def quiet_seconds(self) -> float:
-        """Return how long the log must stand still to count as quiet."""
-        return max(QUIET_SECONDS, self._reader.checksum_seconds * QUIET_PER_CHECKSUM_SECONDS)
+    async def wait_until_quiet(self, has_commands: Callable[[], object]) -> None:
+        """Wait until there are commands, or the log counts as quiet. Meanwhile, answer probes directly."""
+        reader, now = self._reader, self._reader.waiting.now
+        quiet = now() + reader.checksum_seconds * QUIET_PER_CHECKSUM_SECONDS
+        while not await reader.wait(has_commands, now() + QUIET_SECONDS) and now() < quiet:
+            await self.send(self._marks())
 
     def attachments(self) -> list[Operation]:
         """Return the writes to send with the next commands."""
-        reader, probe = self._reader, self._reader.probe
-        if reader.verification.is_recorded:
+        reader = self._reader
+        if reader.verification.is_recorded or reader.waiting.now() < reader.checksum_time + probe_interval(reader):
+            return self._marks()
+        return self._marks() or [self.next_probe()]
+
+    def _marks(self) -> list[Operation]:
+        """Return the answer to the last probe, if this replica owes one."""
+        verification, probe = self._reader.verification, self._reader.probe
+        if verification.is_recorded or probe.checksum is None or probe.checksum.position <= verification.verified:
             return []
-        if probe.checksum is not None and probe.checksum.position > reader.verification.verified:
-            return [self._unless_probed(probe.revision, put(self._keys.mark, probe.checksum.encode_mark()))]
-        if reader.waiting.now() >= reader.checksum_time + probe_interval(reader):
-            return [self._unless_probed(probe.revision, put(self._keys.probe, b""))]
-        return []
+        return [self._unless_probed(probe.revision, put(self._keys.mark, probe.checksum.encode_mark()))]
+
+    def next_probe(self) -> Operation:
+        return self._unless_probed(self._reader.probe.revision, put(self._keys.probe, b""))
 
     def _unless_probed(self, revision: int, write: Operation) -> Operation:
         """Of the callers that probe at the same time only one succeeds, and only the last probe gets a mark."""
         return txn([key(self._keys.probe).mod_revision == revision], [write])
 
-    async def store_if_quiet(self) -> None:
+    async def send(self, writes: list[Operation]) -> None:
+        if writes:
+            with suppress(ZraftError):  # a starting replica can ask for a checkpoint instead
+                await self._client.txn(self._keys.writable(), writes)
+
+    async def store_if_quiet(self, is_needed: bool = False) -> None:
         with suppress(ZraftError):  # a starting replica can ask for a checkpoint instead
-            await self._store(self._client.timeout)
+            await self._store(self._client.timeout, is_needed)
 
     async def store_overdue(self) -> None:
         if self._reader.phase is Phase.FOLLOWING:
@@ -71,19 +87,11 @@ class Checksums:
 
     async def _store_mark(self, revision: int, deadline: float, timeout: float) -> bool:
         """Answer the probe with this revision, or a later one. Return False if yet another has replaced that."""
-        reader, keys = self._reader, self._keys
-        await reader.wait(lambda: reader.probe.revision >= revision, deadline)
-        probe = reader.probe
-        if reader.verification.is_recorded or probe.revision < revision or probe.checksum is None:
-            return reader.verification.is_recorded
-        conditions = [*keys.writable(), key(keys.probe).mod_revision == probe.revision]
-        mark = put(keys.mark, probe.checksum.encode_mark())
-        return (await self._client.txn(conditions, [mark], timeout=timeout)).succeeded
-
-    async def store_accepted(self) -> None:
-        """Record a replay that nothing could confirm. Otherwise the next start would have to decide about it again."""
-        with suppress(ZraftError):
-            await self._store(self._client.timeout, is_needed=True)
+        reader = self._reader
+        if await reader.wait(lambda: reader.probe.revision >= revision, deadline) and (marks := self._marks()):
+            result = await self._client.txn(self._keys.writable(), marks, timeout=timeout)
+            return result.succeeded and result.results[0].succeeded
+        return reader.verification.is_recorded
 
     async def _store(self, timeout: float, is_needed: bool = False) -> bool:
         """Store the checksum of the current position if it is needed. Return False if the log has moved on."""

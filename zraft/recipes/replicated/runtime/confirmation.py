@@ -1,7 +1,10 @@
 """Decides whether a starting replica may serve: its replay must give the state that callers were told about.
 
 A checksum or a checkpoint from a running replica proves that, or raises `Diverged`. Code ids prove nothing, and decide
-only about the entries for which no replica answers.
+only about the entries for which no replica answers, or whose state cannot be encoded.
+
+A probe comes first, because it blocks the running replicas for only one checksum. A checkpoint takes longer, but is
+also answered by replicas that have only watched, and by those of 0.3.0 and 0.4.0.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ log = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 0.35
 """How long to wait for a checksum before requesting a checkpoint, which older replicas answer as well."""
+ANSWER_PER_CHECKSUM_SECONDS = 3
+"""A large state extends all waits, because a running replica may compute its checksum more slowly than this one."""
 SILENCE_SECONDS = 2.0
 """How long to wait for any sign of a running replica."""
 PROOF_SECONDS = 5.0
@@ -38,31 +43,38 @@ class Confirmation:
         self._client = client
         self._keys = keys
         self._reader = reader
+        self._checksums = Checksums(client, keys, reader)
         self._advance = advance
         self._target = reader.verification.changed
         self._is_read_only = False
 
     async def run(self, load_seconds: float) -> None:
         """Return once the replica may serve. A running one needs about `load_seconds` to start a checkpoint."""
-        reader, started = self._reader, self._reader.waiting.now()
+        reader = self._reader
         if self._is_proven():
             return
         published = reader.manifest
-        if await self._wait_for_proof(started + SILENCE_SECONDS + 2 * load_seconds):
+        await self._checksums.send([self._checksums.next_probe()])
+        reader.checksum()  # how long that takes tells when to expect an answer, and how often callers probe
+        due = reader.waiting.now() + reader.checksum_seconds * ANSWER_PER_CHECKSUM_SECONDS
+        if await self._wait_for_proof(due, SILENCE_SECONDS + 2 * load_seconds):
             return
         status = await loading.read_status(self._client, self._keys)
         is_silent = not self._is_busy() and status.claim.value != YES and status.manifest == published
         if is_silent and await self._is_vouched_for():
-            await self._accept(
-                "no replica is running", logging.WARNING if reader.verification.other_code else logging.INFO
-            )
+            level = logging.WARNING if reader.verification.other_code else logging.INFO
+            await self._accept("no replica is running", level)
             return
-        reader.checksum()  # how long that takes tells how often callers probe
         patience = PROOF_SECONDS + reader.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
-        if await self._wait_for_proof(started + patience + probe_interval(reader)):
+        if await self._wait_for_proof(due, patience + probe_interval(reader)):
             return
         if await self._is_vouched_for():
             await self._accept("no replica has confirmed them", logging.WARNING)
+        elif error := reader.replica.encoding_error:
+            advice = "run that code, or fix the class and open it once with recover=True"
+            raise VersionMismatch(
+                f"{self._unverified()} are from other code and cannot be verified ({error}): {advice}"
+            )
         elif self._is_read_only and self._is_busy():  # their code is running, so a checkpoint will follow
             log.warning("%s: %s are unverified until the next checkpoint", self._keys.title, self._unverified())
         else:
@@ -80,9 +92,10 @@ class Confirmation:
     def _unverified(self) -> str:
         return f"the entries after position {self._reader.verification.verified}"
 
-    async def _wait_for_proof(self, deadline: float) -> bool:
+    async def _wait_for_proof(self, due: float, patience: float) -> bool:
         reader, now = self._reader, self._reader.waiting.now
-        request_at = now() + REQUEST_SECONDS
+        deadline = due + patience
+        request_at = due + REQUEST_SECONDS
         while not self._is_proven() and now() < deadline:
             if now() >= request_at and not self._is_read_only:
                 request_at = now() + REQUEST_SECONDS
@@ -105,6 +118,8 @@ class Confirmation:
         others = list(filter(is_comparable, reader.verification.other_code))
         if not others:
             return True
+        if not reader.checksum().has_state:  # then equal votes would prove nothing
+            return reader.verification.own_change >= self._target
         own = Votes(reader.checksum().encode(), [model.code for model in reader.models.values()])
         votes = await self._vote(own)
         return all(any(is_same_code(code, voter) for voter in votes.codes) for code in others)
@@ -127,4 +142,4 @@ class Confirmation:
             reason = "they were written by another version of Python"
         log.log(level, "%s: %s are accepted unverified, because %s", self._keys.title, self._unverified(), reason)
         verification.verify(self._target)
-        await Checksums(self._client, self._keys, self._reader).store_accepted()
+        await self._checksums.store_if_quiet(is_needed=True)  # or the next start would have to decide again

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from zraft.client.txn import put
 from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
@@ -44,7 +45,6 @@ class Engine:
         self, client: RecipeClient, name: bytes, checkpoint_every: int, chunk_bytes: int, models: Mapping[int, Model]
     ) -> None:
         self._client, self._keys = client, (keys := Layout(name))
-        self._title = keys.title
         self.reader = reader = LogReader(client, keys, models)
         self.checkpointer = Checkpointer(client, keys, reader)
         self._checksums = Checksums(client, keys, reader)
@@ -59,15 +59,12 @@ class Engine:
             await self.reader.unwatch()
             raise
         for each in (self._appender, self.checkpointer):
-            worker = Worker(runner, partial(self._is_due, each.has_work), partial(self._supervise, each.step))
+            worker = Worker(runner, each.has_work, partial(self._supervise, each.step))
             self.reader.changed.listeners.append(worker.wake)
         self.reader.changed.notify()
 
     async def follow(self) -> None:
         await self._supervise(self._lifecycle.run)
-
-    def _is_due(self, has_work: Callable[[], bool]) -> bool:
-        return self.reader.failure is None and has_work()
 
     async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -76,7 +73,7 @@ class Engine:
             await self.reader.sleep(RETRY_SECONDS)
         except ZraftError as error:
             if self.reader.failure is None and not isinstance(error, Closed):
-                log.error("%s has stopped: %s", self._title, error)
+                log.error("%s has stopped: %s", self._keys.title, error)
             await self.reader.stop(error)
         except BaseException:
             await self.reader.stop(ReplicaFailed("a background worker was interrupted: open the object again"))
@@ -95,7 +92,7 @@ class Engine:
 
         def is_finished() -> object:
             is_busy = self.checkpointer.has_work() and reader.replica.checkpoint
-            return reader.failure or reader.outage or self.checkpointer.error or not is_busy
+            return reader.failure or reader.outage or reader.replica.publish_error or not is_busy
 
         try:
             if not self.is_interrupted():
@@ -130,7 +127,7 @@ class Engine:
                     if reader.is_valid and reader.replica.position >= head:
                         return self.query(name, args, kwargs)
                 if reader.waiting.now() >= deadline:
-                    raise Unavailable(f"{self._title} is reloading: retry later")
+                    raise Unavailable(f"{self._keys.title} is reloading: retry later")
 
     def query(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
         with self.reader.lock:
@@ -142,7 +139,7 @@ class Engine:
     def _readable(self) -> Replica:
         self.reader.check()
         if not self.reader.is_valid:
-            raise Unavailable(f"{self._title} is reloading: retry later")
+            raise Unavailable(f"{self._keys.title} is reloading: retry later")
         return self.reader.replica
 
     async def next_change(self, seen: Progress) -> Progress | None:
@@ -180,12 +177,16 @@ class Engine:
         await self.checkpointer.trim(reader.manifest)
 
     async def finish_recovery(self) -> None:
+        if not self.reader.checksum().has_state:  # only the next version, if there is one, can publish it
+            await self.upgrade()
         await self.checkpoint()
-        await self._lifecycle.announce_recovery()
+        # Only now may diverged replicas resume, or they would replay the log again.
+        with suppress(QuotaExceeded):  # an object of 0.4.0 lacks the key, and its replicas can be restarted instead
+            await self._client.txn(self._keys.writable(), [put(self._keys.recovered, b"")])
 
     async def _request_checkpoint(self) -> None:
         reader = self.reader
-        if reader.replica.checkpoint_error is not None or isinstance(self.checkpointer.error, QuotaExceeded):
+        if reader.replica.checkpoint_error is not None or isinstance(reader.replica.publish_error, QuotaExceeded):
             # The request key may hold the failed attempt. An entry without calls makes another.
             version = reader.replica.model.version
             with suppress(Superseded, QuotaExceeded):
@@ -203,6 +204,7 @@ class Engine:
             reader.verification.verify(reader.replica.position)
             reader.changed.notify()
         if not await reader.wait(lambda: is_published() or reader.replica.checkpoint_error, deadline):
-            raise OutcomeUnknown(f"{self._title}: the checkpoint is pending: {self.checkpointer.error or 'timed out'}")
+            reason = reader.replica.publish_error or "timed out"
+            raise OutcomeUnknown(f"{self._keys.title}: the checkpoint is pending: {reason}")
         if (error := reader.replica.checkpoint_error) is not None and not is_published():
             raise error

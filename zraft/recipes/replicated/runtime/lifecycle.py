@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from contextlib import suppress
 
 from zraft.client import txn
-from zraft.client.txn import put
-from zraft.errors import Closed, Compacted, InvalidRequest, QuotaExceeded, Unavailable, ZraftError
+from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import Manifest, digest
 from zraft.recipes.replicated.machine.replica import CallFailure, LocalFailure, Place
 from zraft.recipes.replicated.machine.values import is_extended
@@ -88,11 +85,6 @@ class Lifecycle:
             reader.recovered = found[0].mod_revision
             await self._start_over("it was recovered")
 
-    async def announce_recovery(self) -> None:
-        """Let diverged replicas resume. The recovered state must be published, or they would replay the log again."""
-        with suppress(QuotaExceeded):  # an object of 0.4.0 lacks the key, and its replicas can be restarted instead
-            await self._client.txn(self._keys.writable(), [put(self._keys.recovered, b"")])
-
     async def _find(self) -> None:
         """Create the object unless it exists. During an upgrade, it gets the version that all processes have."""
         client, keys, models = self._client, self._keys, self._reader.models
@@ -100,11 +92,12 @@ class Lifecycle:
         while not await loading.find(client, keys):
             if problems:
                 raise TypeError(problems[0])
-            await loading.create(client, keys, self._first_keys(models))
+            await loading.create(client, keys, self._first_keys())
         for problem in dict.fromkeys(problems):
             log.warning("%s: %s", keys.title, problem)
 
-    def _first_keys(self, models: Mapping[int, Model]) -> dict[bytes, bytes]:
+    def _first_keys(self) -> dict[bytes, bytes]:
+        models = self._reader.models
         keys, model = self._keys, models[min(models)]
         data = model.initial()
         if data != model.initial():
@@ -162,5 +155,5 @@ class Lifecycle:
         model = reader.replica.model
         commands = model.recorded_commands()
         if model.version in reader.replica.schemas and commands != model.schema.commands:
-            writes = [put(self._keys.schema(model.version), model.schema._replace(commands=commands).encode())]
+            writes = [txn.put(self._keys.schema(model.version), model.schema._replace(commands=commands).encode())]
             await self._client.txn(self._keys.writable(), writes)

@@ -19,7 +19,7 @@ from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
-from zraft.recipes.replicated.machine.replica import LocalFailure, Place, Replica
+from zraft.recipes.replicated.machine.replica import LocalFailure, Place, Replica, skipped_by
 from zraft.recipes.replicated.runtime.phases import Phase, PhaseMachine
 from zraft.recipes.replicated.runtime.verification import Verification
 from zraft.recipes.replicated.runtime.workers import Notifier
@@ -163,9 +163,12 @@ class LogReader:
         with self.lock:
             if self._checksum is None or self._checksum.position != self.replica.position:
                 started = self.waiting.now()
+                is_reported = self.replica.encoding_error is not None
                 self._checksum = self.replica.checksum()
                 self.checksum_time = self.waiting.now()
                 self.checksum_seconds = self.checksum_time - started
+                if not self._checksum.has_state and not is_reported:
+                    log.error("%s: the state cannot be encoded: %s", self._keys.title, self.replica.encoding_error)
             return self._checksum
 
     # ---- transitions -------------------------------------------------------------------------------------------------
@@ -200,13 +203,10 @@ class LogReader:
         """Fail all calls until a recovery. Stop the others too if the log may contradict results from here."""
         if self.failure is None and reason_of(divergence) is not Reason.DIVERGENCE_RECORDED:
             divergence = await self._report(divergence)
-        await self._halt(Phase.DIVERGED, divergence)
+        await self.stop(divergence, Phase.DIVERGED)
 
-    async def stop(self, failure: ZraftError) -> None:
+    async def stop(self, failure: ZraftError, phase: Phase = Phase.STOPPED) -> None:
         """Stop all workers, and fail all calls."""
-        await self._halt(Phase.STOPPED, failure)
-
-    async def _halt(self, phase: Phase, failure: ZraftError) -> None:
         self._phases.enter(phase, failure)
         self.changed.notify()
         await self.unwatch()
@@ -267,7 +267,7 @@ class LogReader:
         replica, entry = self.replica, CommandEntry.decode(data)
         if revision <= replica.revision:
             return
-        if overruled := replica.overruled_by(entry):
+        if overruled := set(skipped_by(entry, replica.position + 1)) - replica.skips:  # failed calls that ran here
             position = min(overruled).position
             if self.verification.acknowledged >= position:
                 raise Diverged(f"a command at position {position} succeeded here, but failed on other replicas")
@@ -301,7 +301,7 @@ class LogReader:
         if own is None or own.position != theirs.position:
             return  # the probe came before this replica was loaded
         if own.value == theirs.value:
-            self.verification.verify(theirs.position)
+            self.verification.verify(theirs.position, own.has_state)
         elif self.replica.model.has_snapshot and not self.verification.other_code and theirs.may_be_reordered(own):
             # 0.3.0 allowed a lone replica a snapshot whose order varies. This proves nothing, so a checkpoint must.
             advice = "check that the code is the same, and sort what comes from sets"

@@ -12,24 +12,30 @@ class Verification:
         applied: The highest that has been applied here, also by a replica that was discarded since.
         acknowledged: The last entry whose outcomes went to callers in this process.
         changed: The last entry with a command or an upgrade.
+        own_change: The last such entry that has this code's id.
         verified: Up to here the state is confirmed by a checkpoint or a checksum.
     """
 
     def __init__(self) -> None:
-        self.applied = self.acknowledged = self.changed = self.verified = 0
+        self.applied = self.acknowledged = self.changed = self.own_change = self.verified = 0
         self._other_code: dict[bytes, int] = {}  # the last change by each other code id
 
     def restart(self, position: int) -> None:
         """Start from the checkpoint at this position."""
-        self.changed = self.verified = position
+        self.changed = self.own_change = self.verified = position
         self._other_code = {}
 
     def record_change(self, position: int, code: bytes, own_code: bytes) -> None:
         self.changed = position
-        if not is_same_code(code, own_code):
+        if is_same_code(code, own_code):
+            self.own_change = position
+        else:
             self._other_code = self._other_code | {code: position}  # a copy, because other threads read it
 
-    def verify(self, position: int) -> None:
+    def verify(self, position: int, has_state: bool = True) -> None:
+        """Record a match. Without the state, it holds only as far as this code has served callers from the same log."""
+        if not has_state:
+            position = min(position, max(self.own_change, self.acknowledged))
         self.verified = max(self.verified, position)
 
     @property

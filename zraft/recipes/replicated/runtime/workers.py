@@ -6,7 +6,7 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from math import inf
-from typing import Any, Protocol
+from typing import Any
 
 from zraft.client.waiting import Signal, Waiting, finish
 
@@ -45,10 +45,6 @@ class Notifier:
         return True
 
 
-class Runner(Protocol):
-    def start(self, work: Coroutine[Any, Any, None]) -> None: ...
-
-
 class Threads:
     def __init__(self) -> None:
         self._threads: set[threading.Thread] = set()
@@ -82,6 +78,9 @@ class Tasks:
     async def join(self) -> None:
         if self._tasks:
             await asyncio.wait(self._tasks)  # not canceled, so that a command in flight learns whether it was committed
+
+
+Runner = Threads | Tasks
 
 
 class Worker:

@@ -88,9 +88,8 @@ class Loader:
         await self._begin(replace)
         values = loading.initial_keys(keys, manifest._replace(version=dump.version))
         values |= {keys.schema(version): schema for version, schema in dump.schemas.items()}
-        await self._fenced(
-            [put(name, value) for name, value in values.items() if name not in (keys.manifest, keys.claim)]
-        )
+        del values[keys.manifest], values[keys.claim]
+        await self._fenced([put(*item) for item in values.items()])
         groups, count = manifest.groups(0, manifest.chunks), put(keys.head, head_value(dump.version))
         for done, group in enumerate(groups):
             await self._fenced(keys.chunk_puts(manifest, group, dump.data))
