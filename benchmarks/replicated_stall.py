@@ -85,6 +85,7 @@ def measure(endpoints: list[str], kind: str, count: int) -> tuple[float, float]:
 def main(mib: tuple[float, ...]) -> None:
     click.echo("| state | MiB | records | stall, s | checkpoint, s |\n| --- | ---: | ---: | ---: | ---: |")
     with Cluster(nodes=1) as cluster:
+        cluster.start()
         for size in mib:
             for kind in RECORDS:
                 count = records_in(size, kind)

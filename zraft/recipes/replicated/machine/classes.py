@@ -203,11 +203,13 @@ def field_names(cls: type[Any]) -> list[str]:
     return [field.name for field in dataclasses.fields(cls)]
 
 
-@cache
-def cached_names(cls: type[Any]) -> frozenset[str]:
+def _find_cached_names(cls: type[Any]) -> frozenset[str]:
     """Return the attributes that are not state: those of `cached_property`, and the one that `Generic` adds."""
     names = [name for base in cls.__mro__ for name, each in vars(base).items() if isinstance(each, cached_property)]
     return frozenset([*names, "__orig_class__"])
+
+
+cached_names: Callable[[type], frozenset[str]] = cache(_find_cached_names)
 
 
 def check_declared(value: object, fields: Iterable[str], ignored: Iterable[str]) -> None:
