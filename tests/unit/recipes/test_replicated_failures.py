@@ -315,7 +315,7 @@ async def test_a_slow_replay_gives_the_other_replicas_more_time(node):
         await caller.call.work()
         start = node.now
         assert await failure_of(caller.call.add("overflow")) in (OSError, ResultLost)
-        # One reload, then two probes and a replay, whose time is granted again.
+        # One reload, then two trial replays and a replay, whose time is granted again.
         assert node.now - start > 0.2 + 2 * 0.6 + CALLER_SECONDS
 
 

@@ -210,8 +210,9 @@ def load_command(session: CliSession, replace: bool, name: bytes, file: Path) ->
 def recover_command(session: CliSession, previous: str | None, name: bytes, cls: str) -> None:
     """Replay the log without verification, and publish the result. This is `recover=True` in Python.
 
-    The state may then differ from what callers were told, so dump the object and stop its replicas first. The module is
-    imported from the current directory or the Python environment of zraft-cli.
+    The state may then differ from what callers were told, so first dump the object, and stop the replicas whose code is
+    wrong. The others can keep running. The module is imported from the current directory or the Python environment of
+    zraft-cli.
     """
     from zraft.client.waiting import finish
     from zraft.recipes import Replicated

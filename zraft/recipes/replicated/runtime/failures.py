@@ -61,8 +61,8 @@ class Resolution:
         if loaded.status.manifest.position >= self._position:
             return
         # The failures after the first may be its consequences, so each of them has to repeat as well.
-        first = self._probe(loaded)
-        errors = {place: error for place, error in self._probe(loaded).items() if place in first}
+        first = self._trial_replay(loaded)
+        errors = {place: error for place, error in self._trial_replay(loaded).items() if place in first}
         errors[self._failure.place] = self._failure.error
         reader.errors |= errors
         reader.stall(loaded, not self._recover, self._position)
@@ -92,14 +92,14 @@ class Resolution:
         with suppress(PermissionDenied):
             await loading.request_checkpoint(self._client, self._keys)
 
-    def _probe(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
+    def _trial_replay(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
         status = loaded.status
-        probe = TrialReplica(self._reader.models, status.manifest, loaded.data or b"", status.schemas)
-        probe.failures, probe.skips = {}, skips_in(loaded.entries, probe.position)
+        trial = TrialReplica(self._reader.models, status.manifest, loaded.data or b"", status.schemas)
+        trial.failures, trial.skips = {}, skips_in(loaded.entries, trial.position)
         with suppress(Exception):  # for example a later upgrade, which the replica will report when it gets there
             for each in loaded.entries:
-                probe.apply(CommandEntry.decode(each.value), len(each.value), each.mod_revision, verify=False)
-        return probe.failures
+                trial.apply(CommandEntry.decode(each.value), len(each.value), each.mod_revision, verify=False)
+        return trial.failures
 
     def _decidable(
         self, errors: Mapping[Place, BaseException], status: loading.Status, entries: list[KeyValue], waited: float
