@@ -211,8 +211,8 @@ def recover_command(session: CliSession, previous: str | None, name: bytes, cls:
     """Replay the log without verification, and publish the result. This is `recover=True` in Python.
 
     The state may then differ from what callers were told, so first dump the object, and stop the replicas whose code is
-    wrong. The others can keep running. The module is imported from the current directory or the Python environment of
-    zraft-cli.
+    wrong. The others can keep running. With --previous, a state that the previous class cannot encode is also upgraded.
+    The module is imported from the current directory or the Python environment of zraft-cli.
     """
     from zraft.client.waiting import finish
     from zraft.recipes import Replicated

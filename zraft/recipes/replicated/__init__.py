@@ -6,5 +6,6 @@
   writes it, `checksums` records its effect, and `checkpoints` trims it. `lifecycle` opens and reloads the replica,
   `confirmation` decides whether it may serve, and `failures` what becomes of a call that could not be applied.
 
-Each of them imports only from those before it. `api` has the public classes.
+Each of them imports only from those before it. `api` has the public classes. `runtime.verification` describes how
+replicas detect changed code.
 """
