@@ -138,7 +138,7 @@ class Replicated(_Replicated[T]):
         chunk_bytes: The size of the values that store a checkpoint. Fixed at creation. Below the default, their
             keys may need more quota than is reserved.
         recover: Replay the log without verification, and publish the result as the agreed state. Use it once, when an
-            error says so.
+            error says so. If `previous` cannot encode the state, this also upgrades the object.
 
     Raises:
         TypeError: The class or its initial state cannot be replicated.
@@ -248,7 +248,7 @@ class Replicated(_Replicated[T]):
         finish(self._running().checkpoint())
 
     def close(self) -> None:
-        """Finish a pending checkpoint, and stop this replica. The object remains in the store."""
+        """Record a checksum, finish a pending checkpoint, and stop this replica. The object remains in the store."""
         self._closed = True
         if self._pid == os.getpid():
             engine = self._running()

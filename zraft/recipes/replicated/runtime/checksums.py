@@ -1,9 +1,6 @@
 """Records the effect of the commands that were acknowledged here, so that other replicas can compare their state.
 
-In a quiet log, the checksum of the last position is stored directly. A busy log moves on before it arrives, and others
-no longer have that state. So a caller first writes a *probe*, at which every replica computes a checksum and keeps it.
-The caller then stores its own as the *mark*. Both normally travel with commands, and cost no request. A starting
-replica writes a probe too, instead of waiting for the next one.
+This is step 2 of the overview in `verification`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Decides whether a starting replica may serve: its replay must give the state that callers were told about.
 
-A checksum or a checkpoint from a running replica proves that, or raises `Diverged`. Code ids prove nothing, and decide
-only about the entries for which no replica answers, or whose state cannot be encoded.
-
-A probe comes first, because it blocks the running replicas for only one checksum. A checkpoint takes longer, but is
-also answered by replicas that have only watched, and by those of 0.3.0 and 0.4.0.
+This is step 4 of the overview in `verification`.
 """
 
 from __future__ import annotations
@@ -79,8 +75,8 @@ class Confirmation:
             log.warning("%s: %s are unverified until the next checkpoint", self._keys.title, self._unverified())
         else:
             raise VersionMismatch(
-                f"{self._unverified()} were written by other code, which ended before it could record their effect: "
-                "open the object with that code and then with this one, or, if that fails too, once with recover=True"
+                f"{self._unverified()} were written by other code, which did not record their effect: open and close "
+                "the object with that code without calling a command, or, if that fails, open it once with recover=True"
             )
 
     def _is_proven(self) -> bool:

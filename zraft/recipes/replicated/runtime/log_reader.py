@@ -215,9 +215,9 @@ class LogReader:
         keys = self._keys
         if self.verification.is_recorded:
             return Diverged(
-                f"{divergence}, so only this process has stopped: run the code that made the calls, or give the "
-                "changed class a new version; if only Python or a library has changed, run `zraft-cli objects "
-                "checkpoint` with the previous code"
+                f"{divergence}, so only this process has stopped: run the code that made the calls, and deploy the "
+                "change as a new version, or after `zraft-cli objects checkpoint` and a full stop; if that code cannot "
+                "encode the state, open the fixed class once with recover=True"
             )
         is_unrecovered = key(keys.recovered).mod_revision == self.recovered  # a paused replica may be that late
         with suppress(ZraftError):

@@ -1,4 +1,30 @@
-"""Tracks how far a replica's state is known to be the one that callers were told about."""
+"""Tracks how far a replica's state is known to be the one that callers were told about.
+
+The log stores calls, not their effects, so changed code can compute another state from it. Verification detects that
+in these steps. A *caller* is a replica that has returned the result of a command.
+
+1. `appender`: Each log entry has its caller's *code id* and *running hash*, which covers all earlier results. Every
+   replica compares that hash with its own.
+2. `checksums`: A caller records a *checksum* of the running hash and the state, periodically and when it closes. In a
+   quiet log, it stores that of the last position. In a busy log, the others would already be past that position. So
+   it first writes a *probe*, which makes every replica compute and keep a checksum, and then stores its own as the
+   *mark*. Both are normally sent with commands.
+3. `log_reader`: Each replica compares stored checksums and checkpoints with its own. A match advances `verified`, and a
+   mismatch raises `Diverged`. The replica stops alone if all that it has acknowledged is verified. Otherwise callers
+   may have received conflicting results, so it stops all replicas until a recovery.
+4. `confirmation`: A starting replica serves once its replay is verified. If the last entries have no checksum:
+   a. It writes a probe, and waits for a caller's mark. This blocks each running replica for one checksum.
+   b. It requests a checkpoint. That blocks them for longer, but replicas that are not callers respond too, as do those
+      of 0.3.0 and 0.4.0.
+   c. Without a response, it accepts the entries if they have its own code id, or that of another Python version, which
+      cannot be compared. Ids come last because they miss some changes, and reject harmless ones.
+   d. Otherwise it stores its checksum as a *vote*, and raises `VersionMismatch` unless all code that wrote the entries
+      has voted for the same. This lets two releases restart after they crashed together. A read-only replica cannot
+      request or vote, so beside busy callers it serves with a warning.
+
+If the state cannot be encoded, a checksum covers only the results. It then verifies the log only up to the last entry
+of this code, and votes do not count.
+"""
 
 from __future__ import annotations
 
