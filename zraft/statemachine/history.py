@@ -20,8 +20,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import chain, compress, groupby, islice
-from operator import attrgetter, not_
+from itertools import chain, groupby, islice
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
@@ -263,9 +263,10 @@ class History:
         self._head = 0
         self._bulk: dict[int, BulkIndex] = {}  # by revision, in ascending order
         self._blocks = KeyBlocks()
-        # For `has_deleted`: the keys deleted up to a revision, and the revision whose eviction releases them.
-        self._deleted: set[bytes] = set()
-        self._deleted_through = self._deleted_expiry = 0
+        # For `first_run_with`: where each key's oldest run begins, among the runs up to `_indexed_through`.
+        self._first_changes: dict[bytes, int] = {}
+        self._indexed_through = 0
+        self._index_expiry = 0  # the revision whose eviction releases the index
 
     def __len__(self) -> int:
         return len(self._runs) - self._head
@@ -334,9 +335,8 @@ class History:
             runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
         self._blocks.forget(self.retained)
-        if 0 < self._deleted_expiry <= self.retained:
-            self._deleted.clear()
-            self._deleted_through = self._deleted_expiry = 0
+        if 0 < self._index_expiry <= self.retained:
+            self._forget_first_changes()
         self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.retained}
 
     @property
@@ -483,21 +483,25 @@ class History:
             keys += run.keys
         return keys
 
-    def has_deleted(self, key: bytes) -> bool:
-        """Whether the history lists a deletion of the key, or did so recently.
+    def first_run_with(self, key: bytes) -> Run | None:
+        """Return the oldest retained run that lists the key.
 
         The index is built on demand, so that writes pay nothing and thousands of watches share one scan.
         """
-        indexed = self._deleted_through
-        for run in self._from_newest():
-            if run.last <= indexed:
-                break
+        first_changes = self._first_changes
+        if key in first_changes and first_changes[key] <= self.retained:
+            self._forget_first_changes()
+        for run in self._runs[bisect_right(self._runs, self._indexed_through, self._head, key=_last) :]:
             self.scanned += len(run.keys)
-            if not all(run.records):
-                self._deleted.update(compress(run.keys, map(not_, run.records)))
-            self._deleted_through = max(self._deleted_through, run.last)
-        self._deleted_expiry = self._deleted_expiry or self._deleted_through
-        return key in self._deleted
+            for changed in run.keys:
+                first_changes.setdefault(changed, run.first)
+            self._indexed_through = run.last
+        self._index_expiry = self._index_expiry or self._indexed_through
+        return self._runs_since(first_changes[key] - 1, 1)[0] if key in first_changes else None
+
+    def _forget_first_changes(self) -> None:
+        self._first_changes.clear()
+        self._indexed_through = self._index_expiry = 0
 
     def saved(self, max_bytes: int | None = None) -> deque[Run]:
         """Return the runs to include in a snapshot, oldest first.

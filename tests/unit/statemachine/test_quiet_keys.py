@@ -134,4 +134,16 @@ def test_watches_of_absent_keys_share_one_scan_whose_index_is_released(monkeypat
     assert watched(user.machine, since, b"absent") is None
     assert user.machine.history.scanned == scanned
     evict(user)
-    assert not user.machine.history.has_deleted(KEY)
+    assert not user.machine.history._first_changes
+
+
+def test_watches_of_keys_that_changed_recently_share_one_scan(monkeypatch):
+    monkeypatch.setattr(history, "HISTORY_BYTES", 200_000)
+    monkeypatch.setattr(history, "BLOCK_REVISIONS", 2)
+    user = User(5)
+    keys = [b"quiet/%d" % number for number in range(10)]
+    since = max(put(user, key) for key in keys)
+    evict(user)
+    revisions = [[put(user, key)] for key in keys]
+    assert [watched(user.machine, since, key) for key in keys] == revisions
+    assert user.machine.history.scanned < 2 * len(user.machine.history)
