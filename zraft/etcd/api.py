@@ -130,7 +130,7 @@ class Api:
         self._load = load or Load()
         self._client, self._ask, self._header = store.client, store.ask, store.header
         self._members = members
-        self._feeds = Feeds(store)
+        self._feeds = Feeds(store, self._load)
         locks, maintenance = Locks(self._feeds), Maintenance(store)
         handlers: dict[str, Callable[..., Any]] = {
             "Range": self.range,
@@ -237,7 +237,7 @@ class Api:
         return pb.LeaseRevokeResponse(header=self._header(await self._ask(self._client.revoke_lease, request.ID)))
 
     def keep_alive(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return RenewalStream(self._store, needs_leader).responses(requests)
+        return RenewalStream(self._store, self._load, needs_leader).responses(requests)
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest) -> pb.LeaseTimeToLiveResponse:
         try:

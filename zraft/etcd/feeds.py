@@ -12,13 +12,14 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from operator import attrgetter
+from time import monotonic
 from typing import NamedTuple
 
 from zraft import Change
 from zraft.client.aio import AsyncWatch
 from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import ClusterReplaced, Compacted
-from zraft.etcd.load import MANY_KEYS, compute
+from zraft.etcd.load import MANY_KEYS, Load, compute
 from zraft.etcd.ranges import key_value
 from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchResponse
 from zraft.etcd.store import GatewayStore
@@ -32,6 +33,10 @@ _EVENT_OVERHEAD_BYTES = 512
 
 CATCH_UP_SECONDS = 1.0
 """How long a compaction waits for the feeds that it would overtake. 0.2.0 nodes would cancel them."""
+
+BURST_FEEDS = 32
+BURST_SECONDS = 0.25
+BURST_PAUSE_SECONDS = 1.0
 
 _revision_of = attrgetter("kv.mod_revision")
 
@@ -125,13 +130,44 @@ class _Feed:
         self.wanted = max(self.wanted, revision)
 
 
+class _Burst:
+    """Starts feeds in groups while a client opens many watches, so that they share messages and quorum checks.
+
+    Go clients wait for each watch before they open the next, so each feed would make its own round trips, and delay the
+    next watch. After `BURST_FEEDS`, feeds start together every `BURST_SECONDS`. A pause ends the burst, and so does a
+    feed that stops: the short watches of lock waiters must not be delayed.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._ends_at = 0.0
+        self._group: asyncio.Event | None = None
+
+    async def wait_to_start(self) -> None:
+        if monotonic() >= self._ends_at:
+            self.end()
+        self._ends_at = monotonic() + BURST_PAUSE_SECONDS
+        self._count += 1
+        if self._count <= BURST_FEEDS:
+            return
+        if self._group is None or self._group.is_set():
+            self._group = asyncio.Event()
+            asyncio.get_running_loop().call_later(BURST_SECONDS, self._group.set)
+        await self._group.wait()
+
+    def end(self) -> None:
+        self._count = 0
+
+
 class Feeds:
     """The feeds of one store."""
 
-    def __init__(self, store: GatewayStore) -> None:
+    def __init__(self, store: GatewayStore, load: Load) -> None:
         self.store = store
+        self.load = load
         self._feeds: dict[Selection, list[_Feed]] = {}  # oldest first
         self._advanced = asyncio.Event()
+        self._burst = _Burst()
 
     def attach(self, subscription: Subscription) -> _Feed:
         """Return the subscription's feed. If it has none, add it to one that has not passed it, or start one."""
@@ -153,6 +189,7 @@ class Feeds:
         del feed.subscriptions[subscription]
         if not feed.subscriptions:
             feed.task.cancel()
+            self._burst.end()
             self._feeds[feed.selection].remove(feed)
             if not self._feeds[feed.selection]:
                 del self._feeds[feed.selection]
@@ -199,6 +236,7 @@ class Feeds:
         return self.store.adapter.watch_from(start, end, details, feed.revision)
 
     async def _follow(self, feed: _Feed) -> None:
+        await self._burst.wait_to_start()
         ask = self.store.ask_until_available
         source = feed.source = await ask(self._open, feed)
         try:

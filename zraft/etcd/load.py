@@ -35,6 +35,9 @@ on `MAX_ABANDONED` requests that nobody waits for, that becomes the limit for re
 
 MAX_RECEIVED_BYTES = MAX_UNSENT_BYTES = 128 * 1024 * 1024
 
+MAX_BATCHED_BYTES = 64 * 1024 * 1024
+"""The requests in the batches of all streams. Beyond this, a batch ends at `SMALL_BYTES`."""
+
 MAX_ENCODING_BYTES = 8 * 1024 * 1024
 """Encoding a response as JSON takes four times its size, and is slower than reading it. Beyond this, lists wait."""
 
@@ -113,6 +116,7 @@ class Load:
         self.streams = 0
         self.requests = 0
         self.received_bytes = 0
+        self.batched_bytes = 0
         self.unsent_bytes = 0
         self.encoding_bytes = 0
         self.short_lists, self.long_lists = ListQueue(), ListQueue()
@@ -154,6 +158,10 @@ class Load:
     def can_receive(self, size: int) -> bool:
         """Return whether a call may hold `size` bytes of requests."""
         return size <= SMALL_BYTES or self.received_bytes <= MAX_RECEIVED_BYTES
+
+    def can_batch(self, size: int) -> bool:
+        """Return whether a batch of `size` bytes may take another request."""
+        return size < SMALL_BYTES or self.batched_bytes < MAX_BATCHED_BYTES
 
     def can_send(self, size: int) -> bool:
         """Return whether a response may be buffered. One may exceed the limit, so that any range can be read."""

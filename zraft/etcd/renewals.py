@@ -7,6 +7,7 @@ from contextlib import aclosing
 
 from zraft.etcd.batches import Batcher
 from zraft.etcd.errors import EtcdError, LeaseNotFound
+from zraft.etcd.load import Load
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from zraft.etcd.store import GatewayStore
 
@@ -16,15 +17,18 @@ _LEASE_ID_BYTES = 40
 class RenewalStream:
     """The renewals of one stream. With `needs_leader`, the stream fails when the cluster has no leader."""
 
-    def __init__(self, store: GatewayStore, needs_leader: bool) -> None:
+    def __init__(self, store: GatewayStore, load: Load, needs_leader: bool) -> None:
         self._store = store
+        self._load = load
         self._needs_leader = needs_leader
         self._first_lease: int | None = None
         self._is_shared = False
 
     async def responses(self, requests: AsyncIterator[LeaseKeepAliveRequest]) -> AsyncIterator[LeaseKeepAliveResponse]:
         """Yield a response to each request, in order. Repeated requests share a write. Raises `EtcdError`."""
-        batcher: Batcher[int, tuple[int, int]] = Batcher(self._renew, key_of=int, size_of=lambda _: _LEASE_ID_BYTES)
+        batcher: Batcher[int, tuple[int, int]] = Batcher(
+            self._load, self._renew, key_of=int, size_of=lambda _: _LEASE_ID_BYTES
+        )
         lease_ids = (request.ID async for request in requests)
         monitor = self._store.leader.monitor if self._needs_leader else None
         async with aclosing(batcher.results(lease_ids, monitor)) as results:

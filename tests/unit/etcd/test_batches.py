@@ -1,14 +1,20 @@
 """Requests that a client repeats, or sends all at once, share their work."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
 from tests.unit.etcd.memory_client import with_api
-from tests.unit.etcd.raw_client import until
+from tests.unit.etcd.password_rig import PASSWORD, with_rig
+from tests.unit.etcd.raw_client import framed, until
 from tests.unit.etcd.watch_client import Stream, watching
+from zraft.auth.passwords import PasswordHash
 from zraft.errors import PermissionDenied
-from zraft.etcd import batches, watches
+from zraft.etcd import batches, feeds, load, watches
+from zraft.etcd import rpc_pb2 as pb
+from zraft.etcd.api import HTTP_PATHS
+from zraft.etcd.transport.http2 import Http2Connection
 
 
 class Delayed:
@@ -147,3 +153,93 @@ async def test_watches_that_resume_in_turn_share_a_read(client, api, monkeypatch
         stream.send(create_request={"key": key, "start_revision": revision})
         assert (await stream.next()).created
     assert len(reads.calls) == count
+
+
+@with_api
+async def test_a_watch_that_shares_a_read_still_notices_a_compaction(client, api, monkeypatch):
+    monkeypatch.setattr(watches, "SHARE_READ_SECONDS", 60)
+    await api.health_error()
+    revision = await client.set("b", "")
+    stream = await watching(api, start_revision=revision + 1)
+    compacted = await client.set("b", "")
+    await client.compact_history(compacted)
+    stream.send(create_request={"key": b"b", "start_revision": revision})
+    created, canceled = await receive(stream, 2)
+    assert (canceled.watch_id, canceled.compact_revision) == (created.watch_id, compacted)
+
+
+@with_api
+async def test_the_batches_of_all_streams_share_a_memory_limit(client, api, monkeypatch):
+    monkeypatch.setattr(load, "MAX_BATCHED_BYTES", 20_000)
+    await client.grant_lease(60, 1)
+    writes = Delayed(client, "renew_lease")
+    streams = [Stream(api, path="lease/keepalive") for _ in range(3)]
+    for stream in streams * 1000:
+        stream.send(ID=1)
+    canceled, *served = [asyncio.create_task(receive(stream, 1000)) for stream in streams]
+    await until(lambda: len(writes.calls) == len(streams))
+    assert 20_000 <= api._load.batched_bytes <= 20_000 + 2 * len(streams) * load.SMALL_BYTES
+    canceled.cancel()
+    writes.released.set()
+    await asyncio.gather(*served)
+    idle = [asyncio.create_task(stream.next()) for stream in streams[1:]]
+    await settle()
+    assert api._load.batched_bytes == 0
+    assert not any(task.done() for task in idle)
+
+
+@pytest.mark.parametrize("ending", ["pause", "cancellation"])
+@with_api
+async def test_the_feeds_of_a_burst_start_together_and_miss_nothing(client, api, monkeypatch, ending):
+    async def create(key):
+        stream.send(create_request={"key": key})
+        assert (await stream.next()).created
+        await settle()
+
+    def started():
+        return [feed.source is not None for (feed,) in api._feeds._feeds.values()]
+
+    monkeypatch.setattr(feeds, "BURST_FEEDS", 2)
+    monkeypatch.setattr(feeds, "BURST_SECONDS", 3600)
+    monkeypatch.setattr(feeds, "monotonic", lambda: 0)
+    stream = Stream(api)
+    for key in (b"a", b"b", b"c", b"d"):
+        await create(key)
+    assert started() == [True, True, False, False]
+    revision = await client.set("d", "")
+    api._feeds._burst._group.set()
+    assert await stream.revisions_until(revision) == [revision]
+    if ending == "pause":
+        monkeypatch.setattr(feeds, "monotonic", lambda: feeds.BURST_PAUSE_SECONDS)
+    else:
+        stream.send(cancel_request={"watch_id": 0})
+        assert (await stream.next()).canceled
+    await create(b"e")
+    assert all(started())
+
+
+def spy(owner, name):
+    return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+@with_rig
+async def test_a_backlog_of_renewals_is_answered_in_one_turn_if_there_is_room(rig, monkeypatch, is_full):
+    await rig.start(anonymous="plain")
+    if is_full:
+        monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 0)
+    client = await rig.connect()
+    with spy(Http2Connection, "drain") as drain:
+        assert await client.call(HTTP_PATHS["lease/keepalive"], framed(pb.LeaseKeepAliveRequest(ID=1)) * 1000) == 0
+    assert drain.called == is_full
+
+
+@with_rig
+async def test_repeated_logins_share_a_hash(rig):
+    await rig.start()
+    client = await rig.connect()
+    login = pb.AuthenticateRequest(name="app", password=PASSWORD)
+    with spy(PasswordHash, "matches") as matches:
+        statuses = await asyncio.gather(*(client.call(HTTP_PATHS["auth/authenticate"], login) for _ in range(50)))
+    assert set(statuses) == {0}
+    assert matches.call_count == 1

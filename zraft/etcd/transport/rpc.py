@@ -20,7 +20,6 @@ from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
-    SMALL_BYTES,
     Load,
     decompress,
     incomplete_request,
@@ -40,6 +39,9 @@ MAX_ERROR_CHARS = 1000
 
 MAX_SMALL_REQUEST_BYTES = 16 * 1024
 """The decompressed size of a login, or of a request on a stream. One packet can hold hundreds of the latter."""
+
+MAX_UNDRAINED_BYTES = 64 * 1024
+"""A stream sends this much per turn of the event loop. Turns are long after an outage, when renewals have piled up."""
 
 _PREFIX = struct.Struct(">BI")  # the compression flag and the length of a message
 _UNITS_SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -252,7 +254,7 @@ class RpcCall:
                 await self._load.wait_to_send(size)
                 self._send(_framed(response), ())
                 undrained_bytes += _PREFIX.size + size
-                if undrained_bytes >= SMALL_BYTES:  # small responses share a system call and a turn of the event loop
+                if undrained_bytes >= MAX_UNDRAINED_BYTES or not self._load.can_send(undrained_bytes):
                     undrained_bytes = 0
                     await self._connection.drain(self._id)
 
