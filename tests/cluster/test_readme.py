@@ -30,7 +30,8 @@ def typed(cluster, command):
 
 @pytest.mark.essential
 def test_the_quick_start(cluster):
-    first, *commands, last = re.findall(r"^    (bin/.*?) +#", section(README, "Quick start"), re.MULTILINE)
+    text = section(README, "Quick start") + section(README, "Survive a failure")
+    first, *commands, last = re.findall(r"^    (bin/zraft-.*?) +#", text, re.MULTILINE)
     assert (first, last) == ("bin/zraft-cluster", "bin/zraft-node configs/n3.yaml")
     cluster.nodes["n3"].ended_on_purpose = True
     assert [typed(cluster, command) for command in commands][-1] == "v\n"
