@@ -38,13 +38,23 @@ WITHOUT_CONSTRUCTOR = {
 }  # fmt: skip
 """Classes that users receive but do not instantiate."""
 
-NOTICE = notice("the docstrings or tests/docs/api_topics.py")
+NOTICE = notice("the docstrings")
 CONVENTIONS = """\
 Classes whose names start with `Async` are for asyncio, and only their differences are listed. Names from earlier
 releases still work as aliases, but are omitted here."""
 
-COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale", "keys_only", "prefix", "endpoint")
+COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale", "keys_only", "prefix", "endpoint", "ttl")
 """The most frequent description of each is printed once, in the index, instead of under every method."""
+
+COMMON_ERRORS = (
+    "LockLost: `fence` is no longer held; nothing was written.",
+    "LeaseNotFound: The lease has expired, was revoked or never existed.",
+    "RevisionCompacted: `revision` has been compacted.",
+    "FutureRevision: The store has not reached `revision`.",
+    "Unavailable: The cluster did not respond in time.",
+    "Unavailable: The request timed out.",
+)
+"""These descriptions only repeat that of the exception, so a link to it replaces them."""
 
 MIN_INDEXED_MEMBERS = 8
 """A class with fewer members is short enough to read without an index."""
@@ -273,12 +283,18 @@ def code(text: str) -> str:
     return f"```python\n{textwrap.dedent(text).strip()}\n```"
 
 
+def render_item(item: re.Match[str]) -> str:
+    if item[0] in COMMON_ERRORS:
+        return f"- [`{item[1]}`](errors.md#{anchor(item[1])})"
+    return wrap(f"- `{item[1].replace(', ', '`, `')}`: {item[2]}")
+
+
 def render_section(title: str, body: str) -> str:
     if title.startswith("Example"):
         return code(body)
     if title in ("Returns", "Yields"):
         return wrap(f"**{title}:** {body}")
-    items = ITEM.sub(lambda item: wrap(f"- `{item[1].replace(', ', '`, `')}`: {item[2]}"), textwrap.dedent(body))
+    items = ITEM.sub(render_item, textwrap.dedent(body))
     return f"**{'Parameters' if title == 'Args' else title}:**\n\n{items}"
 
 
@@ -317,7 +333,7 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
     blocks = [
         f"# {topic.title}",
         NOTICE,
-        f"This page covers {topic.summary}.\n" + wrap(f"See also {see_also}."),
+        wrap(f"See also {see_also}."),
         render_contents(own),
         render_doc(docstring(import_module(topic.module))) if topic.module else "",
     ]

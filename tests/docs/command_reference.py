@@ -5,10 +5,11 @@ It does not use click's help formatter, whose output differs between click versi
 
 import inspect
 from collections.abc import Iterator, Mapping
+from itertools import groupby
 
 import click
 
-from tests.docs.markdown import REFERENCE, anchor, notice, page, wrap
+from tests.docs.markdown import REFERENCE, WIDTH, anchor, notice, page, wrap
 from zraft.cli import bench, chaos, cluster, etcd, main, node, sim, web
 
 PAGE = REFERENCE / "commands.md"
@@ -32,9 +33,10 @@ def visible_commands(path: str, command: click.Command) -> Iterator[tuple[str, c
 def render() -> str:
     index = [line for program in PROGRAMS for line in _index(program.PROGRAM, program.cli)]
     blocks = ["# Command reference", notice("the help texts in zraft/cli/"), INTRODUCTION, "\n".join(index)]
+    described_under: dict[str, str] = {}
     for program in PROGRAMS:
         for path, command in visible_commands(program.PROGRAM, program.cli):
-            blocks += _section(path, command)
+            blocks += _section(path, command, described_under)
     return page(blocks)
 
 
@@ -43,26 +45,37 @@ def _sections(command: click.Command) -> Mapping[str, str]:
 
 
 def _index(program: str, command: click.Command) -> Iterator[str]:
-    yield f"- [{program}](#{program})"
+    yield wrap(f"- [{program}](#{program}): {command.get_short_help_str(WIDTH)}")
     for task, names in _sections(command).items():
         links = [f"[{name}](#{anchor(f'{program} {name}')})" for name in names.split()]
         yield wrap(f"- {task.lower()}: {', '.join(links)}", indent="  ")
 
 
-def _section(path: str, command: click.Command) -> Iterator[str]:
+def _section(path: str, command: click.Command, described_under: dict[str, str]) -> Iterator[str]:
     options = [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
     usage = [path, "[OPTIONS]"] if options else [path]
     usage += [_argument(each) for each in command.params if isinstance(each, click.Argument)]
     if isinstance(command, click.Group):
         usage.append("COMMAND [ARGS]...")
     yield f"{'#' * (1 + len(path.split()))} {path}"
-    yield _code(" ".join(usage))
+    if usage != [path]:
+        yield _code(" ".join(usage))
     for paragraph in inspect.cleandoc(command.help).split("\n\n"):
         if paragraph.startswith(("\b", "Example:")):
             yield _code(paragraph.removeprefix("\b\n"))
         else:
             yield wrap(paragraph)
-    yield "\n".join(map(_option, options))
+    yield "\n".join(_options(path, options, described_under))
+
+
+def _options(path: str, options: list[click.Option], described_under: dict[str, str]) -> Iterator[str]:
+    """Describe each option once: `described_under` maps its text to the first command that has it."""
+    for first, group in groupby(options, lambda option: described_under.setdefault(_option(option), path)):
+        if first == path:
+            yield from map(_option, group)
+        else:
+            names = ", ".join(f"`{option.opts[-1]}`" for option in group)
+            yield wrap(f"- {names}: See [{first}](#{anchor(first)}).")
 
 
 def _argument(argument: click.Argument) -> str:

@@ -35,12 +35,23 @@ def test_the_help_groups_the_commands_in_the_order_of_the_page(program, first):
     assert len({re.match(r" +\S+ +", row).end() for row in rows}) == 1, "the descriptions are aligned"
 
 
+def documented_options(page, path):
+    """Return the options that a command's section describes, or that it links to a description of."""
+    section = page.split(f"# {path}\n")[1].split("\n#")[0].replace("\n  ", " ")
+    found = []
+    for usage, text in re.findall(r"^- (`-.*?`): (?!None)(.*)", section, re.MULTILINE):
+        names = re.findall(r"--[\w-]+", usage)
+        if link := re.match(r"See \[(.*?)\]", text):
+            assert set(names) <= set(documented_options(page, link[1])), path
+        found += names
+    return found
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.PROGRAM)
 def test_every_option_in_the_help_is_documented(program):
     page = PAGE.read_text("utf-8")
     for path, _ in visible_commands(program.PROGRAM, program.cli):
         options = run(program, *path.split()[1:], "--help").stdout.split("\nOptions:\n")[1].split("\n\n")[0]
-        section = page.split(f"# {path}\n")[1].split("\n#")[0]
-        documented = re.findall(r"^- `(?:-\w, )?(--[\w-]+)[^`]*`: (?!None)", section, re.MULTILINE)
+        documented = documented_options(page, path)
         assert re.findall(r"^  (?:-\w, )?(--[\w-]+)", options, re.MULTILINE) == [*documented, "--help"], path
