@@ -46,6 +46,17 @@ releases still work as aliases, but are omitted here."""
 COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale", "keys_only", "prefix", "endpoint", "ttl")
 """The most frequent description of each is printed once, in the index, instead of under every method."""
 
+SELF_EVIDENT_PARAMETERS = (
+    "client: The client to use.",
+    "key: The key to read.",
+    "key: The key to write.",
+    "key: The key to delete.",
+    "keys: The keys to read.",
+    "name: The node's name.",
+    "request: Supplied by pytest.",
+)
+"""These descriptions add nothing to the signature and the summary, so they are omitted."""
+
 COMMON_ERRORS = (
     "LockLost: `fence` is no longer held; nothing was written.",
     "LeaseNotFound: The lease has expired, was revoked or never existed.",
@@ -295,7 +306,10 @@ def render_section(title: str, body: str) -> str:
     if title in ("Returns", "Yields"):
         return wrap(f"**{title}:** {body}")
     items = ITEM.sub(render_item, textwrap.dedent(body))
-    return f"**{'Parameters' if title == 'Args' else title}:**\n\n{items}"
+    label = f"**{'Parameters' if title == 'Args' else title}:**"
+    if title == "Raises" and all(line.strip() in COMMON_ERRORS for line in body.splitlines()):
+        return wrap(f"{label} {', '.join(line.removeprefix('- ') for line in items.splitlines())}")
+    return f"{label}\n\n{items}"
 
 
 def render_doc(doc: str) -> str:
@@ -341,7 +355,7 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
         blocks += [
             f"{'#' * section.level} {section.heading}",
             code(section.entry.declaration) if section.entry.declaration else "",
-            render_doc(without_parameters(with_shared_constructor(section, own), common)),
+            render_doc(without_parameters(with_shared_constructor(section, own), [*common, *SELF_EVIDENT_PARAMETERS])),
             render_members(section, everything),
         ]
     return page(blocks)

@@ -58,7 +58,7 @@ def _section(path: str, command: click.Command, described_under: dict[str, str])
     if isinstance(command, click.Group):
         usage.append("COMMAND [ARGS]...")
     yield f"{'#' * (1 + len(path.split()))} {path}"
-    if usage != [path]:
+    if usage not in ([path], [path, "[OPTIONS]"]):
         yield _code(" ".join(usage))
     for paragraph in inspect.cleandoc(command.help).split("\n\n"):
         if paragraph.startswith(("\b", "Example:")):

@@ -116,7 +116,7 @@ class AllOperations(Operations):
     def add_member(
         self, node: str, peer: str, client: str, *, learner: bool = False, timeout: Duration | None = None
     ) -> Steps[int]:
-        """Add a node to the cluster. The node must already be running with `join: true`.
+        """Add a node to the cluster. The node must already be running with `join: true`, or after `set-aside`.
 
         It joins as a learner, and becomes a voter once it has caught up. A membership change continues in the
         background, even if the leader changes; use `members` to follow it. Only one change can be in progress at a

@@ -473,8 +473,7 @@ class Operations:
 
         Comparisons see the state before the transaction. Each operation sees the effects of the preceding ones. A
         transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 items, and a
-        transaction can put 4 MiB, including the values that it replaces, and delete 131,072 keys. Below feature
-        level 3, it can change 4,096 keys or 4 MiB in all.
+        transaction can put 4 MiB, including the values that it replaces, and delete 131,072 keys.
 
         A transaction without puts, deletes and checks of a lock is a linearizable read, which skips the log.
 

@@ -143,7 +143,7 @@ class BaseWatch:
         return self._reader.revision
 
     def request_progress(self) -> None:
-        """Make `next_batch` return soon even without changes, also if it is waiting in another thread or task."""
+        """Make `next_batch` return soon even without changes, including a call that waits in another thread or task."""
         self._reader.awaits_progress = True
         subscription, deadline = self._reader.subscription, self._waiting.now() + PROGRESS_SECONDS
         self._act(lambda core: core.streams.request_progress(subscription, deadline))

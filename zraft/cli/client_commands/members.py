@@ -85,8 +85,8 @@ def list_command(session: CliSession) -> None:
 def add_command(session: CliSession, node: str, peer: str, client: str, learner: bool, lower_quota: bool) -> None:
     """Add the node ID and wait until it has caught up.
 
-    The node must already be running with `join: true`, have no data, and respond at both addresses. Otherwise nothing
-    is changed.
+    The node must already be running with `join: true` or after `set-aside`, have no data, and respond at both
+    addresses. Otherwise nothing is changed.
     """
     if not learner:
         _check_new_voters(session, lambda cluster: {} if node in cluster.members else {node: client}, lower_quota)

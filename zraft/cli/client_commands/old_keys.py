@@ -26,7 +26,7 @@ def old_keys_command(session: CliSession, directory: Path, name: str | None) -> 
     loaded the key.
 
     Exits with status 0 if the keys can be retired: every node has the access list in DIR, and none has seen them for
-    20 s. Otherwise the status is 1, or 3 if a member does not respond. All members are queried, also with -e.
+    20 s. Otherwise the status is 1, or 3 if a member does not respond. All members are queried, even with -e.
     """
     from zraft.auth.directory import current_key, read_clients
 
