@@ -1,4 +1,10 @@
-"""The auth directory managed by `zraft-cli auth`: `cluster.key`, the access list and the credentials files."""
+"""The auth directory managed by `zraft-cli auth`: `cluster.key`, the access list and the credentials files.
+
+Nodes may read the directory during a change, and a command may be interrupted. So every change holds a lock against
+other commands, and replaces each file atomically. A change to several files is not atomic, so their order matters. The
+access list alone grants access: a client enters it after its credentials are written, and leaves it before they are
+deleted.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +111,9 @@ def add(
         write_credentials(path, name, pair, clients.cluster)
         text = read_text(directory / CLIENTS_FILE)
         line = render_client(pair.public, entry)
-        _write_clients(directory, text + "\n" * (not text.endswith("\n")) + line)
+        if not text.endswith("\n"):
+            text += "\n"
+        _write_clients(directory, text + line)
         return path
 
 
@@ -136,7 +144,9 @@ def rotate(directory: Path, name: str) -> Path:
     """
     with _locked(directory):
         clients = read_clients(directory)
-        key, pair, path = current_key(directory, clients, name), new_pair(), credentials_path(directory, name)
+        key = current_key(directory, clients, name)
+        pair = new_pair()
+        path = credentials_path(directory, name)
         # The list comes first: after an interruption, the old file still works and the command can be repeated.
         text = read_text(directory / CLIENTS_FILE)
         _write_clients(directory, with_keys(text, name, pair.public, [*clients.old_keys_of(key), key]))
@@ -148,7 +158,8 @@ def retire(directory: Path, name: str) -> list[str]:
     """Revoke a client's old keys, and return their public keys. Raises ConfigError on failure."""
     with _locked(directory):
         clients = read_clients(directory)
-        key, path = current_key(directory, clients, name), credentials_path(directory, name)
+        key = current_key(directory, clients, name)
+        path = credentials_path(directory, name)
         old_keys = clients.old_keys_of(key)
         if _public_key_in(path) in old_keys:
             raise ConfigError(f"{path} holds an old key, as after an interrupted rotation: run `auth rotate` again")

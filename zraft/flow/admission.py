@@ -1,4 +1,9 @@
-"""Bounds the memory that a node spends on clients: for pending requests, and for responses that are not sent yet."""
+"""Bounds the memory that a node spends on clients: for pending requests, and for responses that are not sent yet.
+
+With only a total limit, one connection could use all of it and starve the others. So a connection's share depends on
+what is still free. The byte limits are soft: small messages are exempt, and a larger one is admitted whatever its size
+while its connection is below its share.
+"""
 
 from __future__ import annotations
 
@@ -8,10 +13,15 @@ from zraft.flow import limits
 
 
 class PendingLimit:
-    """The number and size of pending requests, in total and by connection."""
+    """The number and size of pending requests, in total and by connection.
+
+    `count` and `size_bytes` are the sums over `by_connection`, which has only connections with pending requests. The
+    caller must remove each request with the size that it was added with.
+    """
 
     def __init__(self, max_count: int, max_bytes: int) -> None:
-        self._max_count, self._max_bytes = max_count, max_bytes
+        self._max_count = max_count
+        self._max_bytes = max_bytes
         self.count = self.size_bytes = 0
         self.by_connection: dict[bytes, tuple[int, int]] = {}  # (count, bytes)
 

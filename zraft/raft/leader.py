@@ -149,7 +149,8 @@ class Leader:
         reads.begin_round(node.id, node.commit_index)
         quorum = self.preferred_quorum
         quorum.is_preferred_only = bool(quorum.members) and not quorum.is_late
-        for peer in quorum.members if quorum.is_preferred_only else self.progress:
+        recipients = quorum.members if quorum.is_preferred_only else self.progress
+        for peer in recipients:
             replication.send_heartbeat(node, peer, self.progress[peer], reads.round)
         self.finish_read_round()
 
@@ -187,7 +188,11 @@ class Leader:
 
     @property
     def awaited(self) -> int | None:
-        """What only the preferred quorum was asked for, as a number that changes when it responds, or None."""
+        """A progress marker while entries or a ReadIndex round wait for the preferred quorum alone, otherwise None.
+
+        It is the lowest match index in that quorum, or else the number of the round. Only its changes matter: if it
+        stays the same for too long, the caller calls `on_late`.
+        """
         quorum = self.preferred_quorum
         if quorum.batched:
             held = min([self.progress[peer].match_index for peer in quorum.members])

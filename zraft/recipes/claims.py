@@ -99,9 +99,10 @@ class Claims:
             self._queue.remove(claim)
         except ValueError:
             return False
-        for other in self.admitted() if self._capacity < UNLIMITED else ():
-            if not other.acquisition.key and other.pid == os.getpid():
-                other.admitted.set()
+        if self._capacity < UNLIMITED:
+            for other in self.admitted():
+                if not other.acquisition.key and other.pid == os.getpid():
+                    other.admitted.set()
         return True
 
     def withdraw_waiters(self) -> list[Claim]:
@@ -116,7 +117,11 @@ class Claims:
         return claims
 
     def of_caller(self) -> list[Claim]:
-        """Return the claims that the caller may mean: its own or else, for a helper, all of them, lost ones first."""
+        """Return the claims to which a call from the current thread or task can refer, the best match first.
+
+        That is the caller's own claim, or else one that it has inherited through its context. A caller with neither,
+        such as a pool thread that works for a holder, gets the claims of all holders, lost ones first.
+        """
         me, inherited = caller(), self._held_in_context()
         if inherited and inherited[0].owner is me:
             return inherited[:1]

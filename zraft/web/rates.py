@@ -1,4 +1,8 @@
-"""Derives rates and latencies from the counters in two statuses of a node."""
+"""Derives rates and latencies from the counters in two statuses of a node.
+
+Counters start from zero when their actor restarts, which must never produce a negative rate. If a counter has
+decreased or its actor has restarted, its whole current value counts for the interval.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,20 @@
-"""Resolves member addresses and announces membership changes to the other actors."""
+"""Resolves member addresses and announces membership changes to the other actors.
+
+The log records each member's address and its *former* ones. But a node that has missed a move cannot catch up while it
+responds to the old address. So a member that has moved also sends a `MoveNotice`, outside the log. A new address from
+a notice is used at once. A former address may come from an outdated configuration file, so it is verified first:
+
+1. `AddressBook.returns` keeps the address from the notice until the next round of probes.
+2. `take_candidates` empties `returns`, and may add former addresses from this node's own file (see `AddressBook`).
+3. `Announcer` probes each candidate with `FindNode`, and remembers it in `probed`.
+4. If the member responds there, the address goes to `AddressBook.moves` and is used.
+
+Invariants:
+
+- Only the log, the configuration file and `moves` determine an address. `returns` and `probed` never do.
+- A notice or a probe's response counts only if the membership accepts the sender's store id.
+- A move is kept only in memory, and applies only while the log's addresses for that member are unchanged.
+"""
 
 from __future__ import annotations
 
@@ -34,26 +50,29 @@ class AddressBook:
     `overrides` come from the configuration file, and take precedence over the log to support proxies and NAT. One that
     names a member's former address is merely outdated, and is ignored.
 
-    If this `node` has a former address itself, either its file is outdated or the cluster has returned there. So a
-    former address is used only once the member has responded at it.
+    `node` is this node's name. If the file lists it at a former address too, there are two explanations: the whole file
+    is outdated, or the cluster has moved back. Only a probe can tell them apart, so the former addresses that the file
+    lists for other members become candidates.
     """
 
     def __init__(self, overrides: Mapping[str, Address], node: str = "") -> None:
         self.node = node
         self.overrides = overrides
-        self.compared: set[tuple[str, Address]] = set()
-        self.moves: dict[str, Move] = {}  # those in use, by member
+        self.compared: set[tuple[str, Address]] = set()  # the (member, address in the log) pairs already reported
+        self.moves: dict[str, Move] = {}  # by member; each replaces the log's address while its `record` matches
         self.returns: dict[str, Move] = {}  # former addresses that members have announced since the last probes
 
     def of(self, membership: Membership, node: str) -> Address:
         """Return the address that this node uses to reach a member."""
-        logged, former = record = _record_of(membership, node)
+        record = _record_of(membership, node)
+        logged, former = record
         if node in self.moves and self.moves[node].record == record:
             logged, former, _ = self.moves[node]
         pairs = zip(self.overrides.get(node, logged), logged, strict=True)
         return Address._make(current if override in former else override for override, current in pairs)
 
     def has_returned(self, membership: Membership) -> bool:
+        """Return whether the configuration file lists this node at one of its former addresses."""
         own = self.overrides.get(self.node)
         return own is not None and own.peer in membership.former_addresses(self.node)
 
@@ -62,7 +81,8 @@ class AddressBook:
         candidates, self.returns = self.returns, {}
         if self.has_returned(membership):
             for node in membership.members.keys() & self.overrides.keys() - {self.node}:
-                (logged, former), listed = _record_of(membership, node), self.overrides[node]
+                logged, former = _record_of(membership, node)
+                listed = self.overrides[node]
                 if listed.peer in former:
                     candidates.setdefault(node, Move(listed, {*former, *logged}.difference(listed), (logged, former)))
         members = [node for node in sorted(candidates) if node in membership.members]
@@ -89,9 +109,11 @@ class AddressBook:
 
         Only a leader knows which those are. If the node has returned to a former address, no log has that yet.
         """
-        membership, leader = raft.membership, raft.leader
+        membership = raft.membership
+        leader = raft.leader
         own = self.overrides.get(raft.id) or membership.members[raft.id]  # where it listens, whatever the log says
-        former, has_returned = membership.former_addresses(raft.id), self.has_returned(membership)
+        former = membership.former_addresses(raft.id)
+        has_returned = self.has_returned(membership)
         if has_returned:
             former.update(membership.members[raft.id])
         former.difference_update(own)
@@ -107,9 +129,10 @@ class AddressBook:
         if peer not in membership.members or not membership.is_store(peer, store_id):
             return False
         before = self.of(membership, peer)
-        logged, former = record = _record_of(membership, peer)
+        record = _record_of(membership, peer)
+        logged, former = record
         move = Move(Address(notice.client, notice.peer), set(notice.former.splitlines()), record)
-        if move.former.isdisjoint(logged):
+        if move.former.isdisjoint(logged):  # the log has no address that the member has left
             self.moves.pop(peer, None)
         elif notice.peer in former:
             self.returns[peer] = move
@@ -149,7 +172,8 @@ class Announcer:
         self.context = context
         self.addresses = addresses
         self.initial_membership = initial_membership
-        self.store_id, self.cluster_id = store_id, cluster_id
+        self.store_id = store_id
+        self.cluster_id = cluster_id
         self.identity: Identity | None = None  # last sent to transport
         self.membership: Membership | None = None  # last sent to the frontend
         self.leader = NO_LEADER  # last sent to the frontend
@@ -167,7 +191,8 @@ class Announcer:
         """
         membership = raft.membership
         if not self.cluster_id and membership.cluster_id and self.is_id_certain(raft):
-            self.cluster_id, self.membership = membership.cluster_id, None  # forces an update of the frontend
+            self.cluster_id = membership.cluster_id
+            self.membership = None  # forces an update of the frontend
             self.context.send("log_writer", SaveClusterId(self.cluster_id))
         is_final = bool(self.cluster_id) and raft.config_index <= raft.commit_index
         self.settled_config = raft.configs[-1] if is_final else None
@@ -205,8 +230,9 @@ class Announcer:
         self.addresses.send_notices(raft)
         candidates = self.addresses.take_candidates(membership)
         self.probed |= candidates
-        for move in candidates.values() if self.context.has_credit("transport") else ():
-            self.context.send("transport", FindNode(move.address.peer))
+        if self.context.has_credit("transport"):
+            for move in candidates.values():
+                self.context.send("transport", FindNode(move.address.peer))
 
     def on_found(self, raft: Raft, found: NodeFound) -> None:
         """Use a former address again, because the member has responded there."""

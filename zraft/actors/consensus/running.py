@@ -1,5 +1,9 @@
 """The main phase of the consensus actor: turns bus messages into inputs of the Raft core, and its outputs into bus
 messages. It makes no protocol decisions.
+
+Handlers pass a batch of messages to the core, and only `end_batch` takes its output, so that the whole batch shares one
+log write. Responses that depend on that write travel inside its `Append`, so that none is sent before it is durable.
+Under backpressure, only what Raft repeats may be dropped, such as peer messages: never a log write or an `Apply`.
 """
 
 from __future__ import annotations
@@ -101,7 +105,9 @@ class Running:
 
     def __init__(self, parts: Parts, recovered: Recovered, snapshot: SavedSnapshot) -> None:
         context = self.context = parts.context
-        self.addresses, self.quotas, self.applier = parts.addresses, parts.quotas, parts.applier
+        self.addresses = parts.addresses
+        self.quotas = parts.quotas
+        self.applier = parts.applier
         self.unix_us = parts.unix_us
         self.founds_alone = parts.initial_membership.voters.keys() == {parts.node}
         initial = Membership(0, {}) if recovered.is_replacement else parts.initial_membership
@@ -406,7 +412,8 @@ class Running:
         for wanted in output.log_reads:
             self.context.send("log_writer", wanted)
         for leader, chunk in output.snapshot_chunks:
-            index, term = chunk.last_included_index, chunk.last_included_term
+            index = chunk.last_included_index
+            term = chunk.last_included_term
             is_last = chunk.offset + len(chunk.data) >= chunk.size
             write = WriteSnapshot(leader, index, term, chunk.offset, chunk.data, is_last)
             if self.context.has_credit("snapshot_writer"):
@@ -455,5 +462,6 @@ class Running:
             "round_trips": self.round_trips.report(),
         }
         own |= self.catch_up.report(self.raft) | self.restore_guard.report(self.raft)
-        cluster_id, store_id = self.announcer.cluster_id, self.announcer.store_id
+        cluster_id = self.announcer.cluster_id
+        store_id = self.announcer.store_id
         return report_of(self.raft, cluster_id, store_id, self.addresses.of, self.quotas.volume_bytes) | own

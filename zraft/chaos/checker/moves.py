@@ -1,4 +1,9 @@
-"""Models each operation as a transition of its key's value, for the linearizability search."""
+"""Models each operation as a transition of its key's value, for the linearizability search.
+
+`Move.step` defines an operation. It must be pure, because the search calls it for many orders. The other attributes
+let the search skip orders, and must agree with `step`: for example, if `wants` omits a value that the move needs, a
+linearizable history can be reported as a violation.
+"""
 
 from __future__ import annotations
 
@@ -104,7 +109,8 @@ def _get(operation: RecordedOperation, _: _Label) -> Move:
 
 def _observer_of(operation: RecordedOperation, held: Value) -> Move:
     move = Move(operation, lambda value: value if value == held else ILLEGAL)
-    move.observes, move.wants = True, (held,)
+    move.observes = True
+    move.wants = (held,)
     return move
 
 
@@ -128,10 +134,12 @@ def _delete(operation: RecordedOperation, _: _Label) -> Move:
 
 
 def _cas(operation: RecordedOperation, label: _Label) -> Move:
-    expected, new = operation.args[0], label(operation.args[1])
+    expected = operation.args[0]
+    new = label(operation.args[1])
     if operation.outcome == "ok" and not operation.result:
         move = Move(operation, lambda value: value if value != expected else ILLEGAL)
-        move.observes, move.rejects = True, (expected,)
+        move.observes = True
+        move.rejects = (expected,)
     else:
         move = Move(operation, lambda value: new if value == expected else ILLEGAL, expected, new)
         move.wants = (expected,)

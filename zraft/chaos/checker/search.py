@@ -171,7 +171,8 @@ class _Branch:
             self._waiting, self._was_last = next(self._batches)
             if self._was_last:
                 self._batches = iter(())  # release the generator's memory
-        taken, self._waiting = self._waiting[: self.width], self._waiting[self.width :]
+        taken = self._waiting[: self.width]
+        self._waiting = self._waiting[self.width :]
         self.width *= 2
         return taken
 
@@ -180,7 +181,8 @@ class KeySearch:
     """The linearizability search for one key, which is initially absent."""
 
     def __init__(self, operations: Iterable[RecordedOperation], clock: Callable[[], float], deadline_s: float) -> None:
-        self._clock, self._deadline_s = clock, deadline_s
+        self._clock = clock
+        self._deadline_s = deadline_s
         self._steps = 0
         self._kept = 0  # configurations in memory
         self._optional: list[Move] = []
@@ -201,7 +203,8 @@ class KeySearch:
         lowest = 0
         while stack:
             branch = stack[-1]
-            passed, width = branch.passed, branch.width
+            passed = branch.passed
+            width = branch.width
             configurations = branch.take()
             if branch.is_exhausted:
                 stack.pop()
@@ -295,9 +298,11 @@ class KeySearch:
 
         Each item is (configurations, is_last) and includes the configurations of the earlier items.
         """
-        move, keep = this.returning, ~this.returning.bit
+        move = this.returning
+        keep = ~this.returning.bit
         bit = move.bit
-        after, tried = Frontier(), Frontier()
+        after = Frontier()
+        tried = Frontier()
         queue: deque[Configuration] = deque()
         for value, done, bonus, path in configurations:
             bonus, path = _call(this.called, value, bonus, path)
@@ -309,11 +314,15 @@ class KeySearch:
             if tried.add((value, done, bonus, path)):
                 queue.append((value, done, bonus, path))
         wanted = Wanted((*this.changers, *this.observers, *self._optional[: this.called_optional])) if queue else None
-        batch_steps, steps, batch_size = _BATCH_STEPS, 0, 0
+        batch_steps = _BATCH_STEPS
+        steps = 0
+        batch_size = 0
         while queue and wanted is not None:
             steps += 1
             if steps > batch_steps and after.size > batch_size:
-                batch_steps, steps, batch_size = 2 * batch_steps, 0, after.size
+                batch_steps = 2 * batch_steps
+                steps = 0
+                batch_size = after.size
                 size = batch_size + tried.size
                 self._kept += size
                 yield after.configurations(), False

@@ -1,7 +1,8 @@
 """What happens to pending calls when another cluster replaces the one that they were made for.
 
 A call is retried in the new cluster only if it certainly had no effect in the old one, because the new one may have
-been restored from a backup that includes this effect.
+been restored from a backup that includes this effect. A call that is harmless to repeat without a session, such as a
+read, is always retried.
 """
 
 from __future__ import annotations
@@ -33,10 +34,11 @@ class CarryOver:
     def begin(self, pending: list[Call], cluster_id: int, now: float) -> None:
         """Take over the calls that were pending when the client switched to this cluster."""
         self._reason = f"the cluster was replaced by cluster {cluster_text(cluster_id)}"
-        self.waiting, self.due_at = pending, now + REJECTION_SECONDS
+        self.waiting = pending
+        self.due_at = now + REJECTION_SECONDS
         for call in pending:
             if call.link is not None:
-                call.link.set_aside(call)  # no retransmission, but the response still counts
+                call.link.presume_lost(call)  # no retransmission, but the response still counts
         self.settle(now)
 
     def settle(self, now: float) -> None:

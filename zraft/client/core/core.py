@@ -571,8 +571,9 @@ class ClientCore:
         calls = link.calls()
         if not all(call.request.repeatable for call in calls):
             return False
-        for call in calls if link.state is LinkState.SILENT else ():
-            call.reconnects += 1
+        if link.state is LinkState.SILENT:
+            for call in calls:
+                call.reconnects += 1
         self._retry(link, calls, "")
         link.on_reconnect()
         self._route.hang_up(link)
@@ -587,7 +588,7 @@ class ClientCore:
         """Retry, in their original order, calls whose latest attempt on `link` appears to be lost."""
         for call in reversed(calls):
             if call.request.repeatable:
-                link.set_aside(call)
+                link.presume_lost(call)
                 self._outbox.put_back(call)
             else:
                 self._calls.give_up(call, f"{link.endpoint} {why}")

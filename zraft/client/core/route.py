@@ -1,4 +1,10 @@
-"""Tracks the presumed leader, and chooses the next endpoint to try when it fails."""
+"""Tracks the presumed leader, and chooses the next endpoint to try when it fails.
+
+Most requests need the leader, but all that a client knows about it can be wrong: redirects are stale during an
+election, members are replaced, and an advertised address may be unreachable from the client's network. The search must
+still find a way to the leader, without following redirects in a loop or flooding a cluster that has none. A wrong
+guess costs only time, because a follower rejects or forwards such requests.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +63,18 @@ class Route:
 
     Once a redirect cannot be followed, the client asks every node to forward its requests (`is_forwarding`). The
     target may then be a follower, until `LeaderProbe` finds a direct route.
+
+    | state | meaning | ends when |
+    | --- | --- | --- |
+    | searching | The target is a guess, so its window is only `MAX_PROBES`. | the target succeeds (`settled`) |
+    | settled | The target gets the full window, and watches are sent. | it fails, or the cluster is replaced |
+
+    Invariants:
+
+    - There is always a target, and at least one known endpoint.
+    - `links` has the target, every configured endpoint and every link with calls.
+    - Only the target's success ends a search. A rejection from another link never changes the target, because it
+      responds to an older attempt.
     """
 
     def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
@@ -65,23 +83,25 @@ class Route:
         self.hold_until = 0.0
         """Nothing is sent to the target before this time."""
         self.given = list(endpoints)
+        """The configured endpoints, which are never forgotten."""
         self.is_searching = True
         """True until the target proves that it is the leader or can reach it."""
         self.is_forwarding = False
+        """Whether a follower is asked to forward requests instead of redirecting them. It applies in both states."""
         self.discovers = True
         """Whether to use other endpoints than the configured ones."""
         self.all_failed = False
         """Set when a search has tried all nodes without success. The core resets it."""
         self.dropped: set[str] = set()
         """The endpoints whose sockets the runner should close."""
-        self._known = dict.fromkeys(endpoints)
+        self._known = dict.fromkeys(endpoints)  # an ordered set, which gives the order of the search
         self._advertised: set[str] = set()  # the configured endpoints that a node has named as a member's
         self._rng = rng
-        self._tried: set[str] = set()
-        self._tried_again: set[str] = set()  # tried a second time because of a redirect
-        self._searching_since = 0.0
-        self._busy_since = inf
-        self._proof = False
+        self._tried: set[str] = set()  # failed as the target in this pass of the search; empty while settled
+        self._tried_again: set[str] = set()  # those of `_tried` that a redirect has made the target once more
+        self._searching_since = 0.0  # when a failure last ended the settled state
+        self._busy_since = inf  # the first BUSY or UNKNOWN since the last success, even from an earlier target
+        self._proof = False  # see `take_proof`
 
     def link(self, endpoint: str) -> Link:
         """Return the link to `endpoint`, creating it if necessary. The endpoint need not be a member."""
@@ -105,7 +125,7 @@ class Route:
         if not self.is_searching:
             return False
         self.is_searching = False
-        link.forwarding_error = ""
+        link.on_leader_reached()
         for each in self.links.values():
             each.on_leader_found()
         self._tried.clear()
@@ -242,7 +262,9 @@ class Route:
         self._known = dict.fromkeys(self.given)
         for link in self.links.values():
             link.on_cluster_replaced()
-        self.is_searching, self.is_forwarding, self._proof = True, False, False
+        self.is_searching = True
+        self.is_forwarding = False
+        self._proof = False
         self._busy_since = inf
         self._tried.clear()
         self._tried_again.clear()
@@ -356,11 +378,9 @@ class Route:
         While forwarding they are always candidates, because one may be a tunnel and the only way to the cluster.
         """
         is_long = self.is_searching and now - self._searching_since >= LAST_RESORT_SECONDS
-        if not (is_long or self.is_forwarding) and not all(
-            self.links[endpoint].is_dead(now) for endpoint in self._known
-        ):
-            return []
-        return [self.links[endpoint] for endpoint in self.given if endpoint not in self._known]
+        if is_long or self.is_forwarding or all(self.links[endpoint].is_dead(now) for endpoint in self._known):
+            return [self.links[endpoint] for endpoint in self.given if endpoint not in self._known]
+        return []
 
 
 def _sooner(wakeup: float, instant: float, now: float) -> float:
@@ -371,10 +391,11 @@ def _sooner(wakeup: float, instant: float, now: float) -> float:
 def last_error(endpoint: str, status: int, text: str) -> str:
     """Describe a rejection with this `ResponseStatus` and body, for an error message."""
     if status == ResponseStatus.NOT_LEADER:
-        missing = "has no leader: if that persists, run `zraft-cli health`"
-        return f"{endpoint} {f'redirects to the leader at {text}' if text else missing}"
+        if text:
+            return f"{endpoint} redirects to the leader at {text}"
+        return f"{endpoint} has no leader: if that persists, run `zraft-cli health`"
     if status == ResponseStatus.BUSY:
-        return f"{endpoint} is busy{text and f': {text}'}"
+        return f"{endpoint} is busy: {text}" if text else f"{endpoint} is busy"
     if status == ResponseStatus.OTHER_CLUSTER:
         return f"{endpoint} belongs to another cluster, {text}"
     return f"{endpoint} lost track of the request"

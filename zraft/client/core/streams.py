@@ -3,6 +3,19 @@
 Each request starts at the revision up to which the stream has received changes, so a watch survives lost connections
 and elections without gaps or duplicates. A new stream long-polls. Once its keys prove to be busy, it sends STREAM
 requests, each of which yields many responses (`zraft.actors.applier.watches`).
+
+Without sharing, a node would send each change once for every watch. But watches start at different revisions, and are
+read at different speeds. So each has its own buffer, a `Subscription`, which:
+
+1. joins a stream that has the same selection, revision and cluster, or else starts one;
+2. moves to another stream of that selection when a batch of that stream spans its position (`_merge`);
+3. ends on an error, when its reader is gone, or when its buffer is full, so that a slow reader delays no other.
+
+Invariants:
+
+- A stream stops with its last subscription, and has at most one `call`. Progress requests run beside that call.
+- Responses may overlap, but a subscription is given only the changes after its `received`, in whole revisions.
+- A response that starts after the stream's position would leave a gap. It is dropped, and the request is sent again.
 """
 
 from __future__ import annotations
@@ -49,6 +62,8 @@ class Subscription:
         on_news: Called by the core after each delivery, and at the end.
 
     Attributes:
+        received: The revision up to which all changes have been delivered.
+        stream: The stream that feeds it, or None before `Streams.add` and after the end.
         deliveries: The unread batches that have changes. The reader removes them.
         read_bytes: The `total_bytes` of the last delivery that the reader has removed.
         progress: The latest batch without changes. All changes up to its revision were delivered before it.
@@ -88,7 +103,8 @@ class Subscription:
         return self._total_bytes - self.read_bytes < MAX_BUFFERED_WATCH_BYTES and self._has_reader(self)
 
     def end(self, error: ZraftError | None = None) -> None:
-        self.stream, self.error = None, error
+        self.stream = None
+        self.error = error
         self.has_ended = True
         self._on_news()
 
@@ -108,13 +124,14 @@ class _Stream:
 
     def __init__(self, position: WatchPosition) -> None:
         self.position = position
-        self.selection = position.selection  # as it began, for finding the stream
-        self.subscriptions: dict[Subscription, None] = {}
-        self.polls_left = POLLS_BEFORE_STREAMING
+        self.selection = position.selection  # the key in `Streams`; the position's own changes once it is established
+        self.subscriptions: dict[Subscription, None] = {}  # an ordered set
+        self.polls_left = POLLS_BEFORE_STREAMING  # how many more batches with changes it takes to switch to STREAM
 
     def add(self, subscription: Subscription) -> None:
         self.subscriptions[subscription] = None
-        subscription.stream, subscription.origin = self, self.position.origin
+        subscription.stream = self
+        subscription.origin = self.position.origin
 
 
 class Streams:
@@ -123,20 +140,25 @@ class Streams:
     def __init__(
         self, submit: Callable[[Request, float, OnDone], Call], cancel: Callable[[Call], None], cluster: ClusterCheck
     ) -> None:
-        self._submit, self._cancel, self._cluster = submit, cancel, cluster
+        self._submit = submit
+        self._cancel = cancel
+        self._cluster = cluster
         self._by_selection: dict[Selection, list[_Stream]] = {}
         self._by_call: dict[Call, _Stream] = {}
 
     def add(self, subscription: Subscription) -> None:
         """Start delivering changes, from a stream at the same revision if there is one."""
-        selection, since, origin = subscription.selection, subscription.received, subscription.origin
+        selection = subscription.selection
+        since = subscription.received
+        origin = subscription.origin
         if (error := self._cluster.watch_error(origin)) is not None:
             return subscription.end(error)
         streams = self._by_selection.setdefault(selection, [])
         for stream in _shared(streams):
             if (stream.position.since, stream.position.origin.cluster_id) == (since, origin.cluster_id):
                 return stream.add(subscription)
-        streams.append(stream := _Stream(WatchPosition(selection, since, origin)))
+        stream = _Stream(WatchPosition(selection, since, origin))
+        streams.append(stream)
         stream.add(subscription)
         self._request(stream)
 
@@ -173,7 +195,8 @@ class Streams:
         on_done = partial(self._on_done, stream, request.kind, position.since, position.offset)
         call = self._submit(request, inf, on_done)
         if not call.done:
-            stream.call, self._by_call[call] = call, stream
+            stream.call = call
+            self._by_call[call] = stream
 
     def _withdraw(self, stream: _Stream) -> None:
         if stream.call is not None:
@@ -215,7 +238,8 @@ class Streams:
         batch = stream.position.take(result, since, offset)
         if batch is None:
             return
-        stream.polls_left -= bool(batch.changes)
+        if batch.changes:
+            stream.polls_left -= 1
         streams = self._by_selection[stream.selection]
         if len(streams) > 1:
             for other in _shared(streams):
@@ -252,7 +276,12 @@ class Streams:
 
 
 def _shared(streams: list[_Stream]) -> list[_Stream]:
-    """Return the streams that other watches may join. Whether a watch is established is its own history."""
+    """Return the streams that other watches may join.
+
+    A watch with `outlives_compaction` is *established* by its first response, after which a compaction does not cancel
+    it while it keeps up. It needs its own stream: by joining an established one, it would skip the check that its start
+    revision has not been compacted.
+    """
     return [stream for stream in streams if not stream.selection.outlives_compaction]
 
 

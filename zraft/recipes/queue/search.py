@@ -199,7 +199,8 @@ class Search:
 
     async def _watch(self, revision: int, deadline: Deadline) -> None:
         """Follow the changes after `revision` until they make an item available."""
-        # A watcher whose turns were dissolved must queue again, or every idle worker would end up watching.
+        # The workers of a client take turns to watch. If a turn lasts too long, the others stop waiting for it, and one
+        # of them watches too (see `zraft.client.contention`). Without this time limit, all would end up watching.
         turn = Deadline(min(deadline.remaining, STALL_SECONDS))
         watch = await self._client.watch(between(self.claims, prefix_end(self.items)), since=revision, keys_only=True)
         try:

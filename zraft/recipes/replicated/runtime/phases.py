@@ -47,5 +47,8 @@ class PhaseMachine:
     def enter(self, phase: Phase, failure: ZraftError | None = None) -> None:
         with self._lock:
             if phase in _TRANSITIONS[self.phase]:
-                self.failure = self.failure or failure if phase in _ENDS else None
+                if phase in _ENDS:
+                    self.failure = self.failure or failure
+                else:
+                    self.failure = None
                 self.phase = phase
