@@ -52,7 +52,15 @@ SELF_EVIDENT_PARAMETERS = (
     "key: The key to write.",
     "key: The key to delete.",
     "keys: The keys to read.",
+    "lease: The lease or its id.",
+    "name: The key.",
+    "name: The key to read.",
+    "name: The new node's name.",
     "name: The node's name.",
+    "least_ms: The minimum delay in milliseconds.",
+    "most_ms: The maximum delay in milliseconds.",
+    "node: The `Node` to wait for.",
+    "value: The new value.",
     "request: Supplied by pytest.",
 )
 """These descriptions add nothing to the signature and the summary, so they are omitted."""
@@ -294,6 +302,13 @@ def code(text: str) -> str:
     return f"```python\n{textwrap.dedent(text).strip()}\n```"
 
 
+def render_declaration(declaration: str) -> str:
+    """Return a code block or, for a property, only the type, because the heading has its name."""
+    if typed := re.fullmatch(r"\w+: (.*)", declaration):
+        return f"**Type:** `{typed[1]}`"
+    return code(declaration) if declaration else ""
+
+
 def render_item(item: re.Match[str]) -> str:
     if item[0] in COMMON_ERRORS:
         return f"- [`{item[1]}`](errors.md#{anchor(item[1])})"
@@ -309,6 +324,8 @@ def render_section(title: str, body: str) -> str:
     label = f"**{'Parameters' if title == 'Args' else title}:**"
     if title == "Raises" and all(line.strip() in COMMON_ERRORS for line in body.splitlines()):
         return wrap(f"{label} {', '.join(line.removeprefix('- ') for line in items.splitlines())}")
+    if len(ITEM.findall(textwrap.dedent(body))) == 1:
+        return wrap(f"{label} {items.removeprefix('- ')}")
     return f"{label}\n\n{items}"
 
 
@@ -354,7 +371,7 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
     for section in own:
         blocks += [
             f"{'#' * section.level} {section.heading}",
-            code(section.entry.declaration) if section.entry.declaration else "",
+            render_declaration(section.entry.declaration),
             render_doc(without_parameters(with_shared_constructor(section, own), [*common, *SELF_EVIDENT_PARAMETERS])),
             render_members(section, everything),
         ]

@@ -61,6 +61,8 @@ def _section(path: str, command: click.Command, described_under: dict[str, str])
     if usage not in ([path], [path, "[OPTIONS]"]):
         yield _code(" ".join(usage))
     for paragraph in inspect.cleandoc(command.help).split("\n\n"):
+        if paragraph == f"Example: {path}":
+            continue
         if paragraph.startswith(("\b", "Example:")):
             yield _code(paragraph.removeprefix("\b\n"))
         else:

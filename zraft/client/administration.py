@@ -254,7 +254,7 @@ class AllOperations(Operations):
     def finalize_upgrade(self, *, timeout: Duration | None = None) -> Steps[int]:
         """Enable the features of the version that all members now run.
 
-        Afterwards no node can be rolled back to an older version. The call is idempotent.
+        If this raises the feature level, it ends rollback to versions without that level. The call is idempotent.
 
         Args:
             timeout: The time limit for this call. Defaults to the client's timeout.

@@ -92,6 +92,5 @@ def test_every_type_that_users_receive_is_exported():
 def test_docstrings_become_markdown():
     doc = "Add.\n\n    add(1)\n\n    add(2)\n\nArgs:\n    a, *b: The\n        terms.\n\nReturns:\n    The sum."
     assert render_doc(doc) == (
-        "Add.\n\n```python\nadd(1)\n\nadd(2)\n```\n\n**Parameters:**\n\n- `a`, `*b`: The terms.\n\n"
-        "**Returns:** The sum."
+        "Add.\n\n```python\nadd(1)\n\nadd(2)\n```\n\n**Parameters:** `a`, `*b`: The terms.\n\n**Returns:** The sum."
     )
