@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from zraft.actors.consensus.status import role_of
 from zraft.messages import Inbound
-from zraft.raft import Membership, Raft, RaftRole
+from zraft.raft import Membership, RaftRole
 from zraft.raft.leader import Leader
+from zraft.raft.view import RaftView
 
 SILENT_MS = 1000
 """A member counts as unreachable after this time, or after two election timeouts if that is longer."""
@@ -39,12 +40,12 @@ class Reachability:
         self.last_leader: tuple[str, int] | None = None  # the last leader, and its term
         self.leader_changes = 0
 
-    def on_inbound(self, raft: Raft, message: Inbound) -> None:
+    def on_inbound(self, raft: RaftView, message: Inbound) -> None:
         """Record the senders of its frames. Without a leader, nothing else tracks which peers are reachable."""
         for peer, _, _, _ in message.frames:
             self.heard_ms[peer] = raft.now_ms
 
-    def check(self, raft: Raft) -> None:
+    def check(self, raft: RaftView) -> None:
         missed_ms = raft.now_ms - self.checked_ms - CHECK_INTERVAL_MS
         if missed_ms < 0:
             return
@@ -66,7 +67,7 @@ class Reachability:
             self.log_leader_found(raft, raft.leader_id)
             self.heard_ms, self.silent, self.warning = {}, (), ""
 
-    def check_as_leader(self, raft: Raft, leader: Leader) -> None:
+    def check_as_leader(self, raft: RaftView, leader: Leader) -> None:
         """Log followers that have stopped or resumed responding."""
         self.log_leader_found(raft, raft.id)
         if self.leads_since_ms is None:
@@ -89,7 +90,7 @@ class Reachability:
                 text += ", and one more failure would lose the quorum"
         self.warn(raft, text)
 
-    def check_without_leader(self, raft: Raft) -> None:
+    def check_without_leader(self, raft: RaftView) -> None:
         """Determine and log the likely reason why this node has no leader."""
         if self.leaderless_since_ms is None:
             self.leaderless_since_ms = raft.now_ms
@@ -126,17 +127,17 @@ class Reachability:
         commands = " and ".join(f"`{self.start_commands[node]}`" for node in self.silent)
         return f"; if {they_are} not running, run {commands}"  # a partition looks the same
 
-    def silent_of(self, raft: Raft, nodes: Iterable[str]) -> tuple[str, ...]:
+    def silent_of(self, raft: RaftView, nodes: Iterable[str]) -> tuple[str, ...]:
         """Return the members that have exceeded the silence timeout. A new member's timeout starts now."""
         oldest_ms = raft.now_ms - self.silence_timeout_ms(raft)
         return tuple(
             node for node in nodes if node != raft.id and self.heard_ms.setdefault(node, raft.now_ms) <= oldest_ms
         )
 
-    def silence_timeout_ms(self, raft: Raft) -> int:
+    def silence_timeout_ms(self, raft: RaftView) -> int:
         return max(SILENT_MS, 2 * raft.settings.election_timeout_ms[1])
 
-    def log_leader_found(self, raft: Raft, leader: str) -> None:
+    def log_leader_found(self, raft: RaftView, leader: str) -> None:
         """Log the end of a leaderless period, if a warning was logged during it."""
         if self.leaderless_since_ms is not None:
             leaderless_ms, self.leaderless_since_ms = raft.now_ms - self.leaderless_since_ms, None
@@ -144,7 +145,7 @@ class Reachability:
                 log.info("%s", f"{leader} is the leader; this node had no leader for {_duration(leaderless_ms)}")
                 self.warning = ""
 
-    def warn(self, raft: Raft, text: str) -> None:
+    def warn(self, raft: RaftView, text: str) -> None:
         """Log a new warning immediately, and repeat an unchanged one at increasing intervals."""
         if text != self.warning:
             self.warning, self.warned_ms, self.repeated = text, raft.now_ms, 0

@@ -9,7 +9,7 @@ from zraft.bus.latencies import Latencies
 from zraft.messages import HeartbeatResponse, Inbound
 from zraft.protocol.status import LatencyHistogram
 from zraft.protocol.wire.peers import EntriesCache, pack_peer
-from zraft.raft import Raft
+from zraft.raft.view import RaftView
 
 
 class RoundTrips:
@@ -23,7 +23,7 @@ class RoundTrips:
         self.sent_ms = 0
         self.times: defaultdict[str, Latencies] = defaultdict(Latencies)
 
-    def begin(self, raft: Raft, cache: EntriesCache) -> None:
+    def begin(self, raft: RaftView, cache: EntriesCache) -> None:
         """Start timing if the last tick sent a heartbeat.
 
         A heartbeat that repeats the round of pending reads is skipped, because a response could belong to an earlier

@@ -6,14 +6,15 @@ from collections.abc import Callable
 
 from zraft.messages import VACANT
 from zraft.protocol.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
-from zraft.raft import Address, Membership, Raft, RaftRole
+from zraft.raft import Address, Membership, RaftRole
+from zraft.raft.view import RaftView
 
 MAX_LOG_TERMS = 32
 
 AddressOf = Callable[[Membership, str], Address]
 
 
-def role_of(raft: Raft) -> str:
+def role_of(raft: RaftView) -> str:
     """Return a voter's Raft role, or "learner", "removed" or "joining" (waiting to be added, or catching up)."""
     if raft.removed_at:
         return "removed"
@@ -24,7 +25,7 @@ def role_of(raft: Raft) -> str:
     return "joining" if raft.is_sticky() or not raft.membership.voters else "removed"
 
 
-def member_report(raft: Raft, node: str, address: Address) -> MemberStatus:
+def member_report(raft: RaftView, node: str, address: Address) -> MemberStatus:
     membership, leader = raft.membership, raft.leader
     match_index, active = None, None
     if leader is not None:
@@ -53,7 +54,7 @@ def change_report(membership: Membership) -> MembershipChangeStatus | None:
 
 
 def report_of(
-    raft: Raft, cluster_id: int, store_id: int, address: AddressOf, volume_quota_bytes: int
+    raft: RaftView, cluster_id: int, store_id: int, address: AddressOf, volume_quota_bytes: int
 ) -> ConsensusStatus:
     """Return the role, term, log indices and members. `address` resolves a member's address."""
     return {
@@ -83,6 +84,6 @@ def report_of(
     }
 
 
-def _available_level(raft: Raft) -> int:
+def _available_level(raft: RaftView) -> int:
     """Return the level after `finalize-upgrade`, which is rejected unless all members support the leader's."""
     return raft.settings.level if raft.supported_level == raft.settings.level else raft.membership.level

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from zraft.messages import ReadAt, RequestRow
 from zraft.protocol.wire.clients import TermCondition, TermReport, pack_condition, pack_term_report
-from zraft.raft import Membership, Raft
+from zraft.raft import Membership
+from zraft.raft.view import RaftView
 
 
-def partners_of(raft: Raft) -> list[str]:
+def partners_of(raft: RaftView) -> list[str]:
     """Return the voters that each form a quorum with this leader."""
     return [peer for peer in raft.peers if raft.membership.is_quorum({raft.id, peer})]
 
@@ -26,7 +27,7 @@ class Conditions:
         self._cluster_and_term = (0, 0)
         self._packed = b""
 
-    def read_at(self, raft: Raft, cluster_id: int, reads: tuple[RequestRow, ...]) -> ReadAt | None:
+    def read_at(self, raft: RaftView, cluster_id: int, reads: tuple[RequestRow, ...]) -> ReadAt | None:
         """Return the message that makes the applier serve these reads conditionally at the current commit index.
 
         Return None if this node is not the leader, or if no single voter with a known store ID can confirm its term
@@ -37,7 +38,7 @@ class Conditions:
         condition = self._pack(raft, cluster_id)
         return ReadAt(raft.commit_index, reads, condition, raft.leader.log_now_ms) if condition else None
 
-    def _pack(self, raft: Raft, cluster_id: int) -> bytes:
+    def _pack(self, raft: RaftView, cluster_id: int) -> bytes:
         membership, cluster_and_term = raft.membership, (cluster_id, raft.current_term)
         if membership is not self._membership or cluster_and_term != self._cluster_and_term:
             self._membership, self._cluster_and_term = membership, cluster_and_term
@@ -47,7 +48,7 @@ class Conditions:
         return self._packed
 
 
-def state_term(raft: Raft, cluster_id: int, store_id: int) -> bytes:
+def state_term(raft: RaftView, cluster_id: int, store_id: int) -> bytes:
     """Encode this node's term for a client. The result is empty unless the node has a durable term."""
     if raft.fresh or not cluster_id or not raft.hard_state_durable:
         return b""
