@@ -60,13 +60,13 @@ def read_pages(
             continue
         if first is None and not page.more and build is not _old_page:
             return page
-        size = _next_size(size, clock() - sent_at)
+        size = next_page_bytes(size, clock() - sent_at)
         at = at or page.revision
         first = page if first is None else first
         found += page
         if not page.more or not page or len(found) == read.limit:
             return Entries(found, max(first.total, len(found)), page.more, first.revision)
-        read = _rest(read, page)
+        read = rest_of(read, page)
 
 
 class _Page(NamedTuple):
@@ -113,8 +113,8 @@ class Scan:
     def _read_after(self, page: _Page, read: Read) -> Generator[Request, Entries, _Page]:
         sent_at = monotonic()
         found = yield page_request(read, page.revision, page.next_bytes, 0, self._stale)._replace(name="scan")
-        rest = _rest(read, found) if found.more and found else None
-        next_bytes = _next_size(page.next_bytes, monotonic() - sent_at)
+        rest = rest_of(read, found) if found.more and found else None
+        next_bytes = next_page_bytes(page.next_bytes, monotonic() - sent_at)
         return _Page(deque(found), rest, page.revision or found.revision, next_bytes, [])
 
 
@@ -137,11 +137,13 @@ class AsyncScan(Scan, AsyncIterator[KeyValue]):
         return entry
 
 
-def _next_size(size: int, seconds: float) -> int:
+def next_page_bytes(size: int, seconds: float) -> int:
+    """Return the size of the page that follows one of `size` bytes, which took `seconds`."""
     return max(MIN_PAGE_BYTES, size // 2) if seconds > PAGE_SECONDS else min(PAGE_BYTES, size * 2)
 
 
-def _rest(read: Read, page: Entries) -> Read:
+def rest_of(read: Read, page: Entries) -> Read:
+    """Return the part of `read` that follows the last entry of `page`."""
     last = page[-1].key
     return read._replace(end=last) if read.descending else read._replace(start=last + b"\0")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from itertools import islice
 
-from zraft.client.pages import MIN_PAGE_BYTES, PAGE_BYTES, PAGE_SECONDS
+from zraft.client.pages import PAGE_BYTES, PAGE_SECONDS, next_page_bytes
 
 MAX_READING = 4
 MAX_QUEUED = 1024
@@ -41,10 +41,9 @@ class ListQueue:
 
     def adapt_page_size(self, requested_bytes: int, seconds: float) -> None:
         """Keep pages short on a slow link, because the responses to small requests queue behind them."""
-        if seconds > PAGE_SECONDS:
-            self.page_bytes = max(MIN_PAGE_BYTES, requested_bytes // 2)
-        elif seconds < PAGE_SECONDS / 4:
-            self.page_bytes = min(PAGE_BYTES, requested_bytes * 2)
+        is_near_target = PAGE_SECONDS / 4 <= seconds <= PAGE_SECONDS
+        if not is_near_target:  # otherwise the size would oscillate, and every other page would be too slow
+            self.page_bytes = next_page_bytes(requested_bytes, seconds)
 
 
 class ListPlace:

@@ -94,8 +94,7 @@ class RangeReader:
         if found is None:
             found = await self._queued_page(place, read, revision, 0, stale)
         while not _is_complete(found, read):
-            last = found[-1].key
-            rest = read._replace(end=last) if read.descending else read._replace(start=last + b"\0")
+            rest = pages.rest_of(read, found)
             page = await self._queued_page(place, rest, revision or found.revision, len(found), stale)
             found += page
             found.more = page.more
