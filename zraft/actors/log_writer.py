@@ -43,9 +43,9 @@ from zraft.messages import (
 )
 from zraft.protocol.status import LogWriterStatus
 from zraft.storage.errors import REWRITTEN, CorruptLog, DiskFull
+from zraft.storage.files import COPY_NAME
 from zraft.storage.log.format import Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
-from zraft.storage.marker import COPY_NAME
 from zraft.storage.repairs import DamagedStore, Repairs
 from zraft.storage.scrub import Scrubber
 

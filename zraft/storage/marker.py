@@ -15,10 +15,7 @@ from typing import NamedTuple
 from zraft.storage.disk import Disk
 from zraft.storage.documents import load_document, save_document
 from zraft.storage.errors import CorruptLog
-
-NAME = "repair"
-COPY_NAME = "damaged"
-_SUFFIXES = (".wal", ".snapshot")
+from zraft.storage.files import COPY_NAME, MARKER_NAME, is_store_file
 
 
 class Stage(str, Enum):
@@ -47,7 +44,7 @@ class Marker(NamedTuple):
 def load_marker(disk: Disk, directory: str) -> Marker | None:
     """Return the marker, or None if there is no valid one. Raises `OSError`."""
     try:
-        fields = load_document(disk, os.path.join(directory, NAME))
+        fields = load_document(disk, os.path.join(directory, MARKER_NAME))
         if fields is None:
             return None
         ids = int(fields["store_id"]), int(fields["new_store_id"])
@@ -58,7 +55,7 @@ def load_marker(disk: Disk, directory: str) -> Marker | None:
 
 def save_marker(disk: Disk, directory: str, marker: Marker) -> Marker:
     """Replace the marker durably, and return it. Raises `OSError`."""
-    save_document(disk, os.path.join(directory, NAME), marker._asdict())
+    save_document(disk, os.path.join(directory, MARKER_NAME), marker._asdict())
     return marker
 
 
@@ -67,7 +64,7 @@ def set_aside(disk: Disk, directory: str) -> None:
     copy = os.path.join(directory, COPY_NAME)
     disk.make_directory(copy)
     for name in sorted(disk.list_directory(directory)):
-        if name == "meta" or name.endswith(_SUFFIXES):
+        if is_store_file(name):
             disk.rename(os.path.join(directory, name), os.path.join(copy, name))
     disk.sync_directory(copy)
     disk.sync_directory(directory)
@@ -80,4 +77,4 @@ def files_set_aside(disk: Disk, directory: str) -> list[str]:
         names = sorted(disk.list_directory(copy))
     except FileNotFoundError:
         return []
-    return [os.path.join(copy, name) for name in names if name == "meta" or name.endswith(_SUFFIXES)]
+    return [os.path.join(copy, name) for name in names if is_store_file(name)]

@@ -217,7 +217,7 @@ def _read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
     require_unix("reading a data directory")
     from zraft.node.offline.inspection import inspect_directory
     from zraft.node.offline.salvage import salvage
-    from zraft.storage.marker import COPY_NAME
+    from zraft.storage.files import COPY_NAME
     from zraft.storage.read_only import is_in_use
 
     is_running, real = is_in_use(str(directory)), directory.resolve()
@@ -235,7 +235,7 @@ def _read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
 def _earlier_data(directory: Path) -> dict[Path, str]:
     """Return the subdirectories to which a repair or an operator moved the node's data, each with a description."""
     from zraft.node.offline.data_directory import last_set_aside
-    from zraft.storage.marker import COPY_NAME
+    from zraft.storage.files import COPY_NAME
 
     found = {}
     if any((directory / COPY_NAME).glob("*")):

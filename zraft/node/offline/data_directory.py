@@ -21,6 +21,7 @@ from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage.disk import Disk, RealDisk
 from zraft.storage.errors import CorruptSnapshot, DirectoryInUse
+from zraft.storage.files import is_node_file
 from zraft.storage.log.format import HardState
 from zraft.storage.log.meta import load_meta
 from zraft.storage.log.opening import LOCK_NAME, take_lock
@@ -45,7 +46,6 @@ MOVING_NAME = f"{OLD_DATA_PREFIX}incomplete"
 
 UNFINISHED = "a restore or set-aside did not finish: run the same `zraft-cli set-aside` or `zraft-cli restore` again"
 
-_NODE_FILE = re.compile(r"meta|spare|repair|damaged|[0-9]{16}\..+|.+\.unfinished(\..+)?")
 _EXPECTED_FILE = re.compile(r"lock|lost\+found|\..+|before-.+|set-aside-.+|force-new-cluster\.used")
 
 Progress = Callable[[int, int], None]
@@ -94,7 +94,7 @@ def require_unused(data_dir: Path, replace: bool = False) -> None:
 
 def node_files(data_dir: Path) -> list[Path]:
     """Return the files and subdirectories that make up a node's data."""
-    return [path for path in data_dir.iterdir() if _NODE_FILE.fullmatch(path.name) and path.name != MARK_NAME]
+    return [path for path in data_dir.iterdir() if is_node_file(path.name) and path.name != MARK_NAME]
 
 
 def members_in(header: SnapshotHeader) -> Membership:

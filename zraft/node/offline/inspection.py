@@ -17,13 +17,12 @@ from zraft.node.offline.replacement import STAGING_NAME
 from zraft.storage.checksums import read_readable
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion
-from zraft.storage.log import meta as meta_file
+from zraft.storage.files import COPY_NAME, MARKER_NAME, META_NAME
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import NO_BOOTSTRAP, identify, intact_meta
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
-from zraft.storage.marker import COPY_NAME, Marker, Stage, load_marker
-from zraft.storage.marker import NAME as MARKER_NAME
+from zraft.storage.marker import Marker, Stage, load_marker
 from zraft.storage.read_only import ReadOnlyDisk
 from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
@@ -140,13 +139,13 @@ def inspect_directory(directory: Path, on_progress: Progress = ignore_progress, 
         is_marker_damaged = marker is None and MARKER_NAME in names
         if marker == NO_BOOTSTRAP:  # it records no repair
             marker = None
-        if not (numbers or indexes or marker or unfinished or meta_file.NAME in names):
+        if not (numbers or indexes or marker or unfinished or META_NAME in names):
             kept = directory / COPY_NAME if COPY_NAME in names else last_set_aside(directory)
             hint = f"try {kept}" if kept else "check the path, and mount the volume"
             raise NoData(f"{directory}: no node data found: {hint}")
         meta, scan, damage, total = identify(disk, path, ""), None, [], len(numbers) + len(indexes)
         if intact_meta(disk, path) is None:
-            damage.append(f"{directory / meta_file.NAME}: the file is missing or damaged")
+            damage.append(f"{directory / META_NAME}: the file is missing or damaged")
         if is_marker_damaged:
             damage.append(f"{directory / MARKER_NAME}: the file is damaged")
         if not numbers:

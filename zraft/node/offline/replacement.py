@@ -18,7 +18,7 @@ from pathlib import Path
 from zraft.errors import StorageError
 from zraft.node.offline.data_directory import MARK_NAME, UNFINISHED, State, write_store
 from zraft.storage.disk import RealDisk, closing_file
-from zraft.storage.log.meta import NAME as META_NAME
+from zraft.storage.files import DATA_SUFFIXES, META_NAME
 from zraft.storage.log.opening import take_lock
 from zraft.system.paths import exists
 
@@ -26,8 +26,6 @@ STAGING_NAME = "recovery.unfinished"
 OLD_DATA_PREFIX = "before-recovery-"
 OPTION_USED_NAME = "force-new-cluster.used"
 """A marker file that disables `--force-new-cluster`. In the staging directory, it shows that all files are durable."""
-
-_DATA_SUFFIXES = (".snapshot", ".wal")
 
 log = logging.getLogger(__name__)
 
@@ -144,8 +142,8 @@ def _complete(disk: RealDisk, data_dir: Path) -> None:
 
 
 def _data_files(directory: Path) -> list[Path]:
-    """Return the snapshots and then the segments, because a log is usable only once its snapshot has arrived."""
-    return [path for suffix in _DATA_SUFFIXES for path in sorted(directory.iterdir()) if path.suffix == suffix]
+    """Return the snapshots and then the segments."""
+    return [path for suffix in DATA_SUFFIXES for path in sorted(directory.iterdir()) if path.suffix == suffix]
 
 
 def _move(disk: RealDisk, files: Iterable[Path], target: Path) -> None:

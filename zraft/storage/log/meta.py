@@ -9,9 +9,9 @@ from typing import NamedTuple
 from zraft.storage.disk import Disk
 from zraft.storage.documents import load_document, save_document
 from zraft.storage.errors import UnsupportedVersion, corrupt
+from zraft.storage.files import META_NAME
 from zraft.storage.log.format import VERSION
 
-NAME = "meta"
 UNFINISHED_NAME = "meta.unfinished"
 
 
@@ -25,7 +25,7 @@ class Meta(NamedTuple):
 
 def load_meta(disk: Disk, directory: str) -> Meta | None:
     """Read the `meta` file, or return None if it is missing. Raises `CorruptLog`, `UnsupportedVersion` or `OSError`."""
-    path = os.path.join(directory, NAME)
+    path = os.path.join(directory, META_NAME)
     fields = load_document(disk, path)
     if fields is None:
         return None
@@ -45,4 +45,4 @@ def load_meta(disk: Disk, directory: str) -> Meta | None:
 
 def save_meta(disk: Disk, directory: str, meta: Meta) -> None:
     """Replace the `meta` file atomically and durably. Raises `OSError` on failure."""
-    save_document(disk, os.path.join(directory, NAME), {"format": VERSION, **meta._asdict()})
+    save_document(disk, os.path.join(directory, META_NAME), {"format": VERSION, **meta._asdict()})

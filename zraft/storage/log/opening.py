@@ -10,15 +10,14 @@ from typing import NamedTuple
 
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptLog, DirectoryInUse, WrongNode, corrupt
+from zraft.storage.files import MARKER_NAME, META_NAME, SPARE_NAME
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
-from zraft.storage.log import spare as spare_file
 from zraft.storage.log.format import DATA_START, Checkpoint, SegmentHeader
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.scan import Scan, read_header
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
-from zraft.storage.marker import NAME as MARKER_NAME
 from zraft.storage.marker import Marker, Stage, load_marker, save_marker, set_aside
 
 LOCK_NAME = "lock"
@@ -57,7 +56,7 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
 
     Raises `WrongNode`, `CorruptLog`, `UnsupportedVersion`, `OSError`.
     """
-    for name in sorted({meta_file.UNFINISHED_NAME, spare_file.NAME}.intersection(disk.list_directory(directory))):
+    for name in sorted({meta_file.UNFINISHED_NAME, SPARE_NAME}.intersection(disk.list_directory(directory))):
         disk.unlink(os.path.join(directory, name))
     marker, damaged = load_marker(disk, directory), []
     if marker is None and MARKER_NAME in disk.list_directory(directory):
@@ -76,7 +75,7 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
         marker = save_marker(disk, directory, marker._replace(stage=Stage.DONE))
     meta = identify(disk, directory, node_id)
     if meta is None:
-        raise corrupt(os.path.join(directory, meta_file.NAME), 0, "the file is missing or damaged")
+        raise corrupt(os.path.join(directory, META_NAME), 0, "the file is missing or damaged")
     if meta.node_id != node_id:
         raise WrongNode(
             f"{directory}: belongs to node {meta.node_id[:80]!r}, not {node_id!r}: "
@@ -85,7 +84,7 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
     if marker is not None and marker.stage is Stage.LOST and marker.store_id == meta.store_id:
         raise CorruptLog(marker.reason)
     if intact_meta(disk, directory) is None:
-        damaged.append(meta_file.NAME)
+        damaged.append(META_NAME)
     return Opened(meta, marker, damaged)
 
 
@@ -116,7 +115,7 @@ def _is_new(disk: Disk, directory: str) -> bool:
     """Whether there is no store, or only the empty first segment of an interrupted initialization."""
     names = disk.list_directory(directory)
     numbers = segment_numbers(names)
-    if meta_file.NAME in names or numbers not in ([], [1]):
+    if META_NAME in names or numbers not in ([], [1]):
         return False
     if not numbers:
         return True

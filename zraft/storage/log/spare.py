@@ -10,9 +10,9 @@ import os
 
 from zraft.storage.disk import Disk
 from zraft.storage.errors import is_full
+from zraft.storage.files import SPARE_NAME
 from zraft.storage.log.format import Checkpoint, SegmentHeader, encode_checkpoint, encode_header, identity_of
 
-NAME = "spare"
 SLICE_BYTES = 256 * 1024
 _ZEROS = bytes(SLICE_BYTES)
 
@@ -22,7 +22,7 @@ class Spare:
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int) -> None:
         self._disk = disk
-        self.path = os.path.join(directory, NAME)
+        self.path = os.path.join(directory, SPARE_NAME)
         self._segment_bytes = segment_bytes
         self._handle: int | None = None
         self.prepared_bytes = 0

@@ -14,6 +14,7 @@ from zraft.protocol.levels import LEVEL_1
 from zraft.storage.checksums import BlockChecksums
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import MISSING, CorruptLog, DirectoryLost, DiskFull, WrongCluster, corrupt, is_full
+from zraft.storage.files import META_NAME
 from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
@@ -139,7 +140,7 @@ class WriteAheadLog:
             self.rewritten.append(f"the checkpoint of {segment_path(self._directory, number)}")
         for name in opened.damaged:
             path = os.path.join(self._directory, name)
-            if name == meta_file.NAME:
+            if name == META_NAME:
                 self._save_meta(opened.meta)
             else:
                 with self._guard("writing", path, "it was not changed"):
@@ -193,7 +194,7 @@ class WriteAheadLog:
         self._save_meta(self._meta._replace(cluster_id=cluster_id))
 
     def _save_meta(self, meta: meta_file.Meta) -> None:
-        with self._guard("writing", os.path.join(self._directory, meta_file.NAME), "it was not changed"):
+        with self._guard("writing", os.path.join(self._directory, META_NAME), "it was not changed"):
             meta_file.save_meta(self._disk, self._directory, meta)
         self._meta = meta
 
@@ -343,7 +344,7 @@ class WriteAheadLog:
                 rewritten.append(LOCK_NAME)
             if meta != self._meta:
                 self._save_meta(self._meta)
-                rewritten.append(meta_file.NAME)
+                rewritten.append(META_NAME)
             if self._damaged_through == self._tail.number:
                 self._start_segment(DATA_START)
                 self._seal_previous()
@@ -353,7 +354,7 @@ class WriteAheadLog:
         """Return the names in the directory. Raises `DirectoryLost` if neither `meta` nor a segment is left."""
         with suppress(FileNotFoundError, NotADirectoryError):
             names = self._disk.list_directory(self._directory)
-            if meta_file.NAME in names or segment_numbers(names):
+            if META_NAME in names or segment_numbers(names):
                 return names
         raise DirectoryLost(
             f"{self._directory}: the data directory was deleted, emptied or unmounted while the node was running: if "
