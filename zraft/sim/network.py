@@ -10,8 +10,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from zraft.protocol.wire.peers import peek_bodies
 from zraft.sim.node import SimMachine
+from zraft.sim.peek import peek_bodies
 from zraft.sim.shared import Shared
 
 LONG_DELAY = 100  # the maximum factor by which a long delay exceeds the usual one

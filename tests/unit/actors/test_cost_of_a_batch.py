@@ -28,11 +28,11 @@ from zraft.messages import (
 )
 from zraft.protocol import codec
 from zraft.protocol.wire import peers
-from zraft.protocol.wire.peers import peek_bodies, peek_peer
 from zraft.sim.checks.availability import raft_of
 from zraft.sim.cluster import TinyStepApplier
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import SimNetwork
+from zraft.sim.peek import peek_bodies, peek_peer
 from zraft.sim.slot import SimContext
 
 TURN_MS = 2 * OPTIONS.heartbeat_ms

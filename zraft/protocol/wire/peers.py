@@ -20,7 +20,7 @@ from zraft.messages import (
     TunnelPacket,
 )
 from zraft.protocol.levels import LEVEL_1
-from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value
 
 PEER_VERSION = 2  # version 1 has no batches, and only state format 1
 _VERSION_BYTE = bytes([PEER_VERSION])
@@ -239,16 +239,3 @@ def _check_part(part: Any, bodies: tuple[bytes, ...]) -> None:
     is_valid = type(part) is tuple and (len(part), len(bodies)) in ((1, 0), (3, 1))
     if not is_valid or any(type(number) is not int or number < 0 for number in part):
         raise WireError("a peer frame with an invalid part")
-
-
-def peek_bodies(frame: bytes) -> tuple[bytes, ...]:
-    """Return the bodies of a locally encoded frame without validation, for the simulator and the chaos tools."""
-    _, *fields = unpackb(frame, use_list=False)
-    unpacked = PeerFrame(*fields)
-    return () if unpacked.part else unpacked.bodies
-
-
-def peek_peer(body: bytes) -> Any:
-    """Decode a locally encoded message without validation, leaving its entries encoded."""
-    fields = unpackb(body, use_list=False)
-    return new_tuple(PEER_MESSAGES[fields[0]], fields[1:])

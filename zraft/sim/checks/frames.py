@@ -12,9 +12,9 @@ from zraft.messages import (
     RequestVote,
     VoteResponse,
 )
-from zraft.protocol.wire.peers import peek_bodies, peek_peer
 from zraft.sim.checks.configurations import Configurations
 from zraft.sim.checks.durable import DiskModel
+from zraft.sim.peek import peek_bodies, peek_peer
 from zraft.sim.violation import Violation
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
