@@ -36,7 +36,7 @@ from zraft.protocol.limits import MAX_SIGNED, CodecError
 from zraft.protocol.quotas import encode_quota_entry, prefix_bytes
 from zraft.protocol.wire.clients import LEADER_ONLY, WHY_NO_LEADER, Response, ResponseStatus
 
-log = logging.getLogger("zraft.actors.frontend.actor")  # the source that released versions log
+log = logging.getLogger("zraft.actors.frontend.actor")  # not guaranteed, but kept for existing log filters
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ ALPN = ("http/1.1", "h2")
 
 _SERVER_USAGES = {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
 
-log = logging.getLogger("zraft.etcd.certificates")  # the released name, which log filters may match
+log = logging.getLogger("zraft.etcd.certificates")  # not guaranteed, but kept for existing log filters
 
 
 class Validity(NamedTuple):

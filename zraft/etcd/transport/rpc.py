@@ -49,7 +49,7 @@ _HEADERS = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK = ((b"grpc-status", b"0"),)
 _UNESCAPED = string.punctuation.replace("%", " ")
 
-log = logging.getLogger("zraft.etcd.rpc")  # the released name, which log filters may match
+log = logging.getLogger("zraft.etcd.rpc")  # not guaranteed, but kept for existing log filters
 
 
 class RpcServer:

@@ -25,7 +25,7 @@ from zraft.recipes.replicated.runtime.workers import Runner, Worker
 from zraft.recipes.replicated.store.layout import Layout
 from zraft.recipes.replicated.store.loading import request_checkpoint
 
-log = logging.getLogger("zraft.recipes.replicated.engine")  # the released name, which log filters may match
+log = logging.getLogger("zraft.recipes.replicated.engine")  # not guaranteed, but kept for existing log filters
 
 CHECKSUM_SECONDS = 2.0
 """How long closing waits for the commands in flight, and then for the cluster to take a checksum."""

@@ -29,7 +29,7 @@ from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import NO, YES, Layout, code_of
 from zraft.recipes.replicated.store.loading import skips_in
 
-log = logging.getLogger("zraft.recipes.replicated.failures")  # the released name, which log filters may match
+log = logging.getLogger("zraft.recipes.replicated.failures")  # not guaranteed, but kept for existing log filters
 
 POLL_SECONDS = 0.05
 CALLER_SECONDS = 0.5

@@ -26,7 +26,7 @@ from zraft.recipes.replicated.runtime.workers import Notifier
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import LOADING, YES, Layout, code_of
 
-log = logging.getLogger("zraft.recipes.replicated.follower")  # the released name, which log filters may match
+log = logging.getLogger("zraft.recipes.replicated.follower")  # not guaranteed, but kept for existing log filters
 
 SLOW_SECONDS = 1.0
 _READABLE = (Phase.FOLLOWING, Phase.STALLED)
