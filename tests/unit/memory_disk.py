@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from itertools import count
 
 from zraft.errors import StorageError
+from zraft.sim.disk import apply_name, put, sectors
 
-SECTOR_BYTES = 512
 CRASH_MODES = ("lost", "kept", "names", "bytes", *(f"torn-{seed}" for seed in range(12)))
 
 
@@ -32,12 +32,6 @@ class Inode:
     def write(self, offset, data):
         put(self.view, offset, data)
         self.pending.append((offset, data))
-
-
-def put(target, offset, data):
-    if len(target) < offset:
-        target.extend(bytes(offset - len(target)))
-    target[offset : offset + len(data)] = data
 
 
 class MemoryDisk:
@@ -66,7 +60,7 @@ class MemoryDisk:
         return self.next_handle
 
     def _rename(self, path, inode, source=""):
-        _apply_name(self.names, (path, source, inode))
+        apply_name(self.names, path, source, inode)
         if inode is not None:
             inode.path = path
         self.pending_names.append((path, source, inode))
@@ -260,7 +254,7 @@ class Image:
             else:
                 changes = [change for change in changes if rng.random() < 0.5]
         for change in changes:
-            _apply_name(names, change)
+            apply_name(names, *change)
         disk = MemoryDisk()
         settled = {inode: Inode(self._settle(inode, mode, rng)) for inode in dict.fromkeys(names.values())}
         disk.names = {path: settled[inode] for path, inode in names.items()}
@@ -275,17 +269,7 @@ class Image:
             return durable
         if mode in ("kept", "bytes"):
             return _with(durable, pending)
-        return _with(durable, [part for part in _sectors(pending) if rng.random() < 0.5])
-
-
-def _apply_name(names, change):
-    path, source, inode = change
-    if source:
-        names.pop(source, None)
-    if inode is None:
-        names.pop(path, None)
-    else:
-        names[path] = inode
+        return _with(durable, [part for write in pending for part in sectors(*write) if rng.random() < 0.5])
 
 
 def _with(durable, writes):
@@ -293,12 +277,3 @@ def _with(durable, writes):
     for offset, data in writes:
         put(content, offset, data)
     return bytes(content)
-
-
-def _sectors(writes):
-    for offset, data in writes:
-        begin = 0
-        while begin < len(data):
-            end = begin + SECTOR_BYTES - (offset + begin) % SECTOR_BYTES
-            yield offset + begin, data[begin:end]
-            begin = end

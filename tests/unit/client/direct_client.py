@@ -1,11 +1,11 @@
 """A client without a connection, for tests in which each request must be cheap."""
 
+from tests.unit.client.machine_session import MachineSession
 from zraft import Client
 from zraft.client.core.requests import rejection
 from zraft.errors import OutcomeUnknown
-from zraft.protocol.codec import Op, decode_result, encode_command
+from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
-from zraft.statemachine.machine import StateMachine
 
 
 class DirectClient(Client):
@@ -14,9 +14,10 @@ class DirectClient(Client):
 
     def __init__(self, level):
         super().__init__(["tcp://127.0.0.1:1"])
-        self.machine, self.lost, self.after_grant = StateMachine(), (), []
-        self.machine.skip(1, 0, level)
-        self.session = decode_result(self.machine.apply(2, 0, encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
+        self.session = MachineSession(level)
+        self.machine = self.session.machine
+        self.lost = ()
+        self.after_grant = []
 
     def advance(self, seconds):
         self.machine.skip(self.machine.last_applied + 1, self.machine.log_time_ms + seconds * 1000)
@@ -27,12 +28,7 @@ class DirectClient(Client):
     def _execute(self, step, *_):
         if isinstance(step, list):
             return [self._execute(each) for each in step]
-        if step.kind == RequestKind.READ:
-            result = decode_result(self.machine.query(step.body))
-        else:
-            index = self.machine.last_applied + 1
-            command = encode_command(self.session, index, index - 1, step.op, *step.arguments)
-            result = decode_result(self.machine.apply(index, 0, command))
+        result = self.session.read(step) if step.kind == RequestKind.READ else self.session.write(step)
         if step.op in self.lost:
             raise OutcomeUnknown(step.name)
         if result[0] not in (0, step.accepted_code):

@@ -6,6 +6,7 @@ import inspect
 import time
 from types import SimpleNamespace
 
+from tests.unit.client.machine_session import MachineSession
 from zraft import AsyncClient
 from zraft.client.core.link import Call
 from zraft.client.core.requests import Request, rejection
@@ -15,11 +16,9 @@ from zraft.errors import QuotaExceeded, ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.store import GatewayStore
-from zraft.protocol.codec import Op, decode_result, encode_command
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.rejections import Reason, reason_of
-from zraft.statemachine.machine import StateMachine
 
 MEMBERS = [
     {"id": name, "client": f"tcp://10.0.0.{n}:7101", "peer": f"tcp://10.0.0.{n}:7201", "role": "voter"}
@@ -34,15 +33,10 @@ def now_ms():
 class MemoryClient(AsyncClient):
     def __init__(self):
         super().__init__(["tcp://127.0.0.1:1"])
-        self.machine = StateMachine()
-        self.machine.skip(1, 0, level=HIGHEST_LEVEL)
-        self.session = decode_result(self.apply(encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
-        self.number = 0
+        self.session = MachineSession(HIGHEST_LEVEL, now_ms)
+        self.machine = self.session.machine
         self.report = {}  # overrides fields of the node's status
         self.streams = Streams(self.submit, self.cancel, SimpleNamespace(watch_error=lambda origin: None))
-
-    def apply(self, command):
-        return self.machine.apply(self.machine.last_applied + 1, now_ms(), command)
 
     async def _execute(self, step, *_):
         await asyncio.sleep(0)
@@ -66,13 +60,10 @@ class MemoryClient(AsyncClient):
         if step.kind is RequestKind.STATUS:
             return (await self.status())[0]
         if step.kind in (RequestKind.WRITE, RequestKind.COMMAND):
-            self.number += 1
-            result = decode_result(
-                self.apply(encode_command(self.session, self.number, self.number - 1, step.op, *step.arguments))
-            )
+            result = self.session.write(step)
         else:
             assert step.kind in (RequestKind.READ, RequestKind.READ_HERE) or step.kind.is_watch
-            result = decode_result(self.machine.query(step.body, now_ms()))
+            result = self.session.read(step)
         if result[0] == 0:
             return step.convert(result)
         error = rejection(step, *result[:2])

@@ -39,7 +39,7 @@ async def test_the_alarm_follows_the_size_of_the_store(client, api, used, alarms
 
 @with_api
 async def test_a_full_prefix_rejects_puts_but_not_locks_and_raises_no_alarm(client, api):
-    client.apply(encode_quota_entry(b"a/", 1))
+    client.session.apply(encode_quota_entry(b"a/", 1))
     await call(api, "lease/grant", ID=7, TTL=600)
     for path, request in (
         ("kv/put", {"key": b"a/k"}),
