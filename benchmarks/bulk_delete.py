@@ -6,6 +6,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import click
+from overload import term_of
+from rounds import Benchmark
 
 from zraft import Client, txn
 from zraft.recipes import Lock
@@ -21,11 +23,7 @@ def fill(client: Client, keys: int, value: bytes, lease: int) -> None:
         client.txn([], then=[txn.put(f"bulk/{number:06}", value, lease=lease) for number in numbers])
 
 
-def term_of(client: Client) -> int:
-    return max(int(report.get("term", 0)) for report in client.status())
-
-
-@click.command(help=__doc__)
+@click.command(cls=Benchmark, help=__doc__)
 @click.option("--keys", type=click.IntRange(1), default=100_000, show_default=True)
 @click.option("--value-size", type=click.IntRange(0), default=256, show_default=True)
 @click.option("--revoke", is_flag=True, help="Revoke a lease instead of deleting a prefix.")
@@ -35,7 +33,7 @@ def main(keys: int, value_size: int, revoke: bool) -> None:
         with cluster.client(timeout=60) as heavy, cluster.client(timeout=60) as light:
             lease = heavy.grant_lease(3600).id if revoke else 0
             fill(heavy, keys, bytes(value_size), lease)
-            term, slowest = term_of(light), 0.0
+            term, slowest = term_of(cluster), 0.0
             with Lock(light, "lock", ttl=3) as lock:
                 deletion = pool.submit(lambda: heavy.revoke_lease(lease) if revoke else heavy.delete_prefix("bulk/"))
                 until = time.monotonic() + AFTERMATH_SECONDS
@@ -46,7 +44,7 @@ def main(keys: int, value_size: int, revoke: bool) -> None:
                     if not is_done:
                         until = time.monotonic() + AFTERMATH_SECONDS
                 deletion.result()
-            print(f"slowest write {slowest * 1000:.0f} ms, {term_of(light) - term} elections, lock kept")
+            print(f"slowest write {slowest * 1000:.0f} ms, {term_of(cluster) - term} elections, lock kept")
 
 
 if __name__ == "__main__":

@@ -22,6 +22,8 @@ from typing import NamedTuple
 import click
 from heavy_loads import ITEMS, LARGE_VALUE, LOADS, TIMEOUT_SECONDS, Load, running
 from peers.etcd import Etcd
+from rounds import Benchmark, interleaved
+from rounds import running as running_store
 
 from zraft import LockLost, ZraftError
 from zraft.cli.shared.program import Number
@@ -105,8 +107,7 @@ def measure_zraft(load: Load, seconds: float) -> Result:
 def measure_etcd(name: str, seconds: float) -> Result:
     """The light client uses etcd's JSON API, and holds no lock."""
     etcd, (processes, options) = Etcd(), ETCD_LOADS[name]
-    try:
-        etcd.start()
+    with running_store(etcd):
         members = etcd.pids()
         if name == "sorted":
             subprocess.run(
@@ -119,8 +120,6 @@ def measure_etcd(name: str, seconds: float) -> Result:
         requests = [partial(etcd.call, "kv/put", key=key, value=key), partial(etcd.call, "kv/range", key=key)]
         latencies = probe(requests, seconds)
         return Result(latencies, int(etcd.call("maintenance/status")["raftTerm"]) - term, peak_mib(members))
-    finally:
-        etcd.stop()
 
 
 def print_row(title: str, results: Sequence[Result]) -> None:
@@ -137,7 +136,7 @@ def print_row(title: str, results: Sequence[Result]) -> None:
     click.echo(f"| {title} | {' | '.join(cells)} |")
 
 
-@click.command(help=__doc__)
+@click.command(cls=Benchmark, help=__doc__)
 @click.argument("names", nargs=-1, type=click.Choice(list(LOADS)))
 @click.option("--seconds", type=Number(1), default=8.0, show_default=True, help="Length of a measurement.")
 @click.option("--rounds", type=click.IntRange(1), default=1, show_default=True, help="Measurements per load.")
@@ -146,14 +145,14 @@ def main(names: tuple[str, ...], seconds: float, rounds: int, with_etcd: bool) -
     click.echo("| load | p50 ms | p99 ms | max ms | failures | elections | peak MiB | lost locks | heavy ops/s |")
     click.echo("| --- " * 9 + "|")
     for name in names or LOADS:
-        ours, theirs = [], []
-        for _ in range(rounds):
-            ours.append(measure_zraft(LOADS[name], seconds))
-            if with_etcd and name in ETCD_LOADS:
-                theirs.append(measure_etcd(name, seconds))
-        print_row(LOADS[name].about, ours)
-        if theirs:
-            print_row("the same on etcd", theirs)
+        subjects = {LOADS[name].about: partial(measure_zraft, LOADS[name])}
+        if with_etcd and name in ETCD_LOADS:
+            subjects["the same on etcd"] = partial(measure_etcd, name)
+        results: dict[str, list[Result]] = {title: [] for title in subjects}
+        for title in interleaved(list(subjects), rounds):
+            results[title].append(subjects[title](seconds))
+        for title, measured in results.items():
+            print_row(title, measured)
 
 
 if __name__ == "__main__":

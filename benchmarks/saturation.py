@@ -13,9 +13,9 @@ from statistics import median
 import click
 from heavy_loads import Load, running, write_small_values
 from overload import probe, term_of
+from rounds import Benchmark
 
 from zraft.cli.shared.program import Number
-from zraft.system.open_files import raise_limit
 from zraft.testing import Cluster
 
 WARM_UP_SECONDS = 2
@@ -37,10 +37,9 @@ def throughput(cluster: Cluster, connections: int, seconds: float) -> float:
     return rate
 
 
-@click.command(help=__doc__)
+@click.command(cls=Benchmark, help=__doc__)
 @click.option("--seconds", type=Number(1), default=60.0, show_default=True, help="Length of the overload.")
 def main(seconds: float) -> None:
-    raise_limit()
     with Cluster(chaos=False) as cluster:
         cluster.start()
         with cluster.client() as client:
