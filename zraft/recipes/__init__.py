@@ -4,11 +4,9 @@ Each recipe has a class for `Client`, and one with the prefix `Async` for `Async
 """
 
 from zraft.client.methods import rename_methods as _rename_methods
-from zraft.recipes.acquisition import Acquisition
 from zraft.recipes.adapters import sync_method as _sync_method
 from zraft.recipes.counter import AsyncCounter, Counter
 from zraft.recipes.election import AsyncElection, AsyncLeaders, Election, Leaders
-from zraft.recipes.holders import Holder
 from zraft.recipes.locks import (
     AsyncLock,
     AsyncReadWriteLock,
@@ -17,6 +15,8 @@ from zraft.recipes.locks import (
     ReadWriteLock,
     Semaphore,
 )
+from zraft.recipes.locks.acquisition import Acquisition
+from zraft.recipes.locks.holders import Holder
 from zraft.recipes.mirror import AsyncMirror, Mirror
 from zraft.recipes.party import AsyncParty, Party
 from zraft.recipes.queue import AsyncItem, AsyncQueue, Item, Queue

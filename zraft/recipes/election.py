@@ -16,8 +16,8 @@ from zraft.client.values import KeyValue
 from zraft.errors import Compacted, InvalidRequest
 from zraft.protocol.key_layout import name_of
 from zraft.recipes.adapters import RecipeClient, sync_method
-from zraft.recipes.contenders import read_contenders
-from zraft.recipes.lock_base import LockBase
+from zraft.recipes.locks.base import LockBase
+from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.waiting import Deadline, retrying
 
 T = TypeVar("T")

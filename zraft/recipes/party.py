@@ -19,10 +19,10 @@ from zraft.client.requests import Data, checked_value
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
-from zraft.recipes.acquisition import UNLIMITED, Acquisition
 from zraft.recipes.adapters import sync_method
-from zraft.recipes.contenders import read_contenders
-from zraft.recipes.lock_base import LockBase
+from zraft.recipes.locks.acquisition import UNLIMITED, Acquisition
+from zraft.recipes.locks.base import LockBase
+from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.waiting import Deadline
 
 FIRST_REJOIN_PAUSE_SECONDS = 0.5

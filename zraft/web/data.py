@@ -17,7 +17,7 @@ from zraft.client.leases import LeaseDetails
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
 from zraft.protocol.key_layout import ITEMS, claim_of
-from zraft.recipes.holders import Line
+from zraft.recipes.locks.holders import Line
 from zraft.recipes.queue import admin as queue_admin
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch

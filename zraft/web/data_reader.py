@@ -19,7 +19,7 @@ from zraft.protocol.codec import Query
 from zraft.protocol.key_layout import name_of
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
-from zraft.recipes.holders import Line, line_request
+from zraft.recipes.locks.holders import Line, line_request
 
 PAGE_ROWS = 50
 MAX_CONTENDERS = 20

@@ -12,7 +12,7 @@ import pytest
 from tests.sampling import sampled
 from zraft import InvalidRequest, LockLost, PermissionDenied, QuotaExceeded, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
-from zraft.recipes.claims import Claim
+from zraft.recipes.locks.claims import Claim
 from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options
 from zraft.sim.transcript import Trace

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes import AsyncElection, AsyncLock, Election, acquisition
-from zraft.recipes.contenders import read_position
+from zraft.recipes.locks.contenders import read_position
 
 pytestmark = pytest.mark.slow
 

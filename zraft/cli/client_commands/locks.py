@@ -24,8 +24,8 @@ if IS_UNIX:
 
 if TYPE_CHECKING:
     from zraft import Client, KeyValue
-    from zraft.recipes.holders import Line
-    from zraft.recipes.lock_base import LockBase
+    from zraft.recipes.locks.base import LockBase
+    from zraft.recipes.locks.holders import Line
 
 _LOCKS_PER_CALL = 500
 
@@ -158,7 +158,7 @@ def _read_lines(client: Client, prefix: bytes, stale: bool) -> dict[bytes, Line]
     """Return the contenders whose keys have the prefix, by the name of their lock."""
     from zraft.client.adapters import BlockingAdapter
     from zraft.client.waiting import finish
-    from zraft.recipes.holders import Line, line_request
+    from zraft.recipes.locks.holders import Line, line_request
 
     contenders: dict[bytes, list[KeyValue]] = {}
     for entry in sorted(client.range(prefix, stale=stale), key=lambda entry: entry.create_revision):

@@ -10,7 +10,7 @@ from zraft.client.aio import AsyncClient
 from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.protocol.txn_schema import Field
-from zraft.recipes.lock_base import LockBase
+from zraft.recipes.locks.base import LockBase
 from zraft.recipes.queue import api, claimer
 from zraft.sim.mutants.mutant import mutant
 

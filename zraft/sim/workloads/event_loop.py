@@ -11,7 +11,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from zraft.client import aio, contention, processes
-from zraft.recipes import acquisition, waiting
+from zraft.recipes import waiting
+from zraft.recipes.locks import acquisition
 from zraft.recipes.queue import api as queue
 from zraft.recipes.queue import line as queue_line
 from zraft.sim.replaced import replaced

@@ -16,7 +16,7 @@ from zraft.cli.shared.program import ExitStatus, Failure
 
 if TYPE_CHECKING:
     from zraft.client.values import Change
-    from zraft.recipes.lock_base import LockBase
+    from zraft.recipes.locks.base import LockBase
 
 
 def run_locked(lock: LockBase, name: str, ttl: float, command: Sequence[str]) -> int:

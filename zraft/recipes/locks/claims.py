@@ -17,8 +17,8 @@ from contextvars import ContextVar
 from weakref import ref
 
 from zraft.client.waiting import TASKS
-from zraft.recipes.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
 from zraft.recipes.adapters import caller
+from zraft.recipes.locks.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
 from zraft.recipes.waiting import Deadline
 
 _in_context: ContextVar[tuple[ref[Claim], ...]] = ContextVar("zraft_claims", default=())

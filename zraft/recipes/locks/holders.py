@@ -13,9 +13,9 @@ from zraft.client.values import KeyValue, key_value
 from zraft.errors import Unsupported
 from zraft.protocol.codec import Query
 from zraft.protocol.limits import MAX_INTEGER
-from zraft.recipes.acquisition import READER
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.contenders import read_contenders
+from zraft.recipes.locks.acquisition import READER
+from zraft.recipes.locks.contenders import read_contenders
 
 
 @dataclass(frozen=True, slots=True)

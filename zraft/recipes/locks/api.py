@@ -16,11 +16,9 @@ from zraft.client.durations import Duration
 from zraft.client.requests import Data
 from zraft.client.sync import Client
 from zraft.errors import InvalidRequest
-from zraft.recipes.acquisition import READER as READER
-from zraft.recipes.acquisition import UNLIMITED
-from zraft.recipes.acquisition import WRITER as WRITER
 from zraft.recipes.adapters import check_client
-from zraft.recipes.lock_base import AsyncLockBase, BlockingLockBase, LockBase
+from zraft.recipes.locks.acquisition import UNLIMITED
+from zraft.recipes.locks.base import AsyncLockBase, BlockingLockBase, LockBase
 
 AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 

@@ -17,11 +17,11 @@ from zraft.client.sync import Client
 from zraft.client.txn import Comparison
 from zraft.errors import Closed, InvalidRequest
 from zraft.protocol.limits import MAX_KEY_BYTES
-from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
 from zraft.recipes.adapters import awaited, check_client, sync_method
-from zraft.recipes.claims import Claim, Claims
-from zraft.recipes.contenders import read_contenders
-from zraft.recipes.holders import Holder, read_line
+from zraft.recipes.locks.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
+from zraft.recipes.locks.claims import Claim, Claims
+from zraft.recipes.locks.contenders import read_contenders
+from zraft.recipes.locks.holders import Holder, read_line
 from zraft.recipes.waiting import Deadline
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
