@@ -100,8 +100,8 @@ class Position(NamedTuple):
 class Contenders:
     """The holders and waiters of every lock, oldest first, so that lock operations need not scan a key range.
 
-    A contender for `NAME` is a key `NAME/LEASE` that is attached to that lease (see `zraft.recipes.locks.acquisition`). The
-    index is not stored in snapshots, and no log entry depends on it.
+    A contender for `NAME` is a key `NAME/LEASE` that is attached to that lease (see `zraft.recipes.locks.acquisition`).
+    The index is not stored in snapshots, and no log entry depends on it.
     """
 
     def __init__(self) -> None:
