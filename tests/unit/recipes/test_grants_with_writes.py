@@ -9,7 +9,8 @@ from tests.unit.client.fake_node import Store
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.cluster_level import RECHECK_SECONDS
 from zraft.errors import OutcomeUnknown, QuotaExceeded
-from zraft.recipes import AsyncLock, AsyncParty, Lock, acquisition
+from zraft.recipes import AsyncLock, AsyncParty, Lock
+from zraft.recipes.locks import acquisition
 
 
 @pytest.fixture

@@ -8,7 +8,8 @@ import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Closed, InvalidRequest
-from zraft.recipes import AsyncElection, AsyncLock, Election, acquisition
+from zraft.recipes import AsyncElection, AsyncLock, Election
+from zraft.recipes.locks import acquisition
 from zraft.recipes.locks.contenders import read_position
 
 pytestmark = pytest.mark.slow
