@@ -40,6 +40,7 @@ class NodeHealth:
         self.disturbed_us = 0  # when it was last restarted, paused or killed
         self.slow_disk_us = 0  # when its disk was last slow, stalled or full; that extends no grace period
         self.term: int | None = None  # its term when it was last checked while cut off
+        self.latest_term = 0  # it can survive a crash even if its write was never reported as durable
         self.raised = 0  # how often it has raised its term while cut off
 
 
@@ -108,6 +109,7 @@ class Availability:
 
     def after_consensus(self, machine: SimMachine, raft: Raft) -> None:
         health, (leader, term) = self._health[machine.name], self._leader
+        health.latest_term = raft.current_term
         if raft.oldest_write_ms is None:
             health.writes_us = None
         elif health.writes_us is None:
@@ -206,6 +208,7 @@ class Availability:
         rafts = [raft for raft in map(raft_of, self._network.machines.values()) if raft is not None]
         best = max(rafts, key=lambda raft: (raft.current_term, raft.role is RaftRole.LEADER), default=None)
         terms = [self._shared.invariants.disk_models[name].hard_state.term for name in self._shared.names]
+        terms += [health.latest_term for health in self._health.values()]
         if best is None or best.role is not RaftRole.LEADER or max(terms) > best.current_term:
             return
         healthy = self._healthy_with(best.id)
