@@ -67,10 +67,8 @@ class Confirmation:
         if await self._is_vouched_for():
             await self._accept("no replica has confirmed them", logging.WARNING)
         elif error := reader.replica.encoding_error:
-            advice = "run that code, or fix the class and open it once with recover=True"
-            raise VersionMismatch(
-                f"{self._unverified()} are from other code and cannot be verified ({error}): {advice}"
-            )
+            problem = f"{self._unverified()} are from other code and cannot be verified ({error})"
+            raise VersionMismatch(f"{problem}: run that code, or fix the class and open it once with recover=True")
         elif self._is_read_only and self._is_busy():  # their code is running, so a checkpoint will follow
             log.warning("%s: %s are unverified until the next checkpoint", self._keys.title, self._unverified())
         else:

@@ -176,6 +176,8 @@ class LogReader:
     async def load(self, verify: bool = True) -> None:
         """Catch up by reading keys, and follow from there."""
         loaded = await self.read()
+        if loaded.status.position < self.verification.acknowledged:  # no checksum could ever cover those commands
+            raise Restored("its log has become shorter")
         with self._updating(Phase.FOLLOWING):
             self._replay(loaded, verify)
         self.watch = await self._client.watch(self._keys.live, prefix=True, since=loaded.status.revision)
