@@ -25,7 +25,7 @@ class Unavailable(ZraftError):
 
 
 class Closed(Unavailable):
-    """The client or watch has been closed."""
+    """The client or watch has been closed, or `Queue.close` or `Election.resign` has ended a wait."""
 
 
 class OutcomeUnknown(ZraftError):
