@@ -275,8 +275,9 @@ def test_a_mirror_follows_its_prefix(client):
     assert dict(mirror) == {b"mirrored/b": b"2"}
 
 
-async def test_all_recipes_work_with_asyncio(cluster):
-    async with AsyncClient(cluster.endpoints) as client:
+async def test_all_recipes_work_with_asyncio(cluster, loop_kind):
+    async with AsyncClient(cluster.endpoints) as root:
+        client = root.namespace(f"{loop_kind}/")  # the runs on both loops may share the cluster
         order = []
 
         async def work(number):
