@@ -305,3 +305,14 @@ async def test_a_trickle_of_short_jobs_does_not_move_the_line(node, level):
     places = await node.client.range(LINE)
     assert max([await fleet.run_jobs() for _ in range(10)]) < 0.05
     assert await node.client.range(LINE) == places
+
+
+@in_virtual_time
+async def test_a_worker_does_not_claim_in_vain_after_each_job_of_a_trickle(node, level):
+    fleet = Fleet(node)
+    await fleet.start(1)
+    await fleet.run_jobs()
+    before = node.store.machine.commands
+    for _ in range(10):
+        await fleet.run_jobs()
+    assert (node.store.machine.commands - before) // 10 == 3  # put, claim and acknowledge; the rest are renewals

@@ -8,7 +8,7 @@ of a client share what they know about the queue, which is one of three states:
 - *Items expected* (`_expected`). That many workers claim concurrently, and then the state is unknown again.
 - *Empty* (`_empty_at`). One worker watches the queue, or waits for that in the line of idle clients (see `line`).
 
-After a successful claim, new calls claim straight away, until the queue is found empty (`_is_busy`). Below feature
+After a successful claim, new calls claim straight away, until the queue seems empty (`_is_busy`). Below feature
 level 5 the cluster cannot choose an item, so the workers take turns to read the oldest available one and claim it.
 
 Invariants:
@@ -135,6 +135,8 @@ class Search:
             if self._expected > 0:  # the last worker keeps its turns, or the next would count the same item again
                 turns.close()
             claim = self.record(await claimer.claim_oldest())
+            if was_expected and self._expected <= 0:  # the queue is probably empty, and a read costs less than a claim
+                self._is_busy = False
         elif names:
             self._expected = 0
             claim = self.record(await claimer.claim_named(names[0]))
