@@ -76,9 +76,3 @@ def test_short_seeds_cover_every_kind_of_fault() -> None:
     """A kind of fault that is never drawn would test nothing. The summary of --seeds shows which faults took effect."""
     drawn = {kind for seed in SHORT_SEEDS for kind in draw_options(seed, nodes_of(seed), SHORT_MS).faults}
     assert drawn == {*FAULTS, *REPAIRS_IN_CHANGES}
-
-
-@pytest.mark.thorough
-def test_a_candidate_that_crashes_while_it_stores_its_term_may_depose_the_leader() -> None:
-    """In this seed, n3 crashes during a leadership transfer, and restarts two seconds later with the new term."""
-    assert run_or_fail(SimPlan(7, faults_ms=SHORT_MS, profile="queues")).acknowledged > 0

@@ -34,3 +34,21 @@ def test_a_stalled_disk_does_not_extend_its_own_grace_period():
         with pytest.raises(Violation, match="disk stall"):
             for _ in range(200):
                 cluster.advance(SLICE_US)
+
+
+def test_no_leader_counts_as_stable_while_a_node_may_have_stored_a_higher_term():
+    """A candidate can crash before its write is reported as durable, and still restart with the new term."""
+    cluster = SimCluster(1, Options(faults=("kill-actor",), fault_interval_ms=10**9, faults_ms=1_000), Trace())
+    cluster.run()
+    availability, leader = cluster.availability, leader_of(cluster.machines.values())
+    machine = next(machine for name, machine in cluster.machines.items() if name != leader.id)
+    raft = raft_of(machine)
+    availability.unsettle()
+    raft.current_term += 1
+    availability.after_consensus(machine, raft)
+    raft.current_term -= 1  # as after the crash, no running node has that term
+    availability.poll()
+    assert availability._leader == ("", 0)
+    availability.after_consensus(machine, raft)  # it has restarted without the term
+    availability.poll()
+    assert availability._leader == (leader.id, leader.current_term)
