@@ -153,8 +153,7 @@ def rotate_command(session: CliSession, directory: Path, name: str | None) -> No
     Clients keep their names, roles, prefixes, passwords and leases.
 
     With NAME, the old key stays valid until `auth retire`. Copy `clients` to every node, and give the client its new
-    file. A running client switches without an interruption. Nodes before 0.4.0 accept only the new key: if you run
-    any, give the client its file first.
+    file. A running client switches without an interruption.
 
     Without NAME, `cluster.key` is replaced too, and no old key stays valid. Do this if `cluster.key` is compromised.
     Then copy `cluster.key` and `clients` to every node, restart the nodes, and give each client its new file.
