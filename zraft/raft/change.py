@@ -34,6 +34,10 @@ class ChangeRejected(ZraftError):
     """A membership change was rejected. The message gives the reason and, if possible, a remedy."""
 
 
+class ChangeTooEarly(ChangeRejected):
+    """A new leader cannot tell yet whether a change would keep a quorum, so the request should be retried."""
+
+
 class MembershipChange(NamedTuple):
     """The requested membership."""
 

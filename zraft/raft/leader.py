@@ -65,6 +65,11 @@ class Leader:
         """
         return self.node.commit_index >= self.term_start_index
 
+    @property
+    def is_new(self) -> bool:
+        """Whether the election was so recent that the first response of a healthy member may still be in flight."""
+        return self.node.now_ms - self.began_ms <= self.node.settings.election_timeout_ms[1]
+
     # --- the log
 
     @property

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 
 from zraft.messages import EntryKind
 from zraft.protocol.levels import LEVEL_4
-from zraft.raft.change import ChangeRejected, MembershipChange, first_step, next_step
+from zraft.raft.change import ChangeRejected, ChangeTooEarly, MembershipChange, first_step, next_step
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
 from zraft.raft.quorum import is_quorum
@@ -41,7 +41,8 @@ def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str
     voters = step.voters if change.replaced else step.target
     silent = missing_for_quorum(leader, voters, change.joining)
     if silent and not change.moving and not change.cancels:
-        raise ChangeRejected(
+        error = ChangeTooEarly if leader.is_new else ChangeRejected
+        raise error(
             f"the new configuration ({', '.join(voters)}) would have no quorum: no response from "
             f"{', '.join(silent)}. Start those nodes first, or choose other voters"
         )
@@ -121,10 +122,9 @@ def raise_level(leader: Leader, level: int) -> bool:
     if why_no_change(leader):
         return False
     node = leader.node
-    is_new_leader = node.now_ms - leader.began_ms <= node.settings.election_timeout_ms[1]
     for member in node.membership.members:
         if node.level_of(member) < level:
-            if is_new_leader and not leader.has_heard(member):
+            if leader.is_new and not leader.has_heard(member):
                 return False  # its first response, which announces its level, may be in flight
             raise ChangeRejected(
                 f"{member} runs an older version or is not responding: this requires all members to run the version of "

@@ -265,3 +265,23 @@ def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
     assert [response[:2] for response in scene.responses()] == [(1, OK)]
     scene.tick()
     assert scene.raft.membership.quota_bytes == 4000 and "n4" in scene.raft.membership.target
+
+
+def test_a_change_is_retried_while_a_voter_syncs_the_first_entry_of_a_new_leader():
+    scene = Scene().lead()
+    ask(scene, {"op": "remove", "id": "n2"})
+    assert scene.responses() == [(1, BUSY, b"")]
+    assert not scene.raft.membership.is_changing
+    scene.peers_say(("n3", AppendResponse(1, True, scene.raft.log.last_index, 0, 0)))
+    ask(scene, {"op": "remove", "id": "n2"})
+    assert scene.raft.membership.is_changing
+
+
+def test_a_change_is_refused_if_it_needs_a_voter_that_has_been_silent_for_an_election_timeout():
+    scene = Scene().lead()
+    deadline_ms = scene.raft.now_ms + scene.raft.settings.election_timeout_ms[1]
+    while scene.raft.now_ms <= deadline_ms:
+        scene.tick()
+        scene.commit_all()
+    ask(scene, {"op": "remove", "id": "n2"})
+    assert mentions(refusal(scene), "no quorum ... n3")

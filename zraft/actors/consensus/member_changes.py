@@ -11,7 +11,14 @@ from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.raft import Raft
-from zraft.raft.change import ChangeRejected, first_step, is_finalize_upgrade, parse_change, requested_revision
+from zraft.raft.change import (
+    ChangeRejected,
+    ChangeTooEarly,
+    first_step,
+    is_finalize_upgrade,
+    parse_change,
+    requested_revision,
+)
 
 
 class ProposedChange(NamedTuple):
@@ -93,6 +100,8 @@ class MemberChanges:
             try:
                 index = raft.change_members(parse_change(raft.membership, check.data), check.stores)
                 self.waiting.append(ProposedChange(index, raft.current_term, check.token))
+            except ChangeTooEarly:
+                self.responder.reject(raft, [check.token])
             except ChangeRejected as rejection:
                 self._reject(check.token, rejection)
 
