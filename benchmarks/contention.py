@@ -13,11 +13,13 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import product
 from pathlib import Path
 from threading import Barrier
 from typing import Any, NamedTuple
 
 import click
+from rounds import Benchmark, Column, Results, Sample, interleaved, rounds_option
 
 from zraft import AsyncClient, recipes
 from zraft.cli.shared.program import Number
@@ -91,21 +93,11 @@ OPERATIONS: dict[str, Callable[[AsyncClient, int], Operation]] = {
     "transact": lambda client, _: partial(client.transact, increment),
 }
 RECIPES = (*OPERATIONS, "mirror")
-
-
-class Cost(NamedTuple):
-    """Milliseconds of CPU time per operation."""
-
-    client: float
-    node: float
-    timed_out: bool
-
-    @property
-    def total(self) -> float:
-        return self.client + self.node
-
-    def __str__(self) -> str:
-        return f"{self.client:.2f} + {self.node:.2f}" + " (stopped early)" * self.timed_out
+COLUMNS = (
+    Column("CPU, ms/op", "cpu_ms", decimals=2),
+    Column("in the node", "node_cpu_ms", decimals=2),
+    Column("completed in time, %", "completed", 100),
+)
 
 
 def cpu_ns(pid: int) -> int:
@@ -113,11 +105,11 @@ def cpu_ns(pid: int) -> int:
 
 
 class Run(NamedTuple):
-    """One measurement. Each contender does `rounds` operations, unless `seconds` pass first."""
+    """One measurement. Each contender does `repeats` operations, unless `seconds` pass first."""
 
     recipe: str
     shared: bool
-    rounds: int
+    repeats: int
     seconds: float
 
 
@@ -127,7 +119,7 @@ async def compete(run: Run, endpoints: list[str], contenders: int, barrier: Barr
 
     async def repeat(operation: Operation) -> None:
         nonlocal completed
-        for _ in range(run.rounds):
+        for _ in range(run.repeats):
             await operation()
             completed += 1
 
@@ -154,7 +146,7 @@ def in_process(run: Run, endpoints: list[str], contenders: int, barrier: Barrier
     return asyncio.run(compete(run, endpoints, contenders, barrier))
 
 
-def measure(cluster: Cluster, run: Run, contenders: int) -> Cost:
+def measure(cluster: Cluster, run: Run, contenders: int) -> Sample:
     with cluster.client() as client:
         client.delete_prefix(NAME)
         if run.recipe == "idle-queue":
@@ -171,30 +163,37 @@ def measure(cluster: Cluster, run: Run, contenders: int) -> Cost:
         node_ns = cpu_ns(pid) - before
         client_ns, completed = map(sum, zip(*(future.result() for future in futures), strict=True))
     divisor = 1e6 * max(completed, 1)
-    return Cost(client_ns / divisor, node_ns / divisor, completed < contenders * run.rounds)
+    return {
+        "cpu_ms": (client_ns + node_ns) / divisor,
+        "node_cpu_ms": node_ns / divisor,
+        "completed": completed / (contenders * run.repeats),
+    }
 
 
-@click.command(help=__doc__)
+@click.command(cls=Benchmark, help=__doc__)
 @click.argument("names", nargs=-1, type=click.Choice(RECIPES))
 @click.option("--clients", type=click.Choice(["one", "separate"]), help="Measure only this mode.")
 @click.option("--contenders", nargs=2, type=click.IntRange(1), default=(10, 400), show_default=True)
 @click.option("--operations", type=click.IntRange(1), default=400, show_default=True, help="For each measurement.")
 @click.option("--seconds", type=Number(1), default=10.0, show_default=True, help="Limit of a measurement.")
+@rounds_option
 def main(
-    names: tuple[str, ...], clients: str | None, contenders: tuple[int, int], operations: int, seconds: float
+    names: tuple[str, ...],
+    clients: str | None,
+    contenders: tuple[int, int],
+    operations: int,
+    seconds: float,
+    rounds: int,
 ) -> None:
-    click.echo("CPU per operation in ms, client + node\n")
-    click.echo(f"| recipe | clients | {contenders[0]} contenders | {contenders[1]} contenders | ratio |")
-    click.echo("| --- | --- | --- | --- | --- |")
+    loads = list(product([clients] if clients else ["one", "separate"], names or RECIPES))
+    results = Results(("recipe", "clients", "contenders"), COLUMNS, baselines=(str(contenders[0]),))
     with Cluster(nodes=1) as cluster:
         cluster.start()
-        for mode in [clients] if clients else ["one", "separate"]:
-            for recipe in names or RECIPES:
-                few, many = (
-                    measure(cluster, Run(recipe, mode == "one", max(1, operations // count), seconds), count)
-                    for count in contenders
-                )
-                click.echo(f"| {recipe} | {mode} | {few} | {many} | {many.total / few.total:.1f} |")
+        for mode, recipe in interleaved(loads, rounds):
+            for count in contenders:
+                run = Run(recipe, mode == "one", max(1, operations // count), seconds)
+                results.add((recipe, mode, str(count)), measure(cluster, run, count))
+    click.echo(results.table())
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The heavy clients of overload.py and saturation.py. They use the public client and run in separate processes."""
+"""The heavy clients of overload.py. They use the public client and run in separate processes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from random import randrange
 from typing import NamedTuple
 from uuid import uuid4
@@ -18,6 +19,8 @@ from zraft.txn import entry, prefix, put
 ITEMS = 60_000
 EXPIRING_KEYS = 100_000
 EXPIRY_SECONDS = 100  # to write the keys on a slow machine
+DELETED_KEYS = 100_000
+LEASE_ID = 1
 LARGE_VALUE = os.urandom(256 * 1024)
 TIMEOUT_SECONDS = 30
 
@@ -55,6 +58,26 @@ def write_expiring_keys(endpoints: list[str]) -> None:
                 raise RuntimeError(f"only {first} keys were written in time; use an idle machine")
             client.set_many({f"ttl/{first + number}": "x" for number in range(1000)}, ttl=ttl)
     time.sleep(max(0.0, expiry - 1 - time.monotonic()))
+
+
+def write_keys_to_delete(endpoints: list[str], lease: int = 0) -> None:
+    with Client(endpoints, timeout=TIMEOUT_SECONDS) as client:
+        if lease:
+            client.grant_lease(3600, lease)
+        for first in range(0, DELETED_KEYS, 100):
+            keys = [f"old/{number:06}" for number in range(first, first + 100)]
+            client.txn([], [put(key, LARGE_VALUE[:256], lease=lease) for key in keys])
+
+
+async def delete_keys(client: AsyncClient) -> int:
+    await asyncio.sleep(1)  # only the first call finds keys, so the light client must be running by then
+    return await client.delete_prefix("old/")
+
+
+async def revoke_keys(client: AsyncClient) -> int:
+    await asyncio.sleep(1)  # as in `delete_keys`
+    await client.revoke_lease(LEASE_ID)
+    return DELETED_KEYS
 
 
 async def read_newest(client: AsyncClient) -> int:
@@ -104,9 +127,15 @@ LOADS = {
     "runaway": Load("a program fills nodes limited to 600 MiB", {add_large_value: 1}, memory_bytes=600 << 20),
     "expiry": Load("100,000 keys expire together", {}, processes=0, prepare=write_expiring_keys),
     "flood": Load("2 programs with 16,000 small writes in flight", {write_small_values: 250}, processes=2),
+    "busy": Load("16 connections with 64 small writes in flight each", {write_small_values: 1}, 2, 8),
+    "saturation": Load("256 connections with 64 small writes in flight each", {write_small_values: 1}, 2, 128),
     "scans": Load("8 clients read all of 60,000 keys", {read_everything: 1}, 2, 4, write_items),
     "comparisons": Load("8 clients compare 60,000 keys in transactions", {compare_range: 2}, 1, 8, write_items),
     "watchers": Load("2,000 watches of a busy prefix", {watch: 250, write_watched_key: 1}, 2, 4),
+    "delete": Load("an atomic delete of 100,000 keys", {delete_keys: 1}, prepare=write_keys_to_delete),
+    "revoke": Load(
+        "a lease with 100,000 keys is revoked", {revoke_keys: 1}, prepare=partial(write_keys_to_delete, lease=LEASE_ID)
+    ),
 }
 
 

@@ -2,7 +2,8 @@
 
 The light client holds a lock with a TTL of 3 s, and alternates between a set and a get 50 times a second. Latency is
 measured from the scheduled time of each request, so that a stall counts for every request that it delays. The goal is
-a p99 under 100 ms, no election and no lost lock. Requires Linux.
+a p99 under 100 ms, no election and no lost lock. Only `delete` and `revoke` must pause other writes, to be atomic.
+Requires Linux.
 """
 
 from __future__ import annotations
@@ -17,12 +18,11 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
 
 import click
 from heavy_loads import ITEMS, LARGE_VALUE, LOADS, TIMEOUT_SECONDS, Load, running
 from peers.etcd import Etcd
-from rounds import Benchmark, interleaved
+from rounds import Benchmark, Column, Results, Sample, interleaved, rounds_option
 from rounds import running as running_store
 
 from zraft import LockLost, ZraftError
@@ -37,13 +37,17 @@ ETCD_LOADS = {
 }
 """The number of processes, and the options of loadgen/etcd.go."""
 
-
-class Result(NamedTuple):
-    latencies_ms: list[float]
-    elections: int
-    peak_mib: int
-    lost_lock: bool | None = None
-    heavy_per_second: float | None = None
+COLUMNS = (
+    Column("p99, ms", "p99_ms"),
+    Column("p50, ms", "p50_ms"),
+    Column("max, ms", "max_ms"),
+    Column("p50 in the next second, ms", "p50_after_ms"),
+    Column("heavy ops/s", "heavy_per_s"),
+    Column("peak MiB", "peak_mib", summary=max),
+    Column("failures", "failures", summary=sum),
+    Column("elections", "elections", summary=sum),
+    Column("lost locks", "lost_lock", summary=sum),
+)
 
 
 def probe(requests: Sequence[Callable[[], object]], seconds: float) -> list[float]:
@@ -65,8 +69,14 @@ def probe(requests: Sequence[Callable[[], object]], seconds: float) -> list[floa
     return [future.result() for future in futures]
 
 
-def quantile(values: Sequence[float], fraction: float) -> float:
-    return sorted(values)[int(fraction * (len(values) - 1))]
+def summarize(latencies_ms: Sequence[float]) -> Sample:
+    ordered = sorted(latencies_ms)
+    return {
+        "p50_ms": median(ordered),
+        "p99_ms": ordered[int(0.99 * (len(ordered) - 1))],
+        "max_ms": ordered[-1],
+        "failures": ordered.count(inf),
+    }
 
 
 def peak_mib(pids: Sequence[int | None]) -> int:
@@ -88,7 +98,7 @@ def inherited_memory_limit(limit_bytes: int | None) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
 
 
-def measure_zraft(load: Load, seconds: float) -> Result:
+def measure_zraft(load: Load, seconds: float) -> Sample:
     with Cluster(chaos=False) as cluster:
         with inherited_memory_limit(load.memory_bytes):
             cluster.start()
@@ -97,14 +107,24 @@ def measure_zraft(load: Load, seconds: float) -> Result:
             if load.prepare:
                 load.prepare(cluster.endpoints)
             term = term_of(cluster)
-            with suppress(LockLost), Lock(client, "lock", ttl=3) as lock, running(load, cluster.endpoints) as completed:
-                latencies = probe([partial(client.set, "light", "x"), partial(client.get, "light")], seconds)
-                lost, rate = lock.lost, completed() / seconds
-        pids = [node.pid for node in cluster.nodes.values()]
-        return Result(latencies, term_of(cluster) - term, peak_mib(pids), lost, rate)
+            requests = [partial(client.set, "light", "x"), partial(client.get, "light")]
+            with suppress(LockLost), Lock(client, "lock", ttl=3) as lock:
+                with running(load, cluster.endpoints) as completed:
+                    latencies = probe(requests, seconds)
+                    rate = completed() / seconds
+                afterwards = probe(requests, 1)
+                was_lost = lock.lost
+        return {
+            **summarize(latencies),
+            "p50_after_ms": median(afterwards),
+            "heavy_per_s": rate,
+            "peak_mib": peak_mib([node.pid for node in cluster.nodes.values()]),
+            "elections": term_of(cluster) - term,
+            "lost_lock": was_lost,
+        }
 
 
-def measure_etcd(name: str, seconds: float) -> Result:
+def measure_etcd(name: str, seconds: float) -> Sample:
     """The light client uses etcd's JSON API, and holds no lock."""
     etcd, (processes, options) = Etcd(), ETCD_LOADS[name]
     with running_store(etcd):
@@ -119,40 +139,23 @@ def measure_etcd(name: str, seconds: float) -> Result:
         key = "bGlnaHQ="  # "light" in base64
         requests = [partial(etcd.call, "kv/put", key=key, value=key), partial(etcd.call, "kv/range", key=key)]
         latencies = probe(requests, seconds)
-        return Result(latencies, int(etcd.call("maintenance/status")["raftTerm"]) - term, peak_mib(members))
-
-
-def print_row(title: str, results: Sequence[Result]) -> None:
-    """Print the median latencies of the rounds, and the totals of what must not happen."""
-    cells = [f"{median(quantile(each.latencies_ms, q) for each in results):.0f}" for q in (0.5, 0.99, 1.0)]
-    cells.append(str(sum(each.latencies_ms.count(inf) for each in results)))
-    cells.append(str(sum(each.elections for each in results)))
-    cells.append(str(max(each.peak_mib for each in results)))
-    if results[0].lost_lock is None:
-        cells += ["", ""]
-    else:
-        cells.append(str(sum(bool(each.lost_lock) for each in results)))
-        cells.append(f"{median(each.heavy_per_second or 0 for each in results):,.0f}")
-    click.echo(f"| {title} | {' | '.join(cells)} |")
+        elections = int(etcd.call("maintenance/status")["raftTerm"]) - term
+        return {**summarize(latencies), "elections": elections, "peak_mib": peak_mib(members)}
 
 
 @click.command(cls=Benchmark, help=__doc__)
 @click.argument("names", nargs=-1, type=click.Choice(list(LOADS)))
 @click.option("--seconds", type=Number(1), default=8.0, show_default=True, help="Length of a measurement.")
-@click.option("--rounds", type=click.IntRange(1), default=1, show_default=True, help="Measurements per load.")
+@rounds_option
 @click.option("--etcd", "with_etcd", is_flag=True, help="Also measure etcd under the sorted and bulk loads.")
 def main(names: tuple[str, ...], seconds: float, rounds: int, with_etcd: bool) -> None:
-    click.echo("| load | p50 ms | p99 ms | max ms | failures | elections | peak MiB | lost locks | heavy ops/s |")
-    click.echo("| --- " * 9 + "|")
-    for name in names or LOADS:
-        subjects = {LOADS[name].about: partial(measure_zraft, LOADS[name])}
+    results = Results(("load", "store"), COLUMNS, baselines=())
+    for name in interleaved(names or list(LOADS), rounds):
+        load = LOADS[name]
+        results.add((load.about, "zraft"), measure_zraft(load, seconds))
         if with_etcd and name in ETCD_LOADS:
-            subjects["the same on etcd"] = partial(measure_etcd, name)
-        results: dict[str, list[Result]] = {title: [] for title in subjects}
-        for title in interleaved(list(subjects), rounds):
-            results[title].append(subjects[title](seconds))
-        for title, measured in results.items():
-            print_row(title, measured)
+            results.add((load.about, "etcd"), measure_etcd(name, seconds))
+    click.echo(results.table())
 
 
 if __name__ == "__main__":

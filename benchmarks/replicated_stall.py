@@ -9,10 +9,11 @@ from __future__ import annotations
 import multiprocessing
 import time
 from dataclasses import dataclass, field
+from itertools import product
 from typing import Any
 
 import click
-from rounds import Benchmark
+from rounds import Benchmark, Column, Results, Sample, interleaved, rounds_option
 
 from zraft import Client
 from zraft.local.cluster import Cluster
@@ -23,6 +24,11 @@ MIB = 1024 * 1024
 SAMPLE_RECORDS = 1000
 PAUSE_SECONDS = 0.05
 TIMEOUT_SECONDS = 120
+COLUMNS = (
+    Column("stall, s", "stall", decimals=2),
+    Column("checkpoint, s", "checkpoint", decimals=2),
+    Column("records", "records"),
+)
 
 
 @dataclass
@@ -57,7 +63,7 @@ def open_and_close(endpoints: list[str], name: str) -> None:
         Replicated(client, name, Books).close()
 
 
-def measure(endpoints: list[str], kind: str, count: int) -> tuple[float, float]:
+def measure(endpoints: list[str], kind: str, count: int) -> Sample:
     """Return the CPU seconds of the longest stall during an opening, and of a checkpoint."""
     name = f"{count} {kind}"
     with Client(endpoints, TIMEOUT_SECONDS) as client, Replicated(client, name, Books, checkpoint_every=10**6) as books:
@@ -77,20 +83,19 @@ def measure(endpoints: list[str], kind: str, count: int) -> tuple[float, float]:
             raise click.ClickException("the second process could not open the object")
         started = time.process_time()
         books.checkpoint()
-        return stall, time.process_time() - started
+        return {"stall": stall, "checkpoint": time.process_time() - started, "records": count}
 
 
 @click.command(cls=Benchmark, help=__doc__)
 @click.option("--mib", type=click.FloatRange(0.01), multiple=True, default=(1, 4, 16), help="A size of the state.")
-def main(mib: tuple[float, ...]) -> None:
-    click.echo("| state | MiB | records | stall, s | checkpoint, s |\n| --- | ---: | ---: | ---: | ---: |")
-    with Cluster(nodes=1) as cluster:
-        cluster.start()
-        for size in mib:
-            for kind in RECORDS:
-                count = records_in(size, kind)
-                stall, checkpoint = measure(cluster.endpoints, kind, count)
-                click.echo(f"| {kind} | {size:g} | {count:,} | {stall:.2f} | {checkpoint:.2f} |")
+@rounds_option
+def main(mib: tuple[float, ...], rounds: int) -> None:
+    results = Results(("state", "MiB"), COLUMNS, baselines=())
+    for kind, size in interleaved(list(product(RECORDS, mib)), rounds):
+        with Cluster(nodes=1) as cluster:
+            cluster.start()
+            results.add((kind, f"{size:g}"), measure(cluster.endpoints, kind, records_in(size, kind)))
+    click.echo(results.table())
 
 
 if __name__ == "__main__":

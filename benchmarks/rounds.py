@@ -132,6 +132,8 @@ class Column(NamedTuple):
     decimals: int = 0
     min_operations: int = 0
     """The column stays empty for measurements with fewer operations."""
+    summary: Callable[[list[float]], float] = median
+    """Combines the rounds. A median would hide a rare failure."""
 
     def format(self, value: float) -> str:
         return f"{value * self.scale:,.{self.decimals}f}"
@@ -164,7 +166,7 @@ class Results:
         log(f"{name}: {first.heading} = {first.format(sample[first.field])}{warning}")
 
     def values(self, row: Row, column: Column) -> list[float]:
-        return [sample[column.field] for sample in self._samples.get(row, [])]
+        return [sample[column.field] for sample in self._samples.get(row, []) if column.field in sample]
 
     def table(self) -> str:
         first, *others = (column.heading for column in self._columns)
@@ -189,9 +191,10 @@ class Results:
         baselines = [self.values((*row[:-1], name), first) for name in self._baselines]
         spread = f"{first.format(min(values))} to {first.format(max(values))}"
         ratios = [f"{median(values) / median(baseline):.2f}" if baseline else "-" for baseline in baselines]
+        summaries = [self._summary(row, column) for column in self._columns]
+        return [*row, summaries[0], spread, *ratios, *summaries[1:]]
+
+    def _summary(self, row: Row, column: Column) -> str:
+        values = self.values(row, column)
         operations = min(sample.get("total", 0) for sample in self._samples[row])
-        medians = [
-            column.format(median(self.values(row, column))) if operations >= column.min_operations else "-"
-            for column in self._columns
-        ]
-        return [*row, medians[0], spread, *ratios, *medians[1:]]
+        return column.format(column.summary(values)) if values and operations >= column.min_operations else "-"

@@ -8,7 +8,8 @@ SCRIPT = Path(__file__).parents[2] / "benchmarks" / "contention.py"
 
 
 def test_every_recipe_gets_a_row_for_each_mode():
-    command = [sys.executable, SCRIPT, "--contenders", "2", "3", "--operations", "6"]
+    command = [sys.executable, SCRIPT, "--contenders", "2", "3", "--operations", "6", "--rounds", "1"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.count("| one |") == done.stdout.count("| separate |") == 10
+    for contenders in (2, 3):
+        assert done.stdout.count(f"| one | {contenders} |") == done.stdout.count(f"| separate | {contenders} |") == 10

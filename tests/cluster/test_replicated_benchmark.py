@@ -18,7 +18,7 @@ def test_each_load_gets_a_row():
 
 @pytest.mark.thorough
 def test_the_stall_gets_a_row_for_each_kind_of_state():
-    command = [sys.executable, SCRIPT.with_name("replicated_stall.py"), "--mib", "0.1"]
+    command = [sys.executable, SCRIPT.with_name("replicated_stall.py"), "--mib", "0.1", "--rounds", "1"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
     assert done.returncode == 0, done.stderr
     assert "| dataclasses | 0.1 |" in done.stdout and "| dictionaries | 0.1 |" in done.stdout
