@@ -68,7 +68,7 @@ def test_a_read_only_console_cannot_requeue(page, cluster, make_console, client)
     assert queue.counts() == QueueCounts(0, 0, 0, 1)
 
 
-def test_only_unclaimed_dead_letters_can_be_changed(console, client):
+def test_only_unclaimed_dead_letters_can_be_edited(console, client):
     queue = Queue(client, "guarded")
     queue.put("claimed")
     queue.put("waiting")
@@ -80,9 +80,17 @@ def test_only_unclaimed_dead_letters_can_be_changed(console, client):
         for entry in [*client.range("guarded/items/"), *client.range("guarded/dead/items/")]:
             is_editable = entry.value in (b"dead", b"not a job")
             body = {"key": encode(entry.key), "value": encode(b"edited"), "mod_revision": str(entry.mod_revision)}
-            for path in ("/api/entry", "/api/entry/delete"):
-                assert console.request("POST", path, body).status == (200 if is_editable else 400)
+            assert console.request("POST", "/api/entry", body).status == (200 if is_editable else 400)
             assert client.get(entry.key) == (b"edited" if is_editable else entry.value)
+
+
+def test_the_api_deletes_a_job_like_any_other_key(console, client):
+    queue = Queue(client, "deleted")
+    queue.put("waiting")
+    (entry,) = client.range("deleted/items/")
+    body = {"key": encode(entry.key), "mod_revision": str(entry.mod_revision)}
+    assert console.request("POST", "/api/entry/delete", body).status == 200
+    assert queue.counts() == QueueCounts(0, 0, 0, 0)
 
 
 def test_jobs_have_exact_ids_and_open_read_only(page, console, client):

@@ -104,6 +104,8 @@ async def put_entry(request: web.Request) -> web.Response:
     ttl = None if body.get("ttl") is None else _integer(body, "ttl")
     keeps_lease = revision and ttl is None and body.get("remove_lease") is not True
     put = txn.put(key, _bytes(body, "value"), lease=None if keeps_lease else 0, ttl=ttl)
+    if await _is_queued_job(request, key):
+        raise ApiError(400, "invalid", QUEUED_JOB)
     return await _write_if_unchanged(request, key, revision, put)
 
 
@@ -116,8 +118,6 @@ async def delete_entry(request: web.Request) -> web.Response:
 
 async def _write_if_unchanged(request: web.Request, key: bytes, revision: int, write: txn.Operation) -> web.Response:
     """Execute `write` if the key was last modified at `revision` (0 if missing). Otherwise return what is stored."""
-    if await _is_queued_job(request, key):
-        raise ApiError(400, "invalid", QUEUED_JOB)
     result = await request.app[CLIENT].txn([txn.key(key).mod_revision == revision], [write], [txn.range(txn.key(key))])
     if result.succeeded:
         return web.json_response({"succeeded": True, "revision": str(result.revision)})
