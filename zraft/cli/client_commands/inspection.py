@@ -29,6 +29,11 @@ CONDITIONS = {
     "unfinished": (ExitStatus.FAILED, "unfinished"),
 }
 
+AFTER_SAFETY_STOP = (
+    "warning: after a safety stop, the most recent data can lack acknowledged writes: salvage each node, and compare "
+    "the output of `zraft-cli export --backup FILE`"
+)
+
 
 class Summary(NamedTuple):
     """The report on one input. `term` and `last_index` are those of the state that it can provide."""
@@ -40,6 +45,7 @@ class Summary(NamedTuple):
     last_index: int
     status: ExitStatus = ExitStatus.DONE
     earlier_data: Sequence[Path] = ()
+    has_safety_stop: bool = False
 
 
 @click.command("inspect", cls=SessionCommand, short_help="Verify a backup or a data directory.")
@@ -61,6 +67,8 @@ def inspect_command(session: CliSession, file: Path, others: tuple[Path, ...]) -
         best = _best(summaries)
         data = {"inputs": [summary.fields for summary in summaries], "best": best.name}
         session.print(data, f"{text}\n\nmost recent: {best.name}")
+        if any(summary.has_safety_stop for summary in summaries):
+            note(AFTER_SAFETY_STOP)
     else:
         session.print(summaries[0].fields, text)
     statuses = {summary.status for summary in summaries}
@@ -160,7 +168,16 @@ def _directory(directory: Path) -> Summary:
         *_describe_salvage(result, "usable"),
     ]
     state = result.state
-    return Summary(str(directory), fields, lines, state.term, state.machine.last_applied, status, list(earlier))
+    return Summary(
+        str(directory),
+        fields,
+        lines,
+        state.term,
+        state.machine.last_applied,
+        status,
+        list(earlier),
+        is_safety_stop(found.recorded_stop),
+    )
 
 
 def _describe_repair(found: Inspection) -> list[str]:
@@ -191,7 +208,7 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
     if not to_stdout and data_dir.resolve() in file.resolve().parents:
         raise click.UsageError(f"{file} is inside {data_dir}, which must not change: write it to another disk")
     with buffered_stdout() if to_stdout else new_file(file) as target:
-        _, result, is_running = _read_directory(data_dir)
+        found, result, is_running = _read_directory(data_dir)
         earlier = _earlier_data(data_dir)
         for path, contents in earlier.items():
             echo(f"{path} has the {contents}: salvage that directory too", err=True)
@@ -208,7 +225,10 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
         print_json(fields, err=to_stdout)
     else:
         echo("\n".join(_describe_salvage(result, "stdout" if to_stdout else str(file))), err=to_stdout)
-        note("other nodes may have newer data: salvage each, and compare with `zraft-cli inspect FILE FILE...`")
+        if is_safety_stop(found.recorded_stop):
+            note(AFTER_SAFETY_STOP)
+        else:
+            note("other nodes may have newer data: salvage each, and compare with `zraft-cli inspect FILE FILE...`")
     click.get_current_context().exit(ExitStatus.PARTIAL if result.missing else ExitStatus.DONE)
 
 

@@ -163,6 +163,15 @@ def test_the_data_of_a_safety_stop_is_complete(node):
     assert mentions(run_cli("inspect", node).stdout, "safety stop: a conflict")
 
 
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_the_most_recent_data_is_not_recommended_after_a_safety_stop(node, tmp_path, is_stopped):
+    if is_stopped:
+        save_marker(RealDisk(), str(node), Marker(Stage.LOST, str(SafetyStop("a conflict")), 5, 6))
+    advice = run_cli("salvage", node, tmp_path / "file").stderr
+    assert ("export --backup" in advice, "zraft-cli inspect" in advice) == (is_stopped, not is_stopped)
+    assert ("export --backup" in run_cli("inspect", tmp_path / "file", node).stderr) == is_stopped
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("file", FILES)
