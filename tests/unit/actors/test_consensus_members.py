@@ -112,12 +112,6 @@ def test_an_invalid_change_is_rejected_immediately():
     assert "n9 is not a member" in refusal(scene)
 
 
-def test_a_change_that_would_lose_the_quorum_is_rejected():
-    scene = Scene().lead()
-    ask(scene, {"op": "remove", "id": "n2"})
-    assert "no response from n3" in refusal(scene), "it has not answered this leader yet"
-
-
 def test_a_follower_redirects_changes_and_a_new_leader_is_busy():
     scene = Scene(recovered=stored(5))
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
@@ -284,4 +278,4 @@ def test_a_change_is_refused_if_it_needs_a_voter_that_has_been_silent_for_an_ele
         scene.tick()
         scene.commit_all()
     ask(scene, {"op": "remove", "id": "n2"})
-    assert mentions(refusal(scene), "no quorum ... n3")
+    assert mentions(refusal(scene), "no quorum ... no response from n3")
