@@ -86,7 +86,7 @@ def _argument(argument: click.Argument) -> str:
 
 
 def _option(option: click.Option) -> str:
-    usage, text = ", ".join(option.opts), option.help
+    usage, text = ", ".join([*option.opts, *option.secondary_opts]), option.help
     if not option.is_flag:
         choices = "|".join(getattr(option.type, "choices", ()))
         usage += f" {option.metavar or choices or option.type.name.upper()}"
