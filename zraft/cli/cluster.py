@@ -23,6 +23,7 @@ from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import ConsoleProcess, GatewayProcess, NodeProcess, Signals, stop_all
 from zraft.node.config import Config, load_config
+from zraft.storage.files import META_NAME
 from zraft.system.commands import CHECKOUT, how_to_run, shell_path
 from zraft.system.platforms import require_unix
 
@@ -140,7 +141,7 @@ def _load(given: Sequence[Path]) -> list[Config]:
 def _is_member(config: Config, directory: Sequence[Config]) -> bool:
     """Return whether a node belongs to the cluster that the files of its directory describe."""
     if config.join:
-        return (config.data_dir / "meta").exists()
+        return (config.data_dir / META_NAME).exists()
     # A one-node cluster at the address of a larger cluster's node, like configs/single.yaml, is an alternative to it.
     larger = (other for other in directory if len(other.cluster) > 1)
     return len(config.cluster) > 1 or all(other.bind_client != config.bind_client for other in larger)

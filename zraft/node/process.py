@@ -44,6 +44,7 @@ from zraft.node.ports import Ports
 from zraft.node.reload import Reloader, quota_of
 from zraft.raft import Address, Membership, Settings
 from zraft.storage.disk import Disk
+from zraft.storage.files import META_NAME
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import SEGMENT_BYTES, WriteAheadLog
 from zraft.storage.repairs import Repairs
@@ -364,7 +365,7 @@ def run(
     release_large_blocks()
     try:
         settle(config.data_dir)
-        if os.path.exists(config.data_dir / "meta"):  # the node has run before, so its addresses should return
+        if os.path.exists(config.data_dir / META_NAME):  # the node has run before, so its addresses should return
             wait_for_addresses(filter(None, (config.bind_client, config.bind_peer, config.json, config.http)))
         node = NodeRuntime(config, notify, Reloader(config, reread or partial(load_config, config.source), log_level))
     except ZraftError as error:

@@ -128,5 +128,6 @@ class Round:
     def end(self, route: Route) -> None:
         """Stop waiting for responses, and close the links that were opened only for this round."""
         self._stop_waiting()
-        for link in self._opened if self.clusters else ():  # without any response, give slow connections more time
-            route.close_spare(link)
+        if self.clusters:  # without any response, give slow connections more time
+            for link in self._opened:
+                route.close_spare(link)

@@ -32,6 +32,7 @@ from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage.disk import RealDisk
 from zraft.storage.errors import REWRITTEN, CorruptLog, CorruptSnapshot
+from zraft.storage.files import META_NAME
 from zraft.storage.log.format import Batch
 from zraft.storage.log.wal import WriteAheadLog
 from zraft.storage.snapshots.format import SnapshotHeader
@@ -91,7 +92,7 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
     salvage = f"keep this directory, and recover another member, or run `zraft-cli salvage {data_dir} FILE`"
     kept = last_set_aside(data_dir)
     if_empty = f": recover another member, or run `zraft-cli salvage {kept} FILE`" if kept else ""
-    if not any(name == "meta" or name.endswith(".wal") for name in names):
+    if not any(name == META_NAME or name.endswith(".wal") for name in names):
         has_remains = any(name == "damaged" or name.endswith(".snapshot") for name in names)
         raise NoData(f"{data_dir}: no node data found" + (f": {salvage}" if has_remains else if_empty))
     disk, store_id = RealDisk(), new_store_id(SystemRandom())

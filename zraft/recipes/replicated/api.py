@@ -216,7 +216,7 @@ class Replicated(_Replicated[T]):
 
     @property
     def call(self) -> T:
-        """The commands and linearizable queries. After `OutcomeUnknown` or `ResultLost`, do not repeat a command."""
+        """The commands and linearizable queries. After `OutcomeUnknown` or `ResultLost`, a retry may apply twice."""
         return cast(T, _Proxy(self._call, self._methods))
 
     def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
