@@ -481,3 +481,16 @@ def test_a_pinned_call_to_a_failed_node_backs_off():
         now = core.next_wakeup(now) or now
     assert isinstance(outcome.error, Unavailable)
     assert 1 < tries <= 2 + 1.0 / SEND_RETRY_SECONDS
+
+
+@pytest.mark.parametrize("pings", [1, 8])
+def test_a_read_is_not_retried_while_its_large_response_may_be_in_transit(script, pings):
+    outcome = script.get()
+    (attempt,) = script.sent()
+    for _ in range(pings):  # the leader is still confirming the read
+        assert script.sent(0.101) == []
+        script.sign_of_life(A)
+    script.held = []  # no other response can overtake the large one
+    assert [each for each in script.sent(2.5) if each.body == attempt.body] == []
+    script.response(attempt, body=ok((b"k", b"large", 1, 1, 1), 1))
+    assert outcome.value == b"large"
