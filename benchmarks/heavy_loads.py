@@ -18,7 +18,7 @@ from zraft.txn import entry, prefix, put
 
 ITEMS = 60_000
 EXPIRING_KEYS = 100_000
-EXPIRY_SECONDS = 100  # to write the keys on a slow machine
+EXPIRY_SECONDS = 60  # to write the keys on a slow machine
 DELETED_KEYS = 100_000
 LEASE_ID = 1
 LARGE_VALUE = os.urandom(256 * 1024)
