@@ -54,4 +54,4 @@ def test_every_option_in_the_help_is_documented(program):
     for path, _ in visible_commands(program.PROGRAM, program.cli):
         options = run(program, *path.split()[1:], "--help").stdout.split("\nOptions:\n")[1].split("\n\n")[0]
         documented = documented_options(page, path)
-        assert re.findall(r"^  (?:-\w, )?(--[\w-]+)", options, re.MULTILINE) == [*documented, "--help"], path
+        assert re.findall(r"(?:^  (?:-\w, )?| / )(--[\w-]+)", options, re.MULTILINE) == [*documented, "--help"], path
