@@ -133,7 +133,7 @@ class Column(NamedTuple):
     min_operations: int = 0
     """The column stays empty for measurements with fewer operations."""
     summary: Callable[[list[float]], float] = median
-    """Combines the rounds. A median would hide a rare failure."""
+    """Combines the rounds. Use `sum` for failures, because a median would hide a rare one."""
 
     def format(self, value: float) -> str:
         return f"{value * self.scale:,.{self.decimals}f}"
