@@ -35,3 +35,26 @@ def test_the_first_connection_and_a_redirect_are_not_logged(caplog):
     script.response(script.next_attempt(), NOT_LEADER, B.encode())
     script.response(script.next_attempt(), body=ok(None, 1))
     assert outcome.times == 1 and caplog.records == []
+
+
+def test_a_cluster_that_was_never_reached_is_logged_once(caplog):
+    script = Script()
+    script.down = {A, B, C}
+    script.get(timeout=inf)
+    script.sent(after=20.0)
+    (warning,) = caplog.records
+    assert warning.levelname == "WARNING" and mentions(warning.message, "cannot connect ... tcp:// ... endpoints")
+    script.down = set()
+    script.response(script.next_attempt(), body=ok(None, 1))
+    _, connected = caplog.records
+    assert connected.levelname == "INFO" and connected.message.startswith("connected to the cluster")
+
+
+def test_a_cluster_that_starts_just_after_its_client_is_not_logged(caplog):
+    script = Script()
+    script.down = {A, B, C}
+    outcome = script.get(timeout=inf)
+    script.sent(after=3.0)
+    script.down = set()
+    script.response(script.next_attempt(), body=ok(None, 1))
+    assert outcome.times == 1 and caplog.records == []
