@@ -1,4 +1,8 @@
-"""Building blocks for HTML reports. Each report is one self-contained file."""
+"""Building blocks for HTML reports. Each report is one self-contained file.
+
+Reports show keys and error messages. Callers must escape such text in every argument that is an HTML fragment, which
+includes the title of a section.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The entry points of the programs that run as services. They defer SIGHUP before their slow imports."""
+"""The entry points of the programs that run as services.
+
+SIGHUP asks a service to reload, but kills a process that has no handler yet. So it is deferred before the program's
+slow imports, and this module must import nothing slow itself.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Lease requests, and the holder's view of a lease that `core.leases` renews."""
+"""Lease requests, and the holder's view of a lease that `core.leases` renews.
+
+A holder must consider its lease lost no later than the cluster expires it. So the TTL counts from before the grant or
+renewal was sent, and `HeldLease.lost` reads the clock itself, because the renewing thread or task may be stalled.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Translation of transactions, puts and deletes between etcd and zraft."""
+"""Translation of transactions, puts and deletes between etcd and zraft.
+
+Each request becomes one zraft transaction, so it stays atomic. `check` rejects malformed requests with etcd's errors,
+and `parts_of` converts the others. The revision is known only after the commit, so `fill_revisions` adds it to the
+nested responses last.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tracks the connections of one ROUTER socket, and closes those that exceed its limits."""
+"""Tracks the connections of one ROUTER socket, and closes those that exceed its limits.
+
+The socket's monitor reports a connection by its descriptor, whereas the actor knows it by its routing identity.
+`identify` joins the two at the first frame. The kernel reuses descriptors, so serial numbers keep a late frame from
+being attributed to a newer connection. Connections are added, identified and removed only under the guard's lock.
+"""
 
 from __future__ import annotations
 

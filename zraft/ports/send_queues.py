@@ -1,4 +1,9 @@
-"""Measures the output that was handed to libzmq and has not reached the network yet."""
+"""Measures the output that was handed to libzmq and has not reached the network yet.
+
+libzmq limits a queue in messages, not in bytes, and does not report its size. So the size is what the port has queued
+minus what the kernel has sent. Asking the kernel costs a system call, so only large queues are measured, at intervals.
+In between, a recorded size can only grow.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The options of a run, drawn from its seed (ranges in the spirit of TigerBeetle's simulator)."""
+"""The options of a run, drawn from its seed (ranges in the spirit of TigerBeetle's simulator).
+
+A failure is reproduced from its seed, so every draw must depend only on that seed. Draw a new option from its own
+generator (`rng_for`): another draw from the shared one would change the runs of the seeds that tests rely on.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""In-memory checksums of a file's blocks. They verify any part of a file without parsing what precedes it."""
+"""In-memory checksums of a file's blocks. They verify any part of a file without parsing what precedes it.
+
+A disk can damage a log segment or snapshot long after it was opened, and a node must not pass those bytes on. The
+checksums are computed as the file is written or first verified, and are not part of its format. An unreadable page is
+treated as damage, so callers handle both in one way.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +32,9 @@ class BlockChecksums:
         position, room = 0, BLOCK_BYTES - (self.end - self.start) % BLOCK_BYTES
         while len(data) - position >= room:
             self._checksums.append(crc32(data[position : position + room], self._last))
-            position, room, self._last = position + room, BLOCK_BYTES, 0
+            self._last = 0
+            position += room
+            room = BLOCK_BYTES
         self._last = crc32(data[position:], self._last)
         self.end += len(data)
 

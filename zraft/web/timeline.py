@@ -1,4 +1,8 @@
-"""Derives events from changes in the nodes' statuses, so that faults appear no matter which tool injected them."""
+"""Derives events from changes in the nodes' statuses, so that faults appear no matter which tool injected them.
+
+Only consecutive statuses are compared. So an event has the time of its discovery, and a fault that begins and ends
+between two polls is missed unless it changes a counter.
+"""
 
 from __future__ import annotations
 

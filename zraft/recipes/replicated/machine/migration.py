@@ -1,4 +1,20 @@
-"""Converts the state of one version of a class to the next."""
+"""Converts the state of one version of a class to the next.
+
+Every replica migrates at the same log entry, so the result must depend only on the classes and the old state.
+
+A new version is often a subclass, and so inherits a `migrate` hook that was written for an earlier upgrade. Running
+that hook again could convert a value twice, or reset a field that it does not know. There are four cases:
+
+- Without a hook, the fields are copied.
+- A hook that was written for this upgrade is trusted.
+- An inherited hook is *general* if it reads `version`, or does not come from an earlier upgrade. It runs, but a field
+  that it resets to the default gets its old value back.
+- Any other inherited hook is tried on a copy. If it fails, or changes or removes a field, the fields are copied
+  instead.
+
+0.3.0 trusts every hook. If its result could differ, the upgrade switches the object to the extended format (see
+`store.layout`), so that such replicas stop instead of diverging.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +60,8 @@ def migrate(cls: type[Any], old: object) -> Migrated:
         if is_general:
             raise
         return Migrated(_copy_fields(cls, old), False)
-    before, after, defaults = _fields(old), _fields(new), _fields(cls())
+    before, after = _fields(old), _fields(new)
+    defaults = _fields(cls())
     changed = [name for name in before if name in after and after[name] != before[name]]
     if not is_general:
         is_harmless = not changed and before.keys() <= after.keys()

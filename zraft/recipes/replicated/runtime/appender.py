@@ -1,4 +1,19 @@
-"""Appends commands to the log. Calls that arrive while a transaction is in flight share the next entry."""
+"""Appends commands to the log. Calls that arrive while a transaction is in flight share the next entry.
+
+A command's result depends on the entries before it, which other replicas may have written. So the appender never
+applies an entry: its callers wait until `LogReader` reaches it. They can time out at any point, and their error must
+say whether the command may still be applied. The fields of a `CallBatch` record how far it has come:
+
+| state | field that is set | a caller that stops waiting gets |
+| --- | --- | --- |
+| queued | none | `Unavailable` |
+| sent | `key` | `OutcomeUnknown` |
+| committed | `revision` | `ResultLost` |
+| applied | `outcomes` | its result |
+
+Before the commit, `error` can end a batch. A batch that was reported as not applied must never be sent. So a caller
+that gives up sets `error` under `Appender.lock`, and `_send` checks it and sets `key` under the same lock.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +68,8 @@ class CallBatch:
 
 
 class Appender:
+    """Queues calls from any thread or task. `step` sends the batches in order, one at a time."""
+
     def __init__(
         self, client: RecipeClient, keys: Layout, reader: LogReader, checksums: Checksums, on_full: Callable[[], None]
     ) -> None:
