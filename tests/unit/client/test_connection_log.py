@@ -8,6 +8,7 @@ import pytest
 from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from tests.wording import mentions
 from zraft.client import requests
+from zraft.protocol.kinds import RequestKind
 
 
 @pytest.fixture(autouse=True)
@@ -40,11 +41,13 @@ def test_the_first_connection_and_a_redirect_are_not_logged(caplog):
 def test_a_cluster_that_was_never_reached_is_logged_once(caplog):
     script = Script()
     script.down = {A, B, C}
-    script.get(timeout=inf)
-    script.sent(after=20.0)
+    for _ in range(3):  # as a waiting lock retries
+        script.get()
+        script.sent(after=6.0)
     (warning,) = caplog.records
-    assert warning.levelname == "WARNING" and mentions(warning.message, "cannot connect ... tcp:// ... endpoints")
+    assert warning.levelname == "WARNING" and mentions(warning.message, f"cannot connect ... {A}, {B}, {C}")
     script.down = set()
+    script.get()
     script.response(script.next_attempt(), body=ok(None, 1))
     _, connected = caplog.records
     assert connected.levelname == "INFO" and connected.message.startswith("connected to the cluster")
@@ -58,3 +61,19 @@ def test_a_cluster_that_starts_just_after_its_client_is_not_logged(caplog):
     script.down = set()
     script.response(script.next_attempt(), body=ok(None, 1))
     assert outcome.times == 1 and caplog.records == []
+
+
+def test_a_client_that_needs_no_leader_logs_nothing(caplog):
+    script = Script()
+    script.down = {A, B, C}
+    stale = script.submit(requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE), 10.0)
+    pinned = script.submit(requests.get_value(b"k"), 10.0, endpoint=A)
+    script.sent(after=20.0)
+    assert stale.error and pinned.error and caplog.records == []
+
+
+def test_a_timeout_after_the_first_connection_is_not_logged(caplog):
+    script = Script().with_session()
+    outcome = script.get(timeout=0.01)
+    script.sent(after=0.02)
+    assert outcome.error and caplog.records == []

@@ -134,3 +134,13 @@ def test_a_client_does_not_leave_a_slow_leader_for_a_faster_cluster():
     script.cluster_at = {A: None, B: NEXT}
     script.sent(after=ASK_ONE_EVERY_SECONDS + RESPONSE_SECONDS / 2)
     assert script.core.cluster_id == CLUSTER
+
+
+def test_a_new_client_logs_that_its_endpoints_belong_to_two_clusters(caplog):
+    script = Strays()
+    script.boot_stray(C)
+    script.leaderless = set()
+    script.set(timeout=60.0)
+    script.serve(ELECTION_SECONDS + 1)
+    (warning,) = caplog.records
+    assert "must belong to the same cluster" in warning.message

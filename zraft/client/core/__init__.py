@@ -4,7 +4,7 @@
 connections, `calls` completes calls, and `session` numbers writes. `carry_over` handles pending calls when the cluster
 is replaced, and `denials` holds them while credentials are rotated. `streams` and `position` run the watches,
 and `leases` renews leases. `requests`, `values` and `endpoints` define what the core shares with its callers, and
-`connection_log` logs lost and regained connections.
+`connection_log` logs failed, lost and regained connections.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits

@@ -597,6 +597,7 @@ class ClientCore:
         late = self._calls.take_late(now)
         for call in late:
             text, reason = describe_timeout(call, self._route, self._cluster.blocked_reason(now) or self._last_error)
+            self._log.on_call_timed_out(call, text, now)
             on_done = call.on_done
             if self._cleanup.adopt(call):
                 on_done(None, with_reason(self._calls.failure(call, text), reason))
@@ -620,6 +621,7 @@ class ClientCore:
             self._switch_cluster(before, now)
         elif cluster.dispute_timed_out(now):
             for call in self._outbox.take_all():
+                self._log.on_call_timed_out(call, cluster.last_error, now)
                 self._calls.give_up(call, cluster.last_error)
 
     def _switch_cluster(self, old_id: int, now: float) -> None:
