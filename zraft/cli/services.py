@@ -1,7 +1,7 @@
 """The entry points of the programs that run as services.
 
 SIGHUP asks a service to reload, but kills a process that has no handler yet. So it is deferred before the program's
-slow imports, and this module must import nothing slow itself.
+slow imports, unless the process must end with its terminal. This module must import nothing slow itself.
 """
 
 from __future__ import annotations

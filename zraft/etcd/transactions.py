@@ -1,8 +1,8 @@
 """Translation of transactions, puts and deletes between etcd and zraft.
 
-Each request becomes one zraft transaction, so it stays atomic. `check` rejects malformed requests with etcd's errors,
-and `parts_of` converts the others. The revision is known only after the commit, so `fill_revisions` adds it to the
-nested responses last.
+An etcd transaction becomes one zraft transaction, so it stays atomic. Only its reads of past revisions run beforehand.
+`check` rejects a malformed transaction with etcd's errors, and `parts_of` converts a valid one. The revision is known
+only after the commit, so `fill_revisions` adds it to the nested responses last.
 """
 
 from __future__ import annotations

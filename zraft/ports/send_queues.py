@@ -2,7 +2,7 @@
 
 libzmq limits a queue in messages, not in bytes, and does not report its size. So the size is what the port has queued
 minus what the kernel has sent. Asking the kernel costs a system call, so only large queues are measured, at intervals.
-In between, a recorded size can only grow.
+In between, a recorded size can only grow, so it stays an upper bound.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class SendQueues:
             self._sizes[connection] = unsent
 
     def size_of(self, connection: Connection) -> int:
-        """Return the size of one queue, as of the last call of `total`."""
+        """Return an upper bound for the size of one queue, or 0 if it is small."""
         return self._sizes.get(connection, 0)
 
     def total(self) -> int:

@@ -7,13 +7,13 @@ that hook again could convert a value twice, or reset a field that it does not k
 
 - Without a hook, the fields are copied.
 - A hook that was written for this upgrade is trusted.
-- An inherited hook is *general* if it reads `version`, or does not come from an earlier upgrade. It runs, but a field
-  that it resets to the default gets its old value back.
-- Any other inherited hook is tried on a copy. If it fails, or changes or removes a field, the fields are copied
-  instead.
+- An inherited hook is *general* if it reads `cls.version` or `old.version`, or was not written for an earlier upgrade,
+  like one in a base class of version 1. It runs, but a field that it resets to the default keeps its old value.
+- Any other inherited hook is tried on a copy. If it changes or removes a field, or raises `AttributeError`,
+  `LookupError`, `TypeError` or `ValueError`, the fields are copied instead.
 
-0.3.0 trusts every hook. If its result could differ, the upgrade switches the object to the extended format (see
-`store.layout`), so that such replicas stop instead of diverging.
+Replicas that run zraft 0.3.0 trust every hook. If they could compute a different state, the upgrade switches the object
+to the extended format (see `store.layout`), so that they stop instead of diverging.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A command's result depends on the entries before it, which other replicas may ha
 applies an entry: its callers wait until `LogReader` reaches it. They can time out at any point, and their error must
 say whether the command may still be applied. The fields of a `CallBatch` record how far it has come:
 
-| state | field that is set | a caller that stops waiting gets |
+| state | field that is set | a caller that times out gets |
 | --- | --- | --- |
 | queued | none | `Unavailable` |
 | sent | `key` | `OutcomeUnknown` |
@@ -12,7 +12,8 @@ say whether the command may still be applied. The fields of a `CallBatch` record
 | applied | `outcomes` | its result |
 
 Before the commit, `error` can end a batch. A batch that was reported as not applied must never be sent. So a caller
-that gives up sets `error` under `Appender.lock`, and `_send` checks it and sets `key` under the same lock.
+that times out while its batch is queued sets `error` under `Appender.lock`, and `_send` checks it and sets `key` under
+the same lock. Canceling a task does not withdraw its command.
 """
 
 from __future__ import annotations
