@@ -38,7 +38,7 @@ else:
     signature_of, _own_annotations = inspect.signature, inspect.get_annotations
 
 
-def _namespace(cls: type) -> Mapping[str, Any]:
+def _namespace(cls: type) -> ChainMap[str, Any]:
     modules = [vars(sys.modules[base.__module__]) for base in cls.__mro__ if base.__module__ in sys.modules]
     return ChainMap({cls.__name__: cls}, *modules, *map(dict, map(vars, cls.__mro__)))
 
@@ -97,12 +97,14 @@ def _is_typed_dict(cls: type) -> bool:
 def annotated_classes(cls: type, methods: Iterable[Callable[..., Any]]) -> dict[str, StoredClass]:
     """Return the classes that the annotations of the fields and of these methods name, by the name to store."""
     found: list[type] = []
+    class_namespace = _namespace(cls)
     for annotation in _field_annotations(cls).values():
-        found += _classes(annotation, _namespace(cls), {})
+        found += _classes(annotation, class_namespace, {})
     for method in methods:
-        signature, namespace = signature_of(method), getattr(inspect.unwrap(method), "__globals__", {})
+        signature = signature_of(method)
+        namespace = class_namespace.new_child(getattr(inspect.unwrap(method), "__globals__", {}))
         for annotation in [signature.return_annotation, *(each.annotation for each in signature.parameters.values())]:
-            found += _classes(annotation, ChainMap(namespace, dict(_namespace(cls))), {})
+            found += _classes(annotation, namespace, {})
     classes = [stored for each in dict.fromkeys(found) if each not in BUILT_IN and (stored := stored_class(each))]
     names = [stored.cls.__qualname__.rpartition("<locals>.")[2] for stored in classes]
     counts = Counter(names)
