@@ -157,6 +157,14 @@ def test_only_the_quick_tier_ignores_slow_modules(run):
     assert slow not in run.pytest[0]
 
 
+def test_only_the_default_tier_ignores_cluster_modules_without_essential_tests(run):
+    essential, other = (f"--ignore=tests/cluster/test_{name}.py" for name in ("crash", "stalled_actors"))
+    run()
+    assert other in run.pytest[0] and essential not in run.pytest[0]
+    run("--all")
+    assert not any(other in options for options in run.pytest)
+
+
 @pytest.mark.parametrize("tier", [["--quick"], [], ["--all", "-x"]])
 def test_each_tier_lints_and_checks_the_format_of_all_python_code(run, tier):
     run(*tier)

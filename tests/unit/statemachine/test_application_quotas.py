@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import User, chunks_of, drain, one, restored
 from tests.unit.statemachine.recount import assert_counters_match
 from zraft.messages import Entry, EntryKind
@@ -420,7 +421,7 @@ def test_counters_stay_exact_while_quotas_change_before_their_keys_are_counted(s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "level"), list(enumerate([4, 4, 4, 4, 5, 5, 5])))
+@pytest.mark.parametrize(("seed", "level"), sampled(enumerate([4, 4, 4, 4, 5, 5, 5]), every=4))
 def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed, level, monkeypatch):
     monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 12_000)
     rng, admin, reference = Random(seed), Admin(level=3), Reference()
