@@ -1,4 +1,7 @@
-"""State shared by all components of a run: virtual time, options, randomness, transcript and invariants."""
+"""State shared by all components of a run: virtual time, options, randomness, transcript and invariants.
+
+A seed must replay its run exactly. So components take the time from `scheduler`, and use only seeded generators.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Extracts and compares the fields of records. The functions for many records keep their loops in C."""
+"""Extracts and compares the fields of records. The functions for many records keep their loops in C.
+
+They must give the same result as `satisfies` does for each record, because comparisons decide replicated transactions.
+The offsets in `_UNPACK` follow the layout in `record`.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """The quotas of the reference state machine: that of the store, those of prefixes, and the shares of owners.
 
+It must admit and reject the same commands as `statemachine.quota`, which explains the reserve and its zones.
+
 It recounts the usage for every write. It omits the limit on all leases, and counts the keys of a new prefix quota at
 once, because no run has enough leases or keys for either to matter.
 """
