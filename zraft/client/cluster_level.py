@@ -1,4 +1,4 @@
-"""What a client knows about the feature level of its cluster.
+"""What a client knows about the feature level of its cluster, and the choice between a mechanism and its fallback.
 
 Responses do not carry the level. A call that has a faster form at some level therefore tries that form, and falls back
 if it is rejected. The rejection is remembered for a while, so that other calls do not pay for it again. A wrong guess
@@ -7,12 +7,31 @@ costs a request, but never changes a result.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
-from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.errors import ZraftError
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3, LEVEL_4, LEVEL_5
+from zraft.protocol.rejections import Reason, reason_of
+
+T = TypeVar("T")
 
 RECHECK_SECONDS = 10.0
 """How long a rejection is remembered, and so how soon a running client notices `finalize-upgrade`."""
+
+_MISSING_LEVELS = {
+    Reason.NO_AUTO_REVOKE: LEVEL_3,
+    Reason.NO_PROCESS: LEVEL_4,
+    Reason.NO_INCREMENT: LEVEL_4,
+    Reason.NO_GRANT_IN_PUT: LEVEL_5,
+    Reason.NO_CLAIM: LEVEL_5,
+}
+
+
+def shows_below(error: BaseException, level: int) -> bool:
+    """Whether `error` is a rejection that only a cluster below `level` sends. The request was not applied."""
+    missing = _MISSING_LEVELS.get(reason_of(error))
+    return missing is not None and missing <= level
 
 
 class ClusterLevel:
@@ -21,6 +40,21 @@ class ClusterLevel:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._recheck_at: dict[int, float] = {}
+
+    async def choose(self, level: int, current: Callable[[], Awaitable[T]], fallback: Callable[[], Awaitable[T]]) -> T:
+        """Run `current`, which needs `level`, or else `fallback`.
+
+        `current` is skipped if the level was recently rejected. It must let such a rejection propagate, and leave
+        nothing behind that `fallback` would repeat.
+        """
+        if self.may_have(level):
+            try:
+                return await current()
+            except ZraftError as error:
+                if not shows_below(error, level):
+                    raise
+                self.note_below(level)
+        return await fallback()
 
     def may_have(self, level: int) -> bool:
         """Whether a request that needs `level` is worth trying."""
