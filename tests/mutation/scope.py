@@ -58,17 +58,17 @@ SCOPE = {
     # the etcd gateway
     "etcd/auth/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
     # queues
-    "recipes/queue/line.py": "recipes/test_queue_line.py recipes/test_full_quotas.py",
+    "recipes/queue/line.py": "recipes/queue/test_line.py recipes/test_full_quotas.py",
     # replicated objects
     "recipes/replicated/*.py recipes/replicated/*/*.py": """
-        recipes/test_replicated_inspection.py recipes/test_replicated_lagging.py
-        recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py
-        recipes/test_replicated_values.py recipes/test_replicated_model.py recipes/test_replicated_deploys.py
-        recipes/test_replicated_code_ids.py recipes/test_replicated_changes.py recipes/test_replicated_recovery.py
-        recipes/test_replicated_confirmation.py recipes/test_replicated_unencodable.py
-        recipes/test_replicated_failures.py recipes/test_replicated_transfer.py recipes/test_replicated_threads.py
-        recipes/test_replicated_checkpoints_in_virtual_time.py recipes/test_replicated.py
-        recipes/test_replicated_checkpoints.py""",
+        recipes/replicated/test_inspection.py recipes/replicated/test_lagging.py
+        recipes/replicated/test_replica.py recipes/replicated/test_in_virtual_time.py
+        recipes/replicated/test_values.py recipes/replicated/test_model.py recipes/replicated/test_deploys.py
+        recipes/replicated/test_code_ids.py recipes/replicated/test_changes.py recipes/replicated/test_recovery.py
+        recipes/replicated/test_confirmation.py recipes/replicated/test_unencodable.py
+        recipes/replicated/test_failures.py recipes/replicated/test_transfer.py recipes/replicated/test_threads.py
+        recipes/replicated/test_checkpoints_in_virtual_time.py recipes/replicated/test_replicated.py
+        recipes/replicated/test_checkpoints.py""",
 }
 
 

@@ -5,6 +5,7 @@ if it writes outside the namespace. A conftest.py enables this by importing `key
 """
 
 from fnmatch import fnmatch
+from pathlib import Path
 
 import pytest
 
@@ -35,10 +36,10 @@ MODULES = (
 )
 
 PLAIN_ONLY = {
-    "test_pickling.py::*": "the patched constructor would add the prefix to an unpickled client twice",
-    "test_replicated_checkpoints.py::*": "it is slow, and the same code runs in virtual time",
-    "test_replicated_threads.py::test_a_program_that_ends_*": "its client is in another process",
-    "test_replicated_transfer.py::*": "only zraft-cli dumps and loads objects, and it has no namespace",
+    "recipes/test_pickling.py::*": "the patched constructor would add the prefix to an unpickled client twice",
+    "*/replicated/test_checkpoints.py::*": "it is slow, and the same code runs in virtual time",
+    "*/replicated/test_threads.py::test_a_program_that_ends_*": "its client is in another process",
+    "*/replicated/test_transfer.py::*": "only zraft-cli dumps and loads objects, and it has no namespace",
 }
 """The tests that do not run in a namespace, as patterns of `FILE::TEST`, and why."""
 
@@ -47,13 +48,13 @@ WHOLE_CLUSTER = ("leases", "compact_history", "transfer_leadership", "inject_fau
 
 
 def pytest_generate_tests(metafunc):
-    path = metafunc.definition.path
-    is_selected = any(fnmatch(f"{path.parent.name}/{path.name}", pattern) for pattern in MODULES)
-    is_excluded = any(fnmatch(f"{path.name}::{metafunc.definition.name}", pattern) for pattern in PLAIN_ONLY)
+    path = metafunc.definition.path.relative_to(Path(__file__).parents[1]).as_posix()
+    is_selected = any(fnmatch(path, pattern) for pattern in MODULES)
+    is_excluded = any(fnmatch(f"{path}::{metafunc.definition.name}", pattern) for pattern in PLAIN_ONLY)
     # A wrapped test runs in virtual time, and gets its node from the wrapper.
     has_client = {"client", "node"} & set(metafunc.fixturenames) or hasattr(metafunc.function, "__wrapped__")
     if is_selected and has_client and not is_excluded:
-        is_costly = path.parent.name == "recipes" or metafunc.definition.get_closest_marker("slow")
+        is_costly = path.startswith("recipes/") or metafunc.definition.get_closest_marker("slow")
         tier = pytest.mark.thorough if is_costly else pytest.mark.slow
         metafunc.parametrize("key_space", ["plain", pytest.param("namespace", marks=tier)], indirect=True)
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.unit.recipes.replicated_scene import Inflating, Upgraded, before_writes_to, entries, opened, published
+from tests.unit.recipes.replicated.scene import Inflating, Upgraded, before_writes_to, entries, opened, published
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes.replicated.machine.records import Manifest
 

@@ -8,7 +8,7 @@ import pytest
 
 import zraft
 from tests.unit.recipes.journal import Journal
-from tests.unit.recipes.replicated_scene import FULL, before_writes_to, entries, logged, opened, raising
+from tests.unit.recipes.replicated.scene import FULL, before_writes_to, entries, logged, opened, raising
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, VersionMismatch, command
 from zraft.recipes.replicated.runtime import checkpoints

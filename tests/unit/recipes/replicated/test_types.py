@@ -36,5 +36,5 @@ def test_mypy_reports_exactly_the_wrong_calls(tmp_path):
     pytest.importorskip("mypy")
     (program := tmp_path / "program.py").write_text(PROGRAM)
     arguments = [sys.executable, "-m", "mypy", "--warn-unused-ignores", str(program)]
-    result = subprocess.run(arguments, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
+    result = subprocess.run(arguments, cwd=Path(__file__).parents[4], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -6,8 +6,8 @@ import logging
 import pytest
 
 import zraft
-from tests.unit.recipes.priced_shop import Refactored, as_0_4_0, load, marked, replica_of, saved, shop, total
-from tests.unit.recipes.replicated_scene import (
+from tests.unit.recipes.replicated.priced_shop import Refactored, as_0_4_0, load, marked, replica_of, saved, shop, total
+from tests.unit.recipes.replicated.scene import (
     before_writes_to,
     busy,
     crash,

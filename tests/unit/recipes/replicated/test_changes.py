@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.unit.recipes.replicated_scene import opened
+from tests.unit.recipes.replicated.scene import opened
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import StorageError
 from zraft.recipes import Diverged, VersionMismatch

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass
 
 import zraft
-from tests.unit.recipes.replicated_scene import (
+from tests.unit.recipes.replicated.scene import (
     opened,
     raising,
 )

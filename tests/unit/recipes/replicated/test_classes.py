@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.unit.recipes.replicated_scene import opened
+from tests.unit.recipes.replicated.scene import opened
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import VersionMismatch, command, query
 from zraft.recipes.replicated.machine.model import Model

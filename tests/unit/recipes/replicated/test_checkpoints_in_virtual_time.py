@@ -9,7 +9,7 @@ import pytest
 
 import zraft
 from tests.sampling import sampled
-from tests.unit.recipes.replicated_scene import (
+from tests.unit.recipes.replicated.scene import (
     FULL,
     about,
     before_writes_to,

@@ -10,7 +10,7 @@ import pytest
 
 import zraft
 from tests.unit.recipes.journal import Journal
-from tests.unit.recipes.replicated_scene import (
+from tests.unit.recipes.replicated.scene import (
     Inflating,
     Upgraded,
     about,

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.unit.recipes.priced_shop import load, saved, shop, total
-from tests.unit.recipes.replicated_scene import (
+from tests.unit.recipes.replicated.priced_shop import load, saved, shop, total
+from tests.unit.recipes.replicated.scene import (
     before_writes_to,
     freeze,
     opened,

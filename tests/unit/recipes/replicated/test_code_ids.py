@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.recipes.application import edited
+from tests.unit.recipes.replicated.application import edited
 from zraft.recipes.replicated.machine.code import is_same_code
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.store.layout import Layout, code_of

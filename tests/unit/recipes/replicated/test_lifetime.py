@@ -19,8 +19,8 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.client.fake_node import Store
 from tests.unit.recipes import virtual_node
-from tests.unit.recipes.application import edited
-from tests.unit.recipes.replicated_scene import busy, crash, raising
+from tests.unit.recipes.replicated.application import edited
+from tests.unit.recipes.replicated.scene import busy, crash, raising
 from zraft import Closed
 from zraft.recipes import AsyncReplicated, ReplicaFailed, VersionMismatch
 from zraft.recipes.replicated.store import loading

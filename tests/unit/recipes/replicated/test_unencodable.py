@@ -5,8 +5,8 @@ import logging
 
 import pytest
 
-from tests.unit.recipes.priced_shop import saved
-from tests.unit.recipes.replicated_scene import crash, logged, opened
+from tests.unit.recipes.replicated.priced_shop import saved
+from tests.unit.recipes.replicated.scene import crash, logged, opened
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import AsyncReplicated, VersionMismatch
 from zraft.testing import check
