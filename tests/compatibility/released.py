@@ -19,10 +19,17 @@ from tests.prerequisites import missing
 from zraft import testing
 from zraft.local.cluster import eventually
 
-RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871", "0.3.0": "e646cbdc", "0.4.0": "a2734bf4", "0.5.0": "f4009725"}
+RELEASES = {
+    "0.1.0": "a27ceb7",
+    "0.2.0": "6640871",
+    "0.3.0": "e646cbdc",
+    "0.4.0": "a2734bf4",
+    "0.5.0": "f4009725",
+    "0.6.0": "37add556",
+}
 """The commit of each release. Its programs, data and nodes must work with every later version.
 
-0.2.0 reports its version as 0.1.0, and 0.3.0 to 0.5.0 report theirs with the suffix .dev0.
+0.2.0 reports its version as 0.1.0, and 0.3.0 to 0.6.0 report theirs with the suffix .dev0.
 """
 
 CURRENT_CODE = Path(__file__).parents[2]
