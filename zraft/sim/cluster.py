@@ -25,6 +25,7 @@ from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
 from zraft.sim.workloads.clients import SimClient
 from zraft.sim.workloads.coordination import Coordination
+from zraft.sim.workloads.large_results import LargeResultsClient
 from zraft.sim.workloads.leases import LATEST_US, TTL_MS
 from zraft.sim.workloads.operators import OPERATORS, SimOperator
 from zraft.sim.workloads.replication import Replication
@@ -262,6 +263,8 @@ class SimCluster:
             name = f"c{number}"
             watches, holds_leases = number <= options.watchers, number <= options.lease_holders
             self.clients[name] = SimClient(self.shared, self.network, name, watches, holds_leases)
+        if options.has_large_results:
+            self.clients["large"] = LargeResultsClient(self.shared, self.network, "large")
         self.coordination.begin()
         self.replication.begin()
         self.tenants.begin()

@@ -138,7 +138,8 @@ class Options(NamedTuple):
     programs: int = 0  # how many programs share a lock and a queue
     replicas: int = 0  # how many programs share a replicated object
     has_tenants: bool = False  # whether restricted applications run into their quotas
-    has_small_limits: bool = False  # whether the seed shrinks `flow.limits`; clients then also write large values
+    has_small_limits: bool = False  # whether the seed shrinks the limits; clients then also write large values
+    has_large_results: bool = False  # whether another client makes concurrent transactions that return large values
     client_window: int = 2  # concurrent operations, or bursts, per client
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations
@@ -264,6 +265,7 @@ def with_drawn_load(options: Options, seed: int) -> Options:
         accounts=rng.choice([0, 4]),
         loss=rng.choice([0.0, 0.0, 0.03]),
         sync_us=rng.choice([300, 3_000]),
+        bootstrap_level=rng.choice([LEVEL_2, LEVEL_3, LEVEL_4, HIGHEST_LEVEL, HIGHEST_LEVEL]),
     )
 
 

@@ -46,7 +46,7 @@ class Shared:
             sample_ms=options.sample_ms,
         )
         self.quota = Quota(options.quota_bytes)
-        self.invariants = Invariants(self.initial_membership, self.counts)
+        self.invariants = Invariants(self.initial_membership, self.counts, options.has_small_limits)
         self.conditional_reads = ConditionalReadChecker()
         self.forwarded_reads = ForwardedReadChecker()
         self.cut_from_leader = {f"c{number + 1}" for number in range(options.forwarded_clients)}

@@ -17,6 +17,7 @@ from zraft.sim.checks.configurations import Configurations, decide
 from zraft.sim.checks.durable import DiskModel
 from zraft.sim.checks.frames import FrameChecker
 from zraft.sim.checks.reference import Reference
+from zraft.sim.limits.rejections import LimitRejections
 from zraft.sim.violation import Violation
 
 
@@ -44,7 +45,7 @@ class CheckedState:
 class Invariants:
     """Checks Raft's safety invariants. `committed` lists every entry that any node has committed, in log order."""
 
-    def __init__(self, initial_membership: Membership, counts: Counter[str]) -> None:
+    def __init__(self, initial_membership: Membership, counts: Counter[str], has_small_limits: bool = False) -> None:
         self.lost: set[str] = set()  # members whose data was wiped
         self.committed: list[Entry] = []
         self.disk_models: dict[str, DiskModel] = {}
@@ -53,6 +54,7 @@ class Invariants:
         self.committed_us: list[int] = []  # the time at which each entry was first known to be committed
         self.leader_of: dict[int, str] = {}
         self.reference = Reference()
+        self._rejections = LimitRejections() if has_small_limits else None
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}  # (index, term) -> (entry, term of the one before)
         self._leader_runs: dict[int, tuple[list[int], list[int], int]] = {}  # term -> its leader's log at its election
         self.frames = FrameChecker(self.disk_models, self.configurations, self.leader_of)
@@ -298,7 +300,7 @@ class Invariants:
                 committed.append(entry)
                 self.committed_in.append(raft.current_term)
                 self.committed_us.append(now_us)
-                self.reference.take(index, entry)
+                self.reference.take(index, entry, self._rejections.take(index, entry) if self._rejections else ())
                 if entry.kind == EntryKind.CONFIG:
                     self.configurations.on_committed(index, entry, now_us)
             for term, leader_log in self._leader_runs.items():

@@ -1,12 +1,12 @@
 """A simple reference state machine that applies each entry when it is first known to be committed.
 
-It shares only the decoders with the production one. It omits session expiry, which no run is long enough to reach, and
-supports only the transaction features that simulated clients use.
+It shares only the decoders with the production one. It omits the limits of sessions and entries, which only the
+profile `limits` reaches, and supports only the transaction features that simulated clients use.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from contextlib import suppress
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
@@ -102,8 +102,8 @@ class Reference:
         self._lease_owners: dict[int, str] = {}
         self._quota = QuotaModel()
 
-    def take(self, index: int, entry: Entry) -> None:
-        """Apply entry `index`, which is committed."""
+    def take(self, index: int, entry: Entry, rejected: Container[int] = ()) -> None:
+        """Apply entry `index`, which is committed, except for its commands at the `rejected` positions."""
         self._index = index
         self._now_ms = max(self._now_ms, entry.time_ms)
         self._expire_leases(entry.kind == EntryKind.COMMAND)
@@ -112,7 +112,7 @@ class Reference:
             if self.level >= LEVEL_4:
                 self._quota.set_limit(self._stored(), *decode_quota_entry(entry.data))
         elif entry.kind == EntryKind.COMMAND:
-            self._apply(index, entry.data)
+            self._apply(index, entry.data, rejected)
         elif entry.kind == EntryKind.CONFIG and level_of(entry.data) > self.level:
             self.level = level_of(entry.data)
             if self._revision or self.level < LEVEL_3:
@@ -144,7 +144,7 @@ class Reference:
     def _is_live(self, lease: int) -> bool:
         return lease in self.leases and self.leases[lease][1] > self._now_ms
 
-    def _apply(self, index: int, data: bytes) -> None:
+    def _apply(self, index: int, data: bytes, rejected: Container[int]) -> None:
         try:
             permissions, data = split_header(data, self.level)
             session, number, acknowledged, op, arguments = decode_command(data, self.level)
@@ -164,7 +164,7 @@ class Reference:
         commands = arguments[0] if op == Op.BATCH else [(op, *arguments)]
         for position, (what, *rest) in enumerate(commands):
             one = number + position
-            if one in done or one <= self._marks[session]:
+            if one in done or one <= self._marks[session] or position in rejected:
                 continue
             if what == Op.CLOSE_SESSION:
                 del self._sessions[session]
