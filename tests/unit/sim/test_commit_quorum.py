@@ -31,7 +31,7 @@ def commit_and_shrink(holders, previous_index):
             invariants.disk_models[name].complete(100)
     invariants.committed.append(NOOP)
     invariants._entries[2, 1] = (NOOP,)
-    invariants.reference = SimpleNamespace(take=lambda index, entry: None)
+    invariants.reference = SimpleNamespace(take=lambda index, entry, rejected: None)
     log = SimpleNamespace(term=lambda index: 1)
     raft = SimpleNamespace(
         role=RaftRole.LEADER, current_term=1, commit_index=2, log=log, snapshot=SavedSnapshot(), leader=None
