@@ -78,7 +78,10 @@ COMMANDS = {
     Op.FORGET: [((1,), False)],
 }
 WATCHES = {Query.WATCH: ranges(READ, (0,)), Query.CHANGES: ranges(READ, (0,), (True,))}
+QUEUES = {b"app": True, b"app/q": True, b"cfg/q": True, b"ap": False, b"app0": False, b"": False}
 QUERIES = WATCHES | {
+    Query.AVAILABLE: [((queue, 0, False), permitted) for queue, permitted in QUEUES.items()],
+    Query.WAITERS: [((b"", None, 9), True)],
     Query.GET: [*keys(READ), ((b"",), True)],
     Query.RANGE: ranges(READ, after=(100, 10_000)),
     Query.READ: ranges(READ, (0, 10_000)) + ranges(READ, (1, 10_000)),
@@ -139,6 +142,8 @@ class RawSession:
             self.check(permitted, kind, *query)
 
     def check_watches(self):
+        for query, permitted in flat({Query.AVAILABLE: QUERIES[Query.AVAILABLE]}):
+            self.check(permitted, Kind.WATCH, *query)
         for query, permitted in flat(WATCHES):
             if query[3] is None or query[2] < query[3]:  # an empty range would wait for its timeout
                 self.check(permitted, Kind.WATCH, *query)

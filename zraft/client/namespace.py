@@ -158,6 +158,8 @@ _QUERIES: dict[int, _Rule] = {
     Query.TRANSACTION: _with_transaction,
     Query.CONTENDERS: _with_key,
     Query.POSITION: _with_key,
+    Query.AVAILABLE: _with_key,
+    Query.WAITERS: _with_range,
 }
 
 _REVISION = (requests.GET_REVISION, requests.PING)

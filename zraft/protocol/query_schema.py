@@ -23,6 +23,9 @@ from zraft.protocol.txn_schema import Read, Transaction, check_lease, parse_read
 
 MAX_LOCK_NAMES = 1000  # even the longest names then fit into a response
 MAX_USAGE_GROUPS = 1000  # and the longest prefixes
+MAX_QUEUE_NAMES = 1000
+MAX_AVAILABLE = 256
+"""The highest count in a result of AVAILABLE."""
 
 
 @direct_members
@@ -42,6 +45,8 @@ class Query(IntEnum):
     - LOCKS: start, end, limit
     - USAGE: prefix, limit on the number of groups
     - QUOTAS: none
+    - AVAILABLE: name of a queue, wait_ms, has_lease; the last two matter only in a WATCH request
+    - WAITERS: start, end, limit
     """
 
     GET = 1
@@ -57,6 +62,8 @@ class Query(IntEnum):
     LOCKS = 11
     USAGE = 12
     QUOTAS = 13
+    AVAILABLE = 14
+    WAITERS = 15
 
 
 class WatchDetails(NamedTuple):
@@ -163,6 +170,22 @@ def _check_quotas(arguments: Arguments) -> None:
     check_count("quotas", arguments, 0, "none")
 
 
+def _check_available(arguments: Arguments) -> None:
+    check_count("available", arguments, 3, "queue, wait_ms, has_lease")
+    queue, wait_ms, has_lease = arguments
+    check_key(queue)
+    check_integer("available wait_ms", wait_ms, 0)
+    if type(has_lease) is not bool:
+        raise CodecError("available has_lease must be true or false")
+
+
+def _check_waiters(arguments: Arguments) -> None:
+    check_count("waiters", arguments, 3, "start, end, limit")
+    start, end, limit = arguments
+    check_bounds(start, end)
+    check_integer("waiters limit", limit, 1, MAX_QUEUE_NAMES)
+
+
 def _check_position(arguments: Arguments) -> None:
     check_count("position", arguments, 2, "key, skip")
     key, skip = arguments
@@ -199,4 +222,6 @@ _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.LOCKS: _check_locks,
     Query.USAGE: _check_usage,
     Query.QUOTAS: _check_quotas,
+    Query.AVAILABLE: _check_available,
+    Query.WAITERS: _check_waiters,
 }

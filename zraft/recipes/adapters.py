@@ -41,6 +41,9 @@ class RecipeClient(Protocol):
         """The default time limit for a call."""
 
     @property
+    def has_credentials(self) -> bool: ...
+
+    @property
     def turns(self) -> Turns:
         """The lines in which all callers of the client take turns."""
 

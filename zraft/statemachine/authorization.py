@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from zraft.protocol.codec import Arguments, Op, Query, prefix_end
 from zraft.protocol.key_layout import CLAIMS, ITEMS
-from zraft.protocol.permissions import Denied, Permissions
+from zraft.protocol.permissions import Denied, KeySpace, Permissions
 from zraft.protocol.txn_schema import Claim, Comparison, Delete, Increment, Put, Read, Transaction
 from zraft.statemachine.write_set import WriteSet
 
@@ -60,8 +60,23 @@ def authorize_query(permissions: Permissions, query: int, arguments: Arguments) 
     elif query == Query.USAGE:
         if arguments[0]:  # the empty prefix stands for all keys that the client may read
             read.check_range(arguments[0], prefix_end(arguments[0]))
-    elif query not in (Query.LEASE, Query.LEASES, Query.QUOTAS):
+    elif query == Query.AVAILABLE:
+        _check_queue(read, arguments[0])
+    elif query not in (Query.LEASE, Query.LEASES, Query.QUOTAS, Query.WAITERS):
         raise Denied(permissions.name, f"needs unrestricted credentials for query {query}")
+
+
+def may_read_queue(permissions: Permissions, queue: bytes) -> bool:
+    try:
+        _check_queue(permissions.read, queue)
+    except Denied:
+        return False
+    return True
+
+
+def _check_queue(permitted: KeySpace, queue: bytes) -> None:
+    for prefix in (queue + ITEMS, queue + CLAIMS):
+        permitted.check_range(prefix, prefix_end(prefix))
 
 
 def lease_denial(permissions: Permissions, writes: WriteSet, lease_id: int) -> Denied | None:
@@ -103,8 +118,7 @@ def _check_element(permissions: Permissions, element: object) -> None:
     elif isinstance(element, Delete):
         permissions.write.check_range(element.start, element.end)
     elif isinstance(element, Claim):
-        for prefix in (element.queue + ITEMS, element.queue + CLAIMS):
-            permissions.write.check_range(prefix, prefix_end(prefix))
+        _check_queue(permissions.write, element.queue)
         if element.place is not None:
             permissions.write.check_key(element.place)
     elif isinstance(element, (Read, Comparison)):

@@ -38,7 +38,7 @@ from zraft.protocol.quotas import NEEDS_LEVEL_4, QUOTA_HEADER, UsageStatus, deco
 from zraft.statemachine.authorization import authorize_command
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.statemachine.history import History, WatchResult
-from zraft.statemachine.query_handlers import encode_changes, start_query
+from zraft.statemachine.query_handlers import CountWaiters, encode_changes, start_query
 from zraft.statemachine.quota import OverQuota, admit_set, result_cache_bytes
 from zraft.statemachine.record import KEY_BYTES
 from zraft.statemachine.sessions import Results, Session, Sessions
@@ -297,9 +297,15 @@ class StateMachine:
         work = self.start_query(data, now_ms)
         return work if isinstance(work, bytes) else finish(work)
 
-    def start_query(self, data: bytes, now_ms: int = 0, step: int = STEP_KEYS) -> bytes | Work[bytes]:
+    def start_query(
+        self, data: bytes, now_ms: int = 0, step: int = STEP_KEYS, waiters: CountWaiters = tuple
+    ) -> bytes | Work[bytes]:
         """Like `query`, but return work unless the query is trivial. Entries may be applied between its steps."""
-        return start_query(self._store, data, now_ms if now_ms > self.log_time_ms else self.log_time_ms, step)
+        return start_query(self._store, data, now_ms if now_ms > self.log_time_ms else self.log_time_ms, step, waiters)
+
+    def available_items(self, queue: bytes, limit: int) -> list[bytes]:
+        """Return the keys of the first `limit` items of a queue that have no claim."""
+        return self._store.queues.first_available(queue, limit)
 
     def changes_since(
         self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None

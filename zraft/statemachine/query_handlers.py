@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from zraft.flow.costs import CALL_UNITS
 from zraft.protocol.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
 from zraft.protocol.permissions import Denied, Permissions, split_header
-from zraft.protocol.query_schema import Query, WatchDetails
+from zraft.protocol.query_schema import MAX_AVAILABLE, Query, WatchDetails
 from zraft.protocol.txn_schema import Read, Transaction
 from zraft.protocol.wire.values import Packer
-from zraft.statemachine.authorization import authorize_query, not_owner
+from zraft.statemachine.authorization import authorize_query, may_read_queue, not_owner
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.history import WatchResult, Withheld
 from zraft.statemachine.pinned_view import PinnedView
@@ -24,10 +24,13 @@ from zraft.statemachine.work import Work, pack_array, pack_rows, smallest
 MAX_LEASES = 10_000
 """The maximum number of leases in one response."""
 
+CountWaiters = Callable[[], Iterable[tuple[bytes, int]]]
+"""Returns the number of clients that wait for each queue at this node. That is not part of the replicated state."""
+
 _OK, _GET = int(ResultCode.OK), int(Query.GET)  # looking them up each time makes a GET about 10 % slower
 
 
-def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Work[bytes]:
+def start_query(store: Store, data: bytes, now_ms: int, step: int, waiters: CountWaiters) -> bytes | Work[bytes]:
     """Return the result of a query at log time `now_ms`, or the work that computes it in steps of about `step` keys.
 
     The work reads the state as of its first step. Invalid `data` produces an error result, never an exception.
@@ -44,6 +47,8 @@ def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Wo
         return encode_result(ResultCode.BAD_COMMAND, str(error))
     if query == _GET:
         return _get(store, *arguments)
+    if query == Query.WAITERS:
+        return _waiters(waiters, step, permissions, *arguments)
     return _execute(store, query, arguments, now_ms, step, permissions)
 
 
@@ -68,6 +73,10 @@ def _execute(
             return _contenders(store, *arguments)
         if query == Query.POSITION:
             return encode_result(_OK, store.leases.contenders.position(store.records, *arguments), store.revision)
+        if query == Query.AVAILABLE:
+            count = len(store.queues.first_available(arguments[0], MAX_AVAILABLE))
+            yield count
+            return encode_result(_OK, count)
         if query == Query.LOCKS:
             return (yield from _locks(store, step, *arguments))
         if query == Query.USAGE:
@@ -169,6 +178,19 @@ def _locks(store: Store, step: int, start: bytes, end: bytes | None, limit: int)
     in_range = (prefix if prefix >= start and (end is None or prefix < end) else None for prefix in prefixes)
     found = yield from smallest(in_range, limit, step)
     return encode_result(_OK, [prefix[:-1] for prefix in found], revision)
+
+
+def _waiters(
+    waiters: CountWaiters, step: int, permissions: Permissions | None, start: bytes, end: bytes | None, limit: int
+) -> Work[bytes]:
+    def is_listed(name: bytes) -> bool:
+        is_in_range = name >= start and (end is None or name < end)
+        return is_in_range and (permissions is None or may_read_queue(permissions, name))
+
+    counts = dict(waiters())
+    yield len(counts) // 8  # for the copy
+    names = yield from smallest((name if is_listed(name) else None for name in counts), limit, step)
+    return encode_result(_OK, [(name, counts[name]) for name in names])
 
 
 def _contenders(store: Store, name: bytes, limit: int, with_processes: bool = False) -> bytes:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Iterable, Iterator
 from heapq import heappop, heappush
+from itertools import islice
 
 from sortedcontainers import SortedList
 
@@ -66,6 +67,10 @@ class QueueIndex:
                 yield item
             elif len(head.unavailable) == MIN_UNAVAILABLE:
                 self.heads[queue] = head
+
+    def first_available(self, queue: bytes, limit: int) -> list[bytes]:
+        """Return the keys of up to `limit` available items. Call it only between log entries."""
+        return list(islice(self.available(queue), limit))
 
     def on_changed(self, keys: Iterable[bytes]) -> None:
         """Update the heads after these keys were created or deleted."""

@@ -1,5 +1,6 @@
 """A fake node for client tests: a ROUTER thread in front of a real state machine, with scriptable faults."""
 
+import itertools
 import json
 import threading
 import time
@@ -7,6 +8,7 @@ import time
 import zmq
 
 from tests.unit.client.batches import singles
+from zraft.actors.applier.queue_waiters import QueueWaiters
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
@@ -18,10 +20,15 @@ from zraft.protocol.wire.clients import (
     unpack_requests,
 )
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.work import finish
 
 
 class Store:
-    """The state machine that the fake nodes of one cluster share, at the given feature level."""
+    """The state machine that the fake nodes of one cluster share, at the given feature level.
+
+    Attributes:
+        knows_hints: Set it to False for nodes that lack the queries AVAILABLE and WAITERS.
+    """
 
     def __init__(self, level=2, cluster_id=7):
         self.level = level
@@ -29,6 +36,7 @@ class Store:
         self.machine = StateMachine()
         if level > 1:
             self.machine.skip(1, 0, level)
+        self.knows_hints = level > 1
         self.time_ms = 0
         self.sessions_opened = 0
         self.lock = threading.Lock()
@@ -40,9 +48,9 @@ class Store:
             self.sessions_opened += self.machine.session_count > before
             return answer
 
-    def read(self, body):
+    def read(self, body, waiters=None):
         query, arguments = decode_query(body)
-        if self.level == 1 and query > Query.WATCH:
+        if (self.level == 1 and query > Query.WATCH) or (query >= Query.AVAILABLE and not self.knows_hints):
             return encode_result(
                 ResultCode.BAD_COMMAND, f"unknown query {query}; known are 1 (GET), 2 (RANGE), 3 (WATCH)"
             )
@@ -50,7 +58,41 @@ class Store:
             start, end, limit, max_bytes = arguments
             body = encode_query(query, start, end, min(limit, 10), max_bytes)  # so that a test has pages
         with self.lock:
+            if query == Query.WAITERS and waiters is not None:
+                return finish(self.machine.start_query(body, self.time_ms, waiters=waiters.counts))
             return self.machine.query(body, self.time_ms)
+
+
+class Polls:
+    """The long polls for items that one node holds, with the real logic. Each is known by any `sender`."""
+
+    def __init__(self, store):
+        self.waiters = QueueWaiters()
+        self._store = store
+        self._machine = store.machine
+        self._senders = {}
+        self._tokens = itertools.count(1)
+
+    def hold(self, sender, body):
+        """Take the body of a WATCH request if it waits for items, and return whether it does."""
+        query, arguments = decode_query(body)
+        if query != Query.AVAILABLE or not self._store.knows_hints:
+            return False
+        token = next(self._tokens)
+        self._senders[token] = sender
+        self.waiters.add(token, *arguments)
+        return True
+
+    def take_due(self, now_ms):
+        """Return the sender and the result of each poll that ends now."""
+        if self._machine is not self._store.machine:
+            self._machine = self._store.machine
+            self.waiters.recheck_all()
+        if not self.waiters:
+            return []
+        with self._store.lock:
+            responses = self.waiters.respond(self._machine, now_ms)
+        return [(self._senders.pop(token), body) for token, _, body in responses]
 
 
 class FakeNode:
@@ -68,6 +110,7 @@ class FakeNode:
 
     def __init__(self, store=None, port=None, name="n1"):
         self.store = store or Store()
+        self.polls = Polls(self.store)
         self.name = name
         self.frontend_id = 1
         self.frames = 0
@@ -107,6 +150,9 @@ class FakeNode:
 
     def _run(self):
         while not self._stop.is_set():
+            for (identity, request_id), body in self.polls.take_due(int(1000 * time.monotonic())):
+                frame = pack_responses(self.frontend_id, [(request_id, ResponseStatus.OK, body)])
+                self._router.send_multipart([identity, frame])
             if self._router.poll(5):
                 identity, frame = self._router.recv_multipart()
                 items = list(singles(unpack_requests(frame)))
@@ -116,7 +162,7 @@ class FakeNode:
                     is_ours = True
                 before = len(self.items)
                 if is_ours:
-                    responses = [response for item in items if (response := self._response_to(item)) is not None]
+                    responses = list(filter(None, [self._response_to(item, identity) for item in items]))
                 else:
                     body = cluster_text(self.store.cluster_id).encode()
                     responses = [(request_id, ResponseStatus.OTHER_CLUSTER, body) for request_id, _, _ in items]
@@ -126,7 +172,7 @@ class FakeNode:
         self._router.close()
         self._context.term()
 
-    def _response_to(self, item):
+    def _response_to(self, item, identity):
         request_id, kind, body = item
         if kind == RequestKind.ENDPOINTS:
             self.asked += 1
@@ -147,9 +193,11 @@ class FakeNode:
             return request_id, ResponseStatus.INVALID, f"no request of kind {kind} in this version".encode()
         if kind == RequestKind.COMMAND:
             return request_id, ResponseStatus.OK, self.store.write(body)
+        if kind == RequestKind.WATCH and self.polls.hold((identity, request_id), body):
+            return None
         if kind in (RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH):
             time.sleep(0.002 * (kind == RequestKind.WATCH))  # a node may send an empty batch at any time
-            return request_id, ResponseStatus.OK, self.store.read(body)
+            return request_id, ResponseStatus.OK, self.store.read(body, self.polls.waiters)
         if kind == RequestKind.STATUS:
             report = {"node": self.name, "role": "leader", "term": 1, "leader": self.name, "members": []}
             report["cluster_id"] = cluster_text(self.store.cluster_id)

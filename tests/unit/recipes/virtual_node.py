@@ -6,8 +6,8 @@ from functools import wraps
 from types import SimpleNamespace
 
 from tests.unit.client.batches import singles
-from tests.unit.client.fake_node import Store
-from zraft.protocol.codec import decode_query
+from tests.unit.client.fake_node import Polls, Store
+from zraft.protocol.codec import Query, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_responses, pack_term_report, unpack_requests
@@ -26,7 +26,7 @@ class VirtualNode:
     """Serves `store` to `client`, whose timeout is 2 s.
 
     It drops all frames while `is_down`, and holds all watches while `holds_watches`. It also holds the watches from
-    revisions below `holds_watches_below`.
+    revisions below `holds_watches_below`. Long polls for items count as watches, and are kept in `polls`.
     """
 
     def __init__(self, store):
@@ -35,6 +35,8 @@ class VirtualNode:
         self.frames = self.holds_watches_below = 0
         self._scheduler = Scheduler()
         self._watches = []
+        self.polls = Polls(store)
+        self._timer_ms = None
 
     @property
     def now(self):
@@ -87,8 +89,11 @@ class VirtualNode:
         self.frames += 1
         for request_id, kind, body in singles(unpack_requests(frame)):
             if kind in (RequestKind.WATCH, RequestKind.STREAM):
-                since = decode_query(body)[1][0]
-                self._watches.append((request_id, body, since, self._scheduler.now_us + IDLE_WATCH_US))
+                query, (since, *_) = decode_query(body)
+                if query != Query.AVAILABLE:
+                    self._watches.append((request_id, body, since, self._scheduler.now_us + IDLE_WATCH_US))
+                elif not self.polls.hold(request_id, body):
+                    self._respond(request_id, self.store.read(body))
             elif kind != RequestKind.CLUSTER:
                 self._respond(request_id, self._result(kind, body))
         self._serve_watches()
@@ -97,13 +102,20 @@ class VirtualNode:
         if kind in (RequestKind.WRITE, RequestKind.COMMAND):
             return self.store.write(body)
         if kind in (RequestKind.READ, RequestKind.READ_HERE):
-            return self.store.read(body)
+            return self.store.read(body, self.polls.waiters)
         if kind == RequestKind.TERM:
             return pack_term_report(TermReport(self.store.cluster_id, 1, 1))
         return b"[]" if kind == RequestKind.ENDPOINTS else b""
 
     def _serve_watches(self):
-        for watch in [] if self.is_down or self.holds_watches else self._watches.copy():
+        if self.is_down or self.holds_watches:
+            return
+        for request_id, body in self.polls.take_due(self._scheduler.now_us // 1000):
+            self._respond(request_id, body)
+        if (due_ms := self.polls.waiters.next_ms) not in (None, self._timer_ms):
+            self._timer_ms = due_ms
+            self._scheduler.at(max(1000 * due_ms, self._scheduler.now_us), self._serve_watches)
+        for watch in self._watches.copy():
             request_id, body, since, due_us = watch
             is_due = since != self.store.machine.revision or due_us <= self._scheduler.now_us
             if is_due and since >= self.holds_watches_below:

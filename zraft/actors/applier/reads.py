@@ -18,6 +18,7 @@ from zraft.flow.fair_queue import FairQueue, lane_of
 from zraft.messages import ReadAt, ResponseRow
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.query_handlers import CountWaiters
 from zraft.statemachine.work import Work
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
@@ -60,11 +61,14 @@ class _Running(NamedTuple):
 class Reads:
     """The pending reads. Responses are appended to `responses`."""
 
-    def __init__(self, context: Context, responses: list[ResponseRow], step: int) -> None:
+    def __init__(
+        self, context: Context, responses: list[ResponseRow], step: int, waiters: CountWaiters = tuple
+    ) -> None:
         self.context = context
         self.responses = responses
         self.waiting: deque[PendingRead] = deque()  # for their read index
         self._step = step
+        self._waiters = waiters
         self._ready: dict[int, PendingRead] = {}  # by token; they wait for their first attempt
         self._ready_turns = FairQueue(step)
         self._queued: OrderedDict[int, OrderedDict[int, PendingRead]] = OrderedDict()  # long reads by lane and token
@@ -163,7 +167,7 @@ class Reads:
 
     def _attempt(self, machine: StateMachine, read: PendingRead) -> None:
         token = read.token
-        work = machine.start_query(read.query, read.time_ms, self._step)
+        work = machine.start_query(read.query, read.time_ms, self._step, self._waiters)
         self.context.report_progress()
         if isinstance(work, bytes):
             self._cheap_reads += 1
@@ -186,7 +190,7 @@ class Reads:
             self._queued.move_to_end(lane)
             read = next(iter(self._queued[lane].values()))
             self._unqueue(read.token)
-            work = machine.start_query(read.query, read.time_ms, self._step)
+            work = machine.start_query(read.query, read.time_ms, self._step, self._waiters)
             assert not isinstance(work, bytes), "it would have finished in its first attempt"
             self._run(machine, read, work)
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
+from typing import Generic, TypeVar
 
 from zraft.statemachine.key_blocks import has_key_in
 
 Range = tuple[bytes, bytes | None]
 """(start, exclusive end or None)."""
-Tokens = dict[int, None]
+Token = TypeVar("Token", bound=Hashable)
+Tokens = dict[Token, None]
 
 
 def enclosing_prefix(start: bytes, end: bytes | None) -> bytes:
@@ -23,7 +25,7 @@ def enclosing_prefix(start: bytes, end: bytes | None) -> bytes:
     return start[:at]
 
 
-class WatchIndex:
+class WatchIndex(Generic[Token]):
     """The tokens of requests by their key range.
 
     Ranges are grouped by their enclosing prefix. A changed key costs one lookup for each length of those prefixes, and
@@ -31,11 +33,11 @@ class WatchIndex:
     """
 
     def __init__(self) -> None:
-        self._by_key: dict[bytes, Tokens] = {}  # ranges with a single key, which are the common case
-        self._by_prefix: dict[bytes, dict[Range, Tokens]] = {}
+        self._by_key: dict[bytes, Tokens[Token]] = {}  # ranges with a single key, which are the common case
+        self._by_prefix: dict[bytes, dict[Range, Tokens[Token]]] = {}
         self._lengths: Counter[int] = Counter()  # of the keys of `_by_prefix`
 
-    def add(self, token: int, start: bytes, end: bytes | None) -> None:
+    def add(self, token: Token, start: bytes, end: bytes | None) -> None:
         if end == start + b"\0":
             self._by_key.setdefault(start, {})[token] = None
             return
@@ -45,7 +47,7 @@ class WatchIndex:
             self._lengths[len(prefix)] += 1
         self._by_prefix[prefix].setdefault((start, end), {})[token] = None
 
-    def discard(self, token: int, start: bytes, end: bytes | None) -> None:
+    def discard(self, token: Token, start: bytes, end: bytes | None) -> None:
         if end == start + b"\0":
             if (tokens := self._by_key.get(start)) is not None:
                 tokens.pop(token, None)
@@ -58,7 +60,7 @@ class WatchIndex:
             if not tokens:
                 self._pop_range(prefix, (start, end))
 
-    def pop_affected(self, keys: list[bytes]) -> list[Tokens]:
+    def pop_affected(self, keys: list[bytes]) -> list[Tokens[Token]]:
         """Remove and return the tokens of the ranges that contain any of `keys`, which it may reorder."""
         groups = [self._by_key.pop(key) for key in filter(self._by_key.__contains__, keys)]
         if not self._by_prefix:
@@ -75,7 +77,7 @@ class WatchIndex:
         prefixes = (key[:length] for length in self._lengths for key in keys)
         return dict.fromkeys(filter(self._by_prefix.__contains__, prefixes))
 
-    def _pop_range(self, prefix: bytes, key_range: Range) -> Tokens:
+    def _pop_range(self, prefix: bytes, key_range: Range) -> Tokens[Token]:
         ranges = self._by_prefix[prefix]
         tokens = ranges.pop(key_range)
         if not ranges:

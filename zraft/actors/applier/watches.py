@@ -6,6 +6,8 @@ resume from. Nodes therefore keep no state between a watcher's requests, and any
 A *stream* is a long poll that stays pending after a change, until it times out or has used up its credit. So the
 client grants more credit with its next request. The changes go out in PARTIAL responses, each of which names the
 revision that it continues from, so that the client notices a lost one. The final response is then empty.
+
+A request with the query AVAILABLE waits for the items of a queue instead, and is passed on to `QueueWaiters`.
 """
 
 from __future__ import annotations
@@ -15,7 +17,9 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
+from zraft.actors.applier.queue_waiters import QueueWaiters
 from zraft.actors.applier.watch_index import WatchIndex
+from zraft.bus.actor import earliest
 from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS
 from zraft.flow.fair_queue import FairQueue
 from zraft.flow.limits import STREAM_BYTES, STREAM_RESPONSES
@@ -76,13 +80,14 @@ class Watches:
     """Pending watch requests. Call `respond` to collect responses after applying entries, and at `next_ms`."""
 
     def __init__(self) -> None:
+        self.queues = QueueWaiters()
         self._requests: dict[int, WatchRequest] = {}  # by token
         self._streams: dict[int, Stream] = {}  # the same, for those that are streams
         # Requests whose keys may have changed. All others have no matching change up to revision `_seen`.
         self._unchecked = FairQueue(STEP_KEYS)
         # Token -> (deadline, limit for the history's `added_bytes`), in deadline order. It is set at the first check.
         self._deadlines: dict[int, tuple[int, int]] = {}
-        self._waiting = WatchIndex()
+        self._waiting: WatchIndex[int] = WatchIndex()
         # Identical queries share their result during one fan-out. None means that there are no changes yet.
         self._results: dict[tuple[object, ...], Result | None] = {}
         self._results_bytes = 0
@@ -93,12 +98,16 @@ class Watches:
     def __len__(self) -> int:
         return len(self._requests)
 
+    def __bool__(self) -> bool:
+        return bool(self._requests or self.queues)
+
     @property
     def next_ms(self) -> int | None:
         """When `respond` is next due: 0 if it has unfinished work, or None if no request is pending."""
         if self._unchecked:
             return 0
-        return next(iter(self._deadlines.values()))[0] if self._deadlines else None
+        due_ms = next(iter(self._deadlines.values()))[0] if self._deadlines else None
+        return earliest(due_ms, self.queues.next_ms) if self.queues else due_ms
 
     def add(self, watches: Sequence[RequestRow], are_streams: bool = False) -> list[ResponseRow]:
         """Register (token, query) pairs. Return error responses for the malformed ones."""
@@ -106,8 +115,11 @@ class Watches:
         for token, query in watches:
             try:
                 kind, arguments = decode_query(query)
+                if kind == Query.AVAILABLE:
+                    self.queues.add(token, *arguments)
+                    continue
                 if kind not in (Query.WATCH, Query.CHANGES):
-                    raise CodecError("only the queries WATCH and CHANGES can wait for changes")
+                    raise CodecError("only the queries WATCH, CHANGES and AVAILABLE can wait for changes")
                 if token in self._requests:  # a stream runs again, because a response found no room
                     self._remove(token)
                 request = self._requests[token] = WatchRequest(token, *arguments)
@@ -120,11 +132,20 @@ class Watches:
 
     def cancel(self, tokens: Iterable[int]) -> list[ResponseRow]:
         """Remove the requests with these tokens, if any, and return a BUSY response for each."""
-        return [(self._remove(token).token, ResponseStatus.BUSY, b"") for token in tokens if token in self._requests]
+        responses: list[ResponseRow] = []
+        for token in tokens:
+            if token in self._requests:
+                self._remove(token)
+            elif not self.queues.cancel(token):
+                continue
+            responses.append((token, ResponseStatus.BUSY, b""))
+        return responses
 
     def observe(self, machine: StateMachine) -> None:
         """Take note of applied entries before the history can evict them. `respond` includes this."""
         self._find_changed(machine)
+        if self.queues:
+            self.queues.observe(machine)
         if self._compacted != machine.compacted_revision:
             # Idle watchers need a newer revision now: after a leader change they could not resume from their old one.
             self._compacted = machine.compacted_revision
@@ -138,7 +159,7 @@ class Watches:
         The timeout frees the requests of disconnected clients. Live clients simply poll again.
         """
         self.observe(machine)
-        responses: list[ResponseRow] = []
+        responses = self.queues.respond(machine, now_ms) if self.queues else []
         added_bytes = machine.history.added_bytes
         left_bytes, left_changes = MAX_RESPONSE_BYTES, MAX_CHANGES
         for _ in range(MAX_REQUESTS):
@@ -217,20 +238,24 @@ class Watches:
         ahead, self._ahead = tuple(self._ahead), []
         return ahead
 
-    def recheck_all(self, seen: int | None = None) -> None:
-        """Mark all requests for rechecking, for example because a newer snapshot is about to replace the state.
+    def recheck_all(self) -> None:
+        """Mark all requests for rechecking, because a newer snapshot is about to replace the state."""
+        self._recheck_after(self._seen)
+        self.queues.recheck_all()
 
-        The requests have no matching changes up to revision `seen`, which defaults to the last revision checked. They
-        keep their deadlines, so that repeated bulk deletes cannot postpone progress responses.
+    def _recheck_after(self, seen: int) -> None:
+        """Mark all watches for rechecking. They have no matching changes up to revision `seen`.
+
+        They keep their deadlines, so that repeated bulk deletes cannot postpone progress responses.
         """
         for token in self._deadlines:
-            self._check_again(token, self._seen if seen is None else seen)
+            self._check_again(token, seen)
         self._waiting = WatchIndex()
         self._forget_results()
 
     def dismiss(self, leader: str) -> list[ResponseRow]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
-        tokens = list(self._requests)
+        tokens = [*self._requests, *self.queues.clear()]
         for waiting in (self._requests, self._streams, self._unchecked, self._deadlines):
             waiting.clear()
         self._waiting = WatchIndex()
@@ -246,7 +271,7 @@ class Watches:
         if not self._deadlines:
             return
         if not machine.history.lists_keys_since(seen):
-            self.recheck_all(seen)
+            self._recheck_after(seen)
             return
         # The requests leave the index until they are checked, so further changes cost nothing per watcher.
         for tokens in self._waiting.pop_affected(machine.history.keys_since(seen)):

@@ -185,6 +185,8 @@ class RequestOutbox:
         for call in calls:
             if call.request.origin is not None and not call.request.origin.cluster_id:
                 call.request.origin.cluster_id = self._cluster_id
+            if call.request.body_at is not None:
+                call.request = call.request._replace(body=call.request.body_at(now))
         return _frame(link, self._headings(link), calls) if calls else None
 
     def pack_renewals(self, link: Link, room: int, now: float) -> Outgoing | None:

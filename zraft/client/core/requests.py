@@ -65,6 +65,7 @@ class Request(NamedTuple):
         accepted_code: A result code besides OK that is passed to `convert` instead of being raised.
         cleans_up: Whether it is part of a write that must revoke its unused leases. Its error is then returned instead
             of being raised, and a grant or revocation outlives its caller: see `core.cleanup`.
+        body_at: For a long poll that states its waiting time, builds the body of an attempt that is sent at this time.
     """
 
     name: str
@@ -79,6 +80,7 @@ class Request(NamedTuple):
     fences: tuple[FenceCheck, ...] = ()
     accepted_code: int = 0
     cleans_up: bool = False
+    body_at: Callable[[float], bytes] | None = None
 
 
 def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = False) -> ZraftError:

@@ -1,0 +1,304 @@
+"""The clients that wait for the items of queues. The leader's applier holds their long polls, as it does for watches.
+
+If idle workers watched their queue, every item would wake them all, and all but one would write a claim in vain. So the
+leader responds to only as many polls as there are items. The response is a *hint*: the claim decides who gets an item,
+and a wrong hint costs only time. Nothing here is replicated, and a new leader starts from the polls that it receives.
+
+A claim takes the first available item, so hints are counted, and not assigned to items. Each available item is:
+
+| state | meaning | ends when |
+| --- | --- | --- |
+| unhinted | Nobody was told of it. | a client waits: it is told, and the item is hinted |
+| hinted | A client should be claiming it. No other is told. | it is claimed or deleted, or its hint is overdue |
+| overdue | That client may be frozen or gone. | a client waits: the next of `ROUNDS` begins, and it is hinted again |
+
+Invariants:
+
+- No wake-up is lost: while a queue has both a poll and an available item, it is either to be checked, or has a timer
+  for its earliest hint. A queue that is not to be checked is in the index, where any change to its keys finds it.
+- After a check, a queue has no more hints than available items.
+- A queue that is not *followed* leaves the index at its first change, so it costs nothing until a client waits again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple
+
+from sortedcontainers import SortedList
+
+from zraft.actors.applier.watch_index import Range, WatchIndex
+from zraft.messages import ResponseRow
+from zraft.protocol.codec import ResultCode, encode_result, prefix_end
+from zraft.protocol.key_layout import CLAIMS, ITEMS
+from zraft.protocol.query_schema import MAX_AVAILABLE
+from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus
+from zraft.statemachine.machine import StateMachine
+
+
+class Round(NamedTuple):
+    """How many clients are told of one item, and how long they have to claim it."""
+
+    clients: int
+    patience_ms: int
+
+
+ROUNDS = (Round(1, 300), Round(1, 600), Round(8, 300), Round(64, 300), Round(512, 1_000), Round(4_096, 2_000))
+"""The first two are long enough for a grant and a claim on a busy node. The last repeats, and is slow because by then
+the claims are probably being rejected.
+"""
+
+SHARE_MS = 100
+"""How long the other items of a client's share count as hinted. It may have room for only one of them."""
+
+LINGER_MS = 1_000
+"""How long a client still counts as waiting after a response, so that its queue is listed between two polls."""
+
+MAX_HINTS = 1_024
+"""The hints of a queue that are remembered, which bounds a check. A larger backlog wakes every client."""
+
+FEW_ITEMS = 16
+"""A queue without polls is followed only while it has fewer available items."""
+
+MAX_UNITS = 2_048
+"""The items, polls and timers that one call of `respond` handles, roughly."""
+
+
+class _Hint(NamedTuple):
+    """An item that counts as hinted until `due_ms`. If it is still there then, it gets the round `next_round`."""
+
+    sent_ms: int
+    due_ms: int
+    next_round: int
+
+
+class _Poll(NamedTuple):
+    queue: bytes
+    due_ms: int
+
+
+class _Queue:
+    """The polls and hints of one queue."""
+
+    def __init__(self) -> None:
+        self.with_lease: dict[int, int] = {}  # the arrival time by token, in that order
+        self.without_lease: dict[int, int] = {}
+        self.responded: deque[int] = deque()  # when each client that has not polled again got its response
+        self.items: list[bytes] = []  # the first available ones, at the last check
+        self.hints: list[_Hint] = []  # the newest last
+        self.timer_ms: int | None = None
+
+    @property
+    def polls(self) -> int:
+        return len(self.with_lease) + len(self.without_lease)
+
+    @property
+    def is_followed(self) -> bool:
+        """Whether changes are checked at once. Otherwise an item that is claimed and released would keep its hint."""
+        return bool(self.polls or (self.hints and len(self.items) < FEW_ITEMS))
+
+    @property
+    def next_ms(self) -> int:
+        """When a hint is overdue, or a client stops counting as waiting. 0 if neither will happen."""
+        times = [hint.due_ms for hint in self.hints] if self.polls else []
+        if self.responded:
+            times.append(self.responded[0] + LINGER_MS)
+        return min(times, default=0)
+
+    def update(self, items: list[bytes]) -> None:
+        """Drop a hint for each item that is gone.
+
+        The newest go first. Otherwise a steady flow of claims would keep an ignored hint from becoming overdue.
+        """
+        gone = len(set(self.items).difference(items))
+        del self.hints[max(0, len(self.hints) - gone) :]
+        self.items = items
+
+    def hint(self, now_ms: int) -> dict[int, int]:
+        """Choose the polls to respond to, and return the share of each by token."""
+        overdue = [hint for hint in self.hints if hint.due_ms <= now_ms]
+        unhinted = len(self.items) - len(self.hints)
+        if not self.polls or not (overdue or unhinted):
+            return {}
+        self.hints = [hint for hint in self.hints if hint.due_ms > now_ms]
+        wanted = sorted(overdue, key=lambda hint: -hint.next_round) + [_Hint(now_ms, now_ms, 0)] * unhinted
+        tokens: list[int] = []
+        first_items: list[_Hint] = []
+        for hint in wanted:
+            if not self.polls:
+                break
+            clients, patience_ms = ROUNDS[hint.next_round]
+            tokens += [self._take_second(hint)] if hint.next_round == 1 else self._take(clients)
+            first_items.append(_Hint(now_ms, now_ms + patience_ms, min(hint.next_round + 1, len(ROUNDS) - 1)))
+        each, rest = divmod(min(max(len(wanted), len(tokens)), MAX_AVAILABLE * len(tokens)), len(tokens))
+        others = wanted[len(first_items) :][: max(0, MAX_AVAILABLE - len(self.hints))]
+        self.hints += [_Hint(now_ms, now_ms + SHARE_MS, hint.next_round) for hint in others] + first_items
+        del self.hints[MAX_HINTS:]
+        return {token: each + (position < rest) for position, token in enumerate(tokens)}
+
+    def discard(self, token: int) -> None:
+        self.with_lease.pop(token, None)
+        self.without_lease.pop(token, None)
+
+    def _take(self, count: int) -> list[int]:
+        """Remove the best polls. A client with a lease claims sooner, and a recent poll is least likely abandoned."""
+        return [(self.with_lease or self.without_lease).popitem()[0] for _ in range(min(count, self.polls))]
+
+    def _take_second(self, hint: _Hint) -> int:
+        """Remove the best poll from before the hint. A later one may be from the client whose claim is just slow."""
+        for polls in (self.with_lease, self.without_lease):
+            for token in islice(reversed(polls), MAX_AVAILABLE):
+                if polls[token] < hint.sent_ms:
+                    del polls[token]
+                    return token
+        return self._take(1)[0]
+
+
+def _keys_of(queue: bytes) -> Range:
+    return queue + CLAIMS, prefix_end(queue + ITEMS)
+
+
+class QueueWaiters:
+    """Pending AVAILABLE queries. Call `respond` after adding some, after applying entries, and at `next_ms`."""
+
+    def __init__(self) -> None:
+        self._queues: dict[bytes, _Queue] = {}
+        self._polls: dict[int, _Poll] = {}  # by token
+        self._new: dict[int, tuple[bytes, int, bool]] = {}  # the polls that `respond` has not seen yet
+        self._deadlines: SortedList[tuple[int, int]] = SortedList()  # (time, token) of each poll
+        self._timers: SortedList[tuple[int, bytes]] = SortedList()  # (time, name) of the queues that have one
+        self._index: WatchIndex[bytes] = WatchIndex()
+        self._changed: set[bytes] = set()  # the queues whose `items` are outdated; all others are in the index
+        self._unchecked: dict[bytes, None] = {}
+        self._seen = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._queues or self._new)
+
+    @property
+    def next_ms(self) -> int | None:
+        """When `respond` is next due: 0 if it has unfinished work, or None if there is no timer."""
+        if self._unchecked or self._new:
+            return 0
+        return min((times[0][0] for times in (self._deadlines, self._timers) if times), default=None)
+
+    def counts(self) -> Iterator[tuple[bytes, int]]:
+        """Yield the name of each queue, with the number of clients that wait for it."""
+        return ((name, queue.polls + len(queue.responded)) for name, queue in self._queues.items())
+
+    def add(self, token: int, queue: bytes, wait_ms: int, has_lease: bool) -> None:
+        self._new[token] = queue, wait_ms, has_lease
+
+    def cancel(self, token: int) -> bool:
+        """Remove a poll without a response. Return whether there was one."""
+        if token not in self._polls:
+            return self._new.pop(token, None) is not None
+        self._unchecked[self._remove(token)] = None
+        return True
+
+    def clear(self) -> list[int]:
+        """Forget everything, and return the tokens of the polls."""
+        tokens = [*self._polls, *self._new]
+        for each in (self._queues, self._polls, self._new, self._deadlines, self._timers, self._changed):
+            each.clear()
+        self._unchecked.clear()
+        self._index = WatchIndex()
+        return tokens
+
+    def recheck_all(self) -> None:
+        """Assume that any key has changed, for example because a snapshot is about to replace the state."""
+        self._index = WatchIndex()
+        for name in self._queues:
+            self._on_changed(name)
+
+    def observe(self, machine: StateMachine) -> None:
+        """Take note of applied entries before the history can evict them. `respond` includes this."""
+        seen, self._seen = self._seen, machine.revision
+        if seen == self._seen or len(self._changed) == len(self._queues):
+            return
+        if not machine.history.lists_keys_since(seen):
+            return self.recheck_all()
+        for names in self._index.pop_affected(machine.history.keys_since(seen)):
+            for name in names:
+                self._on_changed(name)
+
+    def respond(self, machine: StateMachine, now_ms: int) -> list[ResponseRow]:
+        """Return responses for the polls that get a hint or have timed out."""
+        self.observe(machine)
+        self._admit(now_ms)
+        for _, name in islice(self._timers.irange(maximum=(now_ms + 1, b""), inclusive=(True, False)), MAX_UNITS):
+            self._unchecked[name] = None
+        responses: list[ResponseRow] = []
+        units = 0
+        while self._unchecked and units < MAX_UNITS:
+            name = next(iter(self._unchecked))
+            del self._unchecked[name]
+            queue = self._queues[name]
+            if name in self._changed and queue.is_followed:
+                self._read_items(machine, name, queue)
+            shares = queue.hint(now_ms)
+            responses += [self._finish(token, share, now_ms) for token, share in shares.items()]
+            self._schedule(name, now_ms)
+            units += 8 + len(queue.items) + len(shares)
+        while self._deadlines and self._deadlines[0][0] <= now_ms and units < MAX_UNITS:
+            _, token = self._deadlines[0]
+            name = self._polls[token].queue
+            responses.append(self._finish(token, 0, now_ms))
+            if self._queues[name].timer_ms is None:
+                self._schedule(name, now_ms)
+            units += 4
+        return responses
+
+    def _admit(self, now_ms: int) -> None:
+        for token, (name, wait_ms, has_lease) in self._new.items():
+            if name not in self._queues:
+                self._queues[name] = _Queue()
+                self._changed.add(name)
+            queue = self._queues[name]
+            (queue.with_lease if has_lease else queue.without_lease)[token] = now_ms
+            if queue.responded:
+                queue.responded.popleft()
+            poll = self._polls[token] = _Poll(name, now_ms + min(wait_ms, WATCH_MS))
+            self._deadlines.add((poll.due_ms, token))
+            self._unchecked[name] = None
+        self._new.clear()
+
+    def _on_changed(self, name: bytes) -> None:
+        self._changed.add(name)
+        if self._queues[name].is_followed:
+            self._unchecked[name] = None
+
+    def _read_items(self, machine: StateMachine, name: bytes, queue: _Queue) -> None:
+        """Read enough items for all polls, beyond those that are hinted."""
+        limit = len(queue.hints) + max(MAX_AVAILABLE, queue.polls) if queue.polls else FEW_ITEMS
+        queue.update(machine.available_items(name, limit))
+        if len(queue.items) < limit:  # otherwise the next poll has to look further
+            self._changed.remove(name)
+            self._index.add(name, *_keys_of(name))
+
+    def _finish(self, token: int, share: int, now_ms: int) -> ResponseRow:
+        self._queues[self._remove(token)].responded.append(now_ms)
+        return token, ResponseStatus.OK, encode_result(ResultCode.OK, share)
+
+    def _remove(self, token: int) -> bytes:
+        name, due_ms = self._polls.pop(token)
+        self._deadlines.remove((due_ms, token))
+        self._queues[name].discard(token)
+        return name
+
+    def _schedule(self, name: bytes, now_ms: int) -> None:
+        """Set the timer of a queue, or forget the queue if nobody waits for it."""
+        queue = self._queues[name]
+        while queue.responded and queue.responded[0] + LINGER_MS <= now_ms:
+            queue.responded.popleft()
+        if queue.timer_ms is not None:
+            self._timers.remove((queue.timer_ms, name))
+        queue.timer_ms = queue.next_ms or None
+        if queue.timer_ms is not None:
+            self._timers.add((queue.timer_ms, name))
+        elif not queue.polls:
+            del self._queues[name]
+            self._changed.discard(name)
+            self._index.discard(name, *_keys_of(name))

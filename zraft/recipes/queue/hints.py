@@ -1,0 +1,82 @@
+"""Asks the leader about available items, and waits for them there (`zraft.actors.applier.queue_waiters`).
+
+Every result is a hint, because only a claim decides who gets an item. All functions raise `Unsupported` if the leader
+is older than these queries.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Any
+from weakref import WeakSet
+
+from zraft.client.cluster_level import ClusterLevel
+from zraft.client.core.requests import Request, checked_query, query
+from zraft.client.long_poll import long_poll
+from zraft.errors import Unsupported
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.query_schema import MAX_QUEUE_NAMES, Query
+from zraft.protocol.wire.clients import WATCH_MS
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.waiting import MIN_REQUEST_SECONDS, Deadline
+
+_COUNT, _WAIT = "count available items", "wait for items"
+
+_supported: WeakSet[ClusterLevel] = WeakSet()
+"""Stands for the clients with credentials whose leader is known to have the queries."""
+
+
+async def count_available(client: RecipeClient, queue: bytes) -> int:
+    """Count the items that exist and have no claim, up to `MAX_AVAILABLE`. The read is linearizable."""
+    count: int = await client.send(_count(_COUNT, queue))
+    return count
+
+
+async def wait_for_items(client: RecipeClient, queue: bytes, has_lease: bool, deadline: Deadline) -> int:
+    """Wait for at most `WATCH_MS`. Return how many claims this client should try, or 0 if the time is over.
+
+    `has_lease` says that the client can claim without a grant, for which the leader prefers it.
+
+    Raises:
+        Closed: The deadline was interrupted, or the client is closed.
+        Unavailable: No leader has responded by the end of the wait.
+    """
+    deadline.raise_if_interrupted()
+    name = client.prefix + queue
+    ends_at = client.waiting.now() + min(deadline.remaining, WATCH_MS / 1000)
+
+    def body_at(now: float) -> bytes:
+        wait_ms = min(max(0, ceil(1000 * (ends_at - now))), WATCH_MS)
+        return checked_query(_WAIT, Query.AVAILABLE, name, wait_ms, has_lease)
+
+    async def send(request: Request) -> int:
+        count: int = await long_poll(client.root, request, ends_at + MIN_REQUEST_SECONDS, deadline.interruptible)
+        return count
+
+    try:
+        # An older node logs a warning for each unknown long poll of restricted credentials, but not for a read.
+        if client.has_credentials and client.level not in _supported:
+            await send(_count(_WAIT, name))
+            _supported.add(client.level)
+        return await send(_count(_WAIT, name)._replace(kind=RequestKind.WATCH, body_at=body_at))
+    except Unsupported:
+        _supported.discard(client.level)
+        raise
+
+
+async def waited_queues(client: RecipeClient, start: bytes, end: bytes | None) -> list[tuple[bytes, int]]:
+    """Return the first `MAX_QUEUE_NAMES` queues in [start, end) that clients wait for, each with their number.
+
+    Queues that the caller may not read are left out.
+    """
+    request = query("list queues", _to_rows, Query.WAITERS, start, end, MAX_QUEUE_NAMES)
+    rows: list[tuple[bytes, int]] = await client.send(request)
+    return rows
+
+
+def _count(label: str, queue: bytes) -> Request:
+    return query(label, lambda result: int(result[1]), Query.AVAILABLE, queue, 0, False)
+
+
+def _to_rows(result: tuple[Any, ...]) -> list[tuple[bytes, int]]:
+    return [(name, count) for name, count, *_ in result[1]]
