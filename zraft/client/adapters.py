@@ -16,8 +16,9 @@ from weakref import finalize
 from zraft.client.aio import AsyncClient, AsyncLease, AsyncTransaction, AsyncWatch
 from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
-from zraft.client.core.leases import GuardedKey, Loss
+from zraft.client.core.leases import GuardedKey
 from zraft.client.core.position import Selection
+from zraft.client.core.validity import Loss
 from zraft.client.namespace import full_request
 from zraft.client.operations import Step, Steps
 from zraft.client.requests import Data, Request
@@ -225,15 +226,23 @@ def unguard(lease: AnyLease) -> None:
     lease._kept.guard = None
 
 
+def note_deleted(lease: AnyLease, create_revision: int) -> None:
+    """Lose `lease` because a fence has found its guarded key deleted, without waiting for the watch to report that.
+
+    This does nothing after `unguard`, or if the lease guards a later key by now."""
+    guard = lease._kept.guard
+    if guard is not None and guard.create_revision == create_revision and not lease.lost:
+        lease._kept.lose(Loss.DELETED)
+
+
 def valid_until(lease: AnyLease) -> float:
-    """Return the `time.monotonic()` value before which `lease` cannot expire."""
+    """Return the `time.monotonic()` value before which `lease` cannot expire, or `-inf` if it is lost."""
     # An event loop's clock may have any epoch. In this order, a pause between the readings makes the result earlier.
-    offset = time.monotonic() - lease._clock()
-    return lease._kept.valid_until + offset
+    return time.monotonic() + lease._seconds_left()
 
 
 def loss_of(lease: AnyLease) -> Loss | None:
-    """Return why the client has given up `lease`, or None if it has not, or if its holder has abandoned it."""
+    """Return why `lease` was found lost, or None if it was not, or only after its holder had abandoned it."""
     return lease._kept.loss
 
 

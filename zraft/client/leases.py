@@ -2,6 +2,7 @@
 
 A holder must consider its lease lost no later than the cluster expires it. So the TTL counts from before the grant or
 renewal was sent, and `HeldLease.lost` reads the clock itself, because the renewing thread or task may be stalled.
+`core.validity` makes what it finds final.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from math import inf
 from typing import Any, NamedTuple
 
 from zraft.client.core.leases import KeptLease
-from zraft.client.core.leases import Loss as Loss
 from zraft.client.core.leases import renew as renew
 from zraft.client.core.leases import revoke as revoke
 from zraft.client.core.requests import Request, command, query
+from zraft.client.core.validity import Loss as Loss
 from zraft.client.durations import Duration, to_seconds
 from zraft.errors import InvalidRequest
 from zraft.protocol.codec import Op, Query, ResultCode
@@ -160,8 +161,9 @@ class HeldLease:
     def lost(self) -> bool:
         """Whether the lease was revoked, or may have expired because no renewal was acknowledged in time.
 
-        This is always true in a forked child, because the lease stays with the parent."""
-        return self._kept.is_abandoned or self._pid != os.getpid() or self._clock() >= self._kept.valid_until
+        Once true, it stays true, and the lease is no longer renewed. It is always true in a forked child, because the
+        lease stays with the parent."""
+        return self._seconds_left() == -inf
 
     @property
     def lost_reason(self) -> str | None:
@@ -170,8 +172,15 @@ class HeldLease:
             return None
         if self._pid != os.getpid():
             return Loss.FORKED.value
-        loss = self._kept.loss or (Loss.RELEASED if self._kept.is_abandoned else Loss.TIMED_OUT)
+        loss = self._kept.loss or Loss.RELEASED
         return f"{loss.value} ({self._kept.denial})" if loss is Loss.TIMED_OUT and self._kept.denial else loss.value
+
+    def _seconds_left(self) -> float:
+        """Return the positive time within which the lease cannot expire, or `-inf` if it is lost."""
+        if self._kept.is_abandoned or self._pid != os.getpid():
+            return -inf
+        now = self._clock()
+        return self._kept.check(now) - now
 
     def _give_up(self) -> int:
         """Stop the renewals before a revocation, and return the id."""

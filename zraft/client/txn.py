@@ -47,13 +47,21 @@ class Comparison:
 
 class Held(Comparison):
     """A comparison that is a fence. A cluster that was restored from a backup can still have its key, so the client
-    makes it fail if `is_lost()` when it accepts the transaction, or if another cluster replaces this one later."""
+    makes it fail if `is_lost()` when it accepts the transaction, or if another cluster replaces this one later.
 
-    __slots__ = ("is_lost",)
+    `on_rejected` tells the holder that the fence has rejected a write, before the caller learns of that."""
 
-    def __init__(self, comparison: Comparison, is_lost: Callable[[], bool] = lambda: False) -> None:
+    __slots__ = ("is_lost", "on_rejected")
+
+    def __init__(
+        self,
+        comparison: Comparison,
+        is_lost: Callable[[], bool] = lambda: False,
+        on_rejected: Callable[[], object] = lambda: None,
+    ) -> None:
         super().__init__(comparison.keys, comparison.condition)
         self.is_lost = is_lost
+        self.on_rejected = on_rejected
 
 
 class Attribute(Generic[T]):

@@ -92,6 +92,8 @@ def commit_each(
 
     check = held if isinstance(held, Held) else Held(held)
     results = yield from _execute(name, [txn.txn([check], [each]) for each in transactions], still_held, level)
+    if not all(result.succeeded for result in results):
+        check.on_rejected()
     return [result.results[0] if result.succeeded else None for result in results]
 
 

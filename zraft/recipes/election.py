@@ -13,7 +13,7 @@ from zraft.client.durations import Duration
 from zraft.client.io.thread import FOREVER_SECONDS
 from zraft.client.requests import Data
 from zraft.client.values import KeyValue
-from zraft.errors import Compacted, InvalidRequest
+from zraft.errors import Compacted, InvalidRequest, LockLost
 from zraft.protocol.key_layout import name_of
 from zraft.recipes.adapters import RecipeClient, sync_method
 from zraft.recipes.locks.base import LockBase
@@ -68,9 +68,10 @@ class _Election(LockBase):
             Unavailable, OutcomeUnknown: The cluster did not respond in time.
         """
         acquisition = self.acquisition
-        done = await self._client.txn([acquisition.held], then=[txn.put(acquisition.key, value, lease=None)])
-        if not done.succeeded:
-            raise InvalidRequest(f"{self._title}: this candidate is no longer the leader")
+        try:
+            await self._client.txn([], then=[txn.put(acquisition.key, value, lease=None)], fence=acquisition)
+        except LockLost:
+            raise InvalidRequest(f"{self._title}: this candidate is no longer the leader") from None
 
     async def _leader(self) -> KeyValue | None:
         """Look up the leader.

@@ -46,6 +46,9 @@ class VirtualNode:
         """Let time pass within a callback."""
         self._scheduler.now_us += int(seconds * 1e6)
 
+    async def until_renewing(self, seconds):
+        await self._program.until_renewing(seconds)
+
     def backup(self):
         return deepcopy(self.store.machine)
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import Enum
 from math import inf
 from typing import Any
 
 from zraft.client.core.link import WATCH_SECONDS, Call, OnDone
 from zraft.client.core.requests import Request, command, query, watch
+from zraft.client.core.validity import Loss, Validity
 from zraft.client.core.values import Change, ChangeBatch, KeyValue, key_value
 from zraft.errors import PermissionDenied, ZraftError
 from zraft.protocol.codec import Op, Query
@@ -34,18 +34,6 @@ def renew(lease: int) -> Request:
 def revoke(lease: int) -> Request:
     """Revoke a lease; the response is the revision. Raises `InvalidRequest`."""
     return command("revoke lease", Op.REVOKE, (lease,), lambda result: result[1])
-
-
-class Loss(Enum):
-    """Why a lease, and whatever depends on it, was lost."""
-
-    TIMED_OUT = "its lease could not be renewed in time"
-    REVOKED = "its lease was revoked"
-    DELETED = "its lease was revoked or its key was deleted"
-    OVERWRITTEN = "its key was overwritten"
-    DISCONNECTED = "the cluster was replaced by another one, or the client failed"
-    FORKED = "it belongs to the parent process"
-    RELEASED = "it was released"
 
 
 class GuardedKey:
@@ -75,15 +63,13 @@ class GuardedKey:
         return ChangeBatch([change], revision)
 
 
-class KeptLease:
+class KeptLease(Validity):
     """The client's state of a lease that it renews.
 
     Attributes:
-        valid_until: One TTL after the last acknowledged renewal was *sent*, on the client's clock. The cluster counts
-            from a later moment, so the lease cannot expire earlier.
-        on_lost: Called once, when `loss` is set.
+        on_lost: Called once, by the client's thread, when it finds the lease lost. A holder may have found that first.
+        is_reported: Whether `on_lost` has been called.
         denial: The error message if the latest renewal was denied, which tells that apart from an outage.
-        suspended_seconds: See `waiting.suspended_seconds`.
         is_abandoned: Stops the renewals, so that the lease expires. Any thread may set this.
         watch_at: When to begin watching a guard that `is_deferred`. The watch still sees all earlier changes.
         cleanup: For an abandoned lease, a request to send if the cluster can be reached before the lease expires.
@@ -97,28 +83,18 @@ class KeptLease:
         on_lost: Callable[[], object],
         suspended_seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        super().__init__(valid_until, suspended_seconds)
         self.id = lease
         self.ttl = ttl
-        self.suspended_seconds = suspended_seconds
-        self.valid_until = valid_until
         self.on_lost = on_lost
+        self.is_reported = False
         self.renew_at = valid_until - ttl + ttl / RENEWALS
         self.renewal: Call | None = None
         self.is_abandoned = False
         self.guard: GuardedKey | None = None
         self.watch_at = inf
         self.cleanup: Request | None = None
-        self.loss: Loss | None = None
         self.denial = ""
-
-    @property
-    def valid_until(self) -> float:
-        """Moves earlier by the time for which the computer is suspended."""
-        return self._valid_until - self.suspended_seconds()
-
-    @valid_until.setter
-    def valid_until(self, at: float) -> None:
-        self._valid_until = at + self.suspended_seconds()
 
 
 class KeptLeases:
@@ -133,7 +109,7 @@ class KeptLeases:
 
     def add(self, lease: KeptLease) -> None:
         """Start to renew a lease. Add it again after giving it a new guard, or a cleanup request."""
-        if lease.loss is not None:
+        if lease.is_reported:
             return
         if lease.cleanup is not None:
             self._submit(lease.cleanup, lease.valid_until, lambda _response, _error: None)
@@ -153,7 +129,7 @@ class KeptLeases:
     def tick(self, now: float) -> None:
         """Renew the leases that are due, and give up those that may have expired."""
         for lease in list(self._leases):
-            if lease.is_abandoned or now >= lease.valid_until:
+            if lease.is_abandoned or now >= lease.check(now):
                 self._lose(lease, Loss.TIMED_OUT)
             elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_FRACTION:
                 self._renew(lease, now)
@@ -169,8 +145,8 @@ class KeptLeases:
     def _lose(self, lease: KeptLease, loss: Loss) -> None:
         self._leases.pop(lease, None)
         if not lease.is_abandoned:
-            lease.loss = loss
-            lease.valid_until = -inf
+            lease.lose(loss)
+            lease.is_reported = True
             lease.on_lost()
 
     def _is_kept(self, lease: KeptLease) -> bool:
@@ -187,10 +163,12 @@ class KeptLeases:
             if error is not None:
                 lease.renew_at = now + lease.ttl * RETRY_FRACTION
             elif response[0]:
-                lease.valid_until = sent_at + lease.ttl - lease.suspended_seconds()
+                lease.extend(sent_at + lease.ttl)
                 lease.renew_at = now + lease.ttl / RENEWALS
             else:
-                self._lose(lease, Loss.REVOKED)
+                lease.lose(Loss.REVOKED)
+            if lease.loss is not None:
+                self._lose(lease, lease.loss)
             self.due_at = min(self.due_at, lease.renew_at, lease.valid_until)
 
         call = self._submit(renew(lease.id), lease.valid_until, on_done)

@@ -2,6 +2,8 @@
 
 Each program repeatedly picks one action: acquire the lock and make fenced writes, add a job (also in a transaction),
 cancel one, take one, or run `work` for a while. It may be paused until its leases expire, or be killed and replaced.
+Some pauses begin while a renewal is in flight and last about one TTL, so that the holder sees a loss just before the
+client handles a response that would have prevented it.
 """
 
 from __future__ import annotations
@@ -27,13 +29,16 @@ TTL_SECONDS = 1.0
 WAIT_SECONDS = 1.0  # timeout for acquiring the lock or taking an item
 STEP_SECONDS = 0.2  # maximum pause between two steps
 PAUSE_PROBABILITY = 0.3  # while a program holds the lock or an item
+RENEWAL_PAUSE_PROBABILITY = 0.5  # that a pause begins during a renewal
 GIVE_BACK_PROBABILITY = 0.2
 DELAY_PROBABILITY = 0.25
 MAX_CONCURRENCY = 3
 LIFE_US = (1_000_000, 10_000_000)
 PAUSE_US = (100_000, 3_000_000)
+RENEWAL_PAUSE_US = (600_000, 1_100_000)  # the holder's TTL ends after 2/3 s, and the renewed one after 1 s
 MAX_ITEMS = 10
 GUARDED = b"guarded"
+LOSS_IS_FINAL = "a loss is final"
 
 
 class Coordination:
@@ -114,11 +119,31 @@ class Coordination:
 
     async def _work(self, program: Program) -> None:
         """Simulate work, and possibly a process pause, while the program holds the lock or an item."""
-        await asyncio.sleep(program.rng.random() * STEP_SECONDS)
-        if not self._is_calm and program.rng.random() < PAUSE_PROBABILITY:
-            pause_us = program.rng.randint(*PAUSE_US)
-            self._trace(program, f"is paused for {pause_us} us")
-            await program.pause(pause_us)
+        rng = program.rng
+        await asyncio.sleep(rng.random() * STEP_SECONDS)
+        if self._is_calm or rng.random() >= PAUSE_PROBABILITY:
+            return
+        if rng.random() < RENEWAL_PAUSE_PROBABILITY:
+            await program.until_renewing(TTL_SECONDS)
+            pause_us = rng.randint(*RENEWAL_PAUSE_US)
+        else:
+            pause_us = rng.randint(*PAUSE_US)
+        self._trace(program, f"is paused for {pause_us} us")
+        await program.pause(pause_us)
+
+    async def _write(self, program: Program, key: bytes, holder: AsyncLock | AsyncItem) -> None:
+        """Write the holder's token with a fence, and check that a loss is final. Raises `LockLost`."""
+        was_lost = program.rng.random() < 0.5 and holder.lost  # not always, because reading it can decide the loss
+        try:
+            await program.client.set(key, b"%d" % holder.token, fence=holder)
+        except LockLost:
+            if (was_lost or isinstance(holder, AsyncLock)) and not holder.lost:
+                what = f"{program.name} holds token {holder.token} again after seeing it lost"
+                program.fail(Violation(LOSS_IS_FINAL, what))
+            raise
+        if was_lost:
+            what = f"{program.name} has written with token {holder.token} after seeing it lost"
+            program.fail(Violation(LOSS_IS_FINAL, what))
 
     async def _hold(self, program: Program, lock: AsyncLock) -> None:
         if not await lock.acquire(WAIT_SECONDS):
@@ -127,7 +152,7 @@ class Coordination:
         try:
             for _ in range(program.rng.randint(1, 5)):
                 await self._work(program)
-                await program.client.set(GUARDED, b"%d" % lock.token, fence=lock)
+                await self._write(program, GUARDED, lock)
                 self._shared.counts["fenced-writes"] += 1
         except LockLost:
             self._trace(program, f"has lost the lock with token {lock.token}")
@@ -195,7 +220,7 @@ class Coordination:
         self._trace(program, f"handles job {item.value.decode()} with token {item.token}")
         try:
             await self._work(program)
-            await program.client.set(EFFECT, b"%d" % item.token, fence=item)
+            await self._write(program, EFFECT, item)
         except LockLost:  # a normal return, which must not acknowledge the job
             self._shared.counts["items-taken-over"] += 1
             return

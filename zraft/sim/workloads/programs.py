@@ -13,6 +13,8 @@ from zraft.client.core.core import ClientCore
 from zraft.client.core.outbox import Outgoing
 from zraft.client.io.event_loop import EventLoopRunner
 from zraft.client.io.sockets import Sockets
+from zraft.client.waiting import TASKS, Signal
+from zraft.protocol.codec import Op
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -35,7 +37,8 @@ class Program:
         endpoints = [shared.endpoint_of[node] for node in shared.names]
         self._core = ClientCore(endpoints, self.rng)
         loop: Any = self.loop
-        self._runner = EventLoopRunner(self._core, loop, cast(Sockets, SimSockets(shared, network, name)))
+        self._sockets = SimSockets(shared, network, name)
+        self._runner = EventLoopRunner(self._core, loop, cast(Sockets, self._sockets))
         self.client = AsyncClient(endpoints, TIMEOUT_SECONDS, key="")
         self.client._runner = self._runner
         self.task = self.loop.create_task(main(self))
@@ -61,10 +64,24 @@ class Program:
             what = f"{self.name}: {''.join(traceback.format_exception(error))}"
             raise Violation("no unexpected recipe error", what)
 
+    def fail(self, violation: Violation) -> None:
+        """Fail the run. If a job's handler raised `violation`, the queue would merely retry the job."""
+
+        def throw() -> None:
+            raise violation
+
+        self._shared.scheduler.at(self._shared.scheduler.now_us, throw)
+
     async def pause(self, pause_us: int) -> None:
         """Suspend the whole process, including lease renewal, for `pause_us` microseconds."""
         self.loop.paused_until_us = self._shared.scheduler.now_us + pause_us
         await asyncio.sleep(0)
+
+    async def until_renewing(self, seconds: float) -> None:
+        """Return as soon as the client has sent a lease renewal, before its response can arrive, or after `seconds`."""
+        sent = TASKS.signal()
+        self._sockets.awaiting_renewal.append(sent)
+        await sent.wait(seconds)
 
     def kill(self) -> None:
         """Stop the process abruptly, without notifying the cluster."""
@@ -82,6 +99,7 @@ class SimSockets:
 
     def __init__(self, shared: Shared, network: SimNetwork, name: str) -> None:
         self.by_endpoint: dict[str, Any] = {}
+        self.awaiting_renewal: list[Signal] = []
         self._node_at = shared.node_at
         self._network = network
         self._name = name
@@ -92,6 +110,9 @@ class SimSockets:
             self._name, self._node_at[outgoing.endpoint], outgoing.frame, is_response=False
         ):
             core.on_send_failed(outgoing, now)
+        elif any(call.request.op == Op.RENEW for call in outgoing.calls):
+            while self.awaiting_renewal:
+                self.awaiting_renewal.pop().set()
 
     def close(self) -> None:
         pass
