@@ -3,18 +3,21 @@
 Responses do not carry the level. A call that has a faster form at some level therefore tries that form, and falls back
 if it is rejected. The rejection is remembered for a while, so that other calls do not pay for it again. A wrong guess
 costs a request, but never changes a result.
+
+`ClusterLevel.choose` makes that decision, so a mechanism and its fallback need not know of each other.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any, TypeVar
 
 from zraft.errors import ZraftError
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3, LEVEL_4, LEVEL_5
 from zraft.protocol.rejections import Reason, reason_of
 
 T = TypeVar("T")
+S = TypeVar("S")
 
 RECHECK_SECONDS = 10.0
 """How long a rejection is remembered, and so how soon a running client notices `finalize-upgrade`."""
@@ -55,6 +58,19 @@ class ClusterLevel:
                     raise
                 self.note_below(level)
         return await fallback()
+
+    def choose_steps(
+        self, level: int, current: Callable[[], Generator[S, Any, T]], fallback: Callable[[], Generator[S, Any, T]]
+    ) -> Generator[S, Any, T]:
+        """`choose` for the client's own operations, which are generators of requests."""
+        if self.may_have(level):
+            try:
+                return (yield from current())
+            except ZraftError as error:
+                if not shows_below(error, level):
+                    raise
+                self.note_below(level)
+        return (yield from fallback())
 
     def may_have(self, level: int) -> bool:
         """Whether a request that needs `level` is worth trying."""

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import os
 import socket
+from functools import partial
 
 from zraft.client import leases
 from zraft.client.cluster_level import ClusterLevel
 from zraft.client.durations import Duration
 from zraft.client.requests import Request
-from zraft.client.writes import Steps
-from zraft.errors import InvalidRequest
+from zraft.client.ttl_steps import Steps
 from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.limits import MAX_PROCESS_BYTES
-from zraft.protocol.rejections import Reason, reason_of
 
 
 def this_process() -> str:
@@ -30,16 +29,10 @@ def parse_process(text: str) -> tuple[str | None, int | None]:
 
 
 def grant_to_process(ttl: Duration, level: ClusterLevel) -> Steps[leases.LeaseState]:
-    """Grant a lease that this process renews. Below feature level 4, it does not record the process."""
-    request = leases.grant(ttl, 0)
-    if level.may_have(LEVEL_4):
-        try:
-            return (yield from _send(request._replace(arguments=(*request.arguments, False, this_process()))))
-        except InvalidRequest as error:
-            if reason_of(error) not in (Reason.NO_AUTO_REVOKE, Reason.NO_PROCESS):
-                raise
-            level.note_below(LEVEL_4)
-    return (yield from _send(request))
+    """Grant a lease that this process renews. Below feature level 4 it is a plain grant, without the process."""
+    plain = leases.grant(ttl, 0)
+    recorded = plain._replace(arguments=(*plain.arguments, False, this_process()))
+    return level.choose_steps(LEVEL_4, partial(_send, recorded), partial(_send, plain))
 
 
 def _send(request: Request) -> Steps[leases.LeaseState]:

@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
+from functools import partial
 from operator import index
 from typing import SupportsIndex
 
 from zraft.client.aio import AsyncClient
-from zraft.client.contention import Backoff, Turn
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
-from zraft.client.txn import get, increment, key, put
+from zraft.client.txn import increment, key
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
 from zraft.protocol.integers import is_signed_64, parse_integer
 from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import awaited, check_client, sync_method
+from zraft.recipes.counter_fallback import Swaps, parse_count
 
 
 class _Counter:
     def __init__(self, client: Client | AsyncClient, name: Data) -> None:
         self._client = awaited(client)
         self._key = checked_key(name)
-        self._last_seen: bytes | None = None  # by a compare-and-swap; saves a round trip while nobody else counts
+        self._swaps = Swaps(self._client, self._key)
 
     async def _add(self, amount: int = 1, *, fence: Fence | None = None) -> int:
         """Add to the counter atomically.
@@ -43,44 +44,22 @@ class _Counter:
         if not isinstance(amount, SupportsIndex):
             raise InvalidRequest(f"add: amount must be an integer, not {type(amount).__name__}")
         amount = index(amount)
-        if self._may_increment(amount):
+        swap = partial(self._swaps.add, amount, fence)
+        return await self._client.level.choose(LEVEL_4, partial(self._increment, amount, fence), swap)
+
+    async def _increment(self, amount: int, fence: Fence | None) -> int:
+        # Whether an increment accepts the stored value is a guess. A wrong one costs a request.
+        if is_signed_64(amount) and parse_integer(self._swaps.last_seen) is not None:
             try:
-                # An increment keeps a lease, but a counter must not expire, at any feature level.
+                # An increment keeps a lease, but a counter must not expire.
                 is_permanent = key(self._key).lease == 0
                 result = await self._client.txn([is_permanent], [increment(self._key, amount)], fence=fence)
                 if result.succeeded:
                     return int(result.results[0])
             except InvalidRequest as error:
-                if reason_of(error) is Reason.NO_INCREMENT:
-                    self._client.level.note_below(LEVEL_4)
-                elif reason_of(error) is not Reason.NOT_AN_INTEGER:
+                if reason_of(error) is not Reason.NOT_AN_INTEGER:
                     raise
-        return await self._compare_and_swap(amount, fence)
-
-    def _may_increment(self, amount: int) -> bool:
-        """Whether an increment is worth trying. A wrong guess costs a request, but does not change the result."""
-        is_supported = self._client.level.may_have(LEVEL_4)
-        return is_supported and is_signed_64(amount) and parse_integer(self._last_seen) is not None
-
-    async def _compare_and_swap(self, amount: int, fence: Fence | None) -> int:
-        counter = key(self._key)
-        backoff = Backoff(self._client.waiting)
-        with Turn(self._client.turns) as turn:
-            while True:
-                await turn.wait(("counter", self._key))
-                started, expected = self._client.waiting.now(), self._last_seen
-                total = self._parse(expected) + amount
-                unchanged = counter.version == 0 if expected is None else counter.value == expected
-                result = await self._client.txn(
-                    [unchanged], then=[put(self._key, b"%d" % total)], otherwise=[get(self._key)], fence=fence
-                )
-                if result.succeeded:
-                    self._last_seen = b"%d" % total
-                    return total
-                (stored,) = result.results
-                self._parse(stored)  # a cached invalid value would keep failing after the key is repaired
-                self._last_seen = stored
-                await backoff.after_conflict(started)
+        return await self._swaps.add(amount, fence)
 
     async def _value(self) -> int:
         """Read the counter.
@@ -92,16 +71,7 @@ class _Counter:
             InvalidRequest: The stored value is not an integer.
             Unavailable: The request timed out.
         """
-        return self._parse(await self._client.get(self._key))
-
-    def _parse(self, stored: bytes | None) -> int:
-        if not stored:
-            return 0
-        try:
-            return int(stored)
-        except ValueError:
-            name = self._key.decode(errors="replace")
-            raise InvalidRequest(f"counter {name!r} holds {stored[:40]!r}: set it to an integer or delete it") from None
+        return parse_count(self._key, await self._client.get(self._key))
 
 
 class Counter(_Counter):

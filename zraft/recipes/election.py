@@ -51,9 +51,9 @@ class _Election(LockBase):
         Raises:
             InvalidRequest: This object neither leads nor campaigns.
         """
-        waiters = self._claims.withdraw_waiters()
-        for claim in waiters:
-            await self._end(claim)
+        waiters = self._tickets.withdraw_waiters()
+        for ticket in waiters:
+            await self._end(ticket)
         if not waiters:
             await self._leave()
 
@@ -119,10 +119,10 @@ class Election(_Election):
         self._check_function(function)
         self.campaign(value)
         try:
-            self._claims.enter_block()
+            self._tickets.enter_block()
             return function()
         finally:
-            with self._claims.leaving_block():
+            with self._tickets.leaving_block():
                 self.resign()
 
     def observe(self) -> Leaders:
@@ -145,10 +145,10 @@ class AsyncElection(_Election):
         self._check_function(function)
         await self.campaign(value)
         try:
-            self._claims.enter_block()
+            self._tickets.enter_block()
             return await function()
         finally:
-            with self._claims.leaving_block():
+            with self._tickets.leaving_block():
                 await self.resign()
 
     def observe(self) -> AsyncLeaders:

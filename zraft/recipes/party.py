@@ -54,11 +54,11 @@ class _Party(LockBase):
             Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
         """
         value = checked_value(data)
-        for claim in self._claims.admitted():
+        for ticket in self._tickets.admitted():
             # A program that joins again when it sees `lost` must not fail because the background rejoin was faster.
-            if not (claim.acquisition.lost or claim.acquisition is self._interrupted):
+            if not (ticket.acquisition.lost or ticket.acquisition is self._interrupted):
                 raise InvalidRequest(f"{self._title}: this object has already joined; use one object per member")
-            await self._end(claim)
+            await self._end(ticket)
         self._has_left = False
         if not await self._enter(value, timeout) and not self._has_left:
             raise Unavailable(f"{self._title}: could not join within the timeout")
@@ -70,8 +70,8 @@ class _Party(LockBase):
             InvalidRequest: This object has not joined.
         """
         self._has_left = True
-        for claim in self._claims.admitted():
-            if await self._end(claim):
+        for ticket in self._tickets.admitted():
+            if await self._end(ticket):
                 return
         raise InvalidRequest(f"{self._title}: there is nothing to release")
 

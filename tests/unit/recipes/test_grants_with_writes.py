@@ -7,8 +7,11 @@ import pytest
 
 from tests.unit.client.fake_node import Store
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.client.cluster_level import RECHECK_SECONDS
-from zraft.errors import OutcomeUnknown, QuotaExceeded
+from zraft import txn
+from zraft.client.cluster_level import RECHECK_SECONDS, ClusterLevel
+from zraft.client.writes import commit_each
+from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded
+from zraft.protocol.rejections import Reason, with_reason
 from zraft.recipes import AsyncLock, AsyncParty, Lock
 from zraft.recipes.locks import acquisition
 
@@ -44,7 +47,8 @@ async def test_a_lock_neither_uses_nor_revokes_another_lease_with_its_id(node):
     taken = await node.client.grant_lease(60, acquisition.MIN_LEASE_ID)
     lock = AsyncLock(node.client, "a")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(acquisition, "randbelow", lambda limit: 0)
+        draws = iter([0, 0, 7919])
+        patch.setattr(acquisition, "randbelow", lambda limit: next(draws))
         assert await lock.acquire(blocking=False)
     await lock.release()
     assert (await node.client.show_lease(taken.id)).keys == []
@@ -117,6 +121,14 @@ async def test_an_upgrade_within_set_many_writes_each_key_once(node, monkeypatch
     first, second = await node.client.range("")
     assert first.mod_revision > second.mod_revision
     assert (first.version, second.version, node.store.machine.lease_count) == (1, 1, 2)
+
+
+def test_a_write_with_an_unknown_outcome_is_not_repeated_by_the_fallback():
+    transactions = [txn.txn(then=[txn.put(key, "", ttl=6.7)]) for key in "ab"]
+    steps = commit_each("set_many", transactions, None, ClusterLevel(lambda: 0.0))
+    assert len(next(steps)) == 2
+    with pytest.raises(OutcomeUnknown):
+        steps.send([with_reason(InvalidRequest("rejected"), Reason.NO_GRANT_IN_PUT), OutcomeUnknown("timed out")])
 
 
 @in_virtual_time

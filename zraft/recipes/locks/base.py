@@ -19,9 +19,9 @@ from zraft.errors import Closed, InvalidRequest
 from zraft.protocol.limits import MAX_KEY_BYTES
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.locks.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
-from zraft.recipes.locks.claims import Claim, Claims
 from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.locks.holders import Holder, read_line
+from zraft.recipes.locks.tickets import Ticket, Tickets
 from zraft.recipes.waiting import Deadline
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
@@ -70,7 +70,7 @@ class LockBase:
             raise TypeError(f"{self._title}: on_lost must be a regular function, not {on_lost!r}")
         self._terms = Terms(self._name, checked_ttl(ttl, self._title), self._limit)
         self._on_lost = on_lost
-        self._claims = Claims(1)
+        self._tickets = Tickets(1)
         self._root = self._client.root  # a proxy may stand for another client later
 
     @property
@@ -81,7 +81,7 @@ class LockBase:
     def _share(self, limit: int = 1, *, is_reader: bool = False) -> None:
         """Allow several holders."""
         self._terms = self._terms._replace(limit=limit, is_reader=is_reader)
-        self._claims = Claims(UNLIMITED if is_reader else limit)
+        self._tickets = Tickets(UNLIMITED if is_reader else limit)
 
     @property
     def acquisition(self) -> Acquisition:
@@ -90,12 +90,12 @@ class LockBase:
         Raises:
             InvalidRequest: The object is not held, or it has several holders and the caller is none of them.
         """
-        claims = self._claims.of_caller()
-        if not claims:
+        tickets = self._tickets.of_caller()
+        if not tickets:
             raise InvalidRequest(f"{self._title} is not held by this object")
-        if len(claims) > 1:
+        if len(tickets) > 1:
             raise InvalidRequest(f"{self._title} has several holders: pass the holder's `acquisition` to this thread")
-        return claims[0].acquisition
+        return tickets[0].acquisition
 
     @property
     def held(self) -> Comparison:
@@ -109,12 +109,12 @@ class LockBase:
     @property
     def key(self) -> bytes:
         """The key of the holder or waiter, or `b""` if there is none."""
-        return next((claim.acquisition.key for claim in self._claims.of_caller() or self._claims.admitted()), b"")
+        return next((ticket.acquisition.key for ticket in self._tickets.of_caller() or self._tickets.admitted()), b"")
 
     @property
     def token(self) -> int:
         """The fencing token, which is greater than that of every earlier holder, or 0 if the object is not held."""
-        return next((claim.acquisition.token for claim in self._claims.of_caller()), 0)
+        return next((ticket.acquisition.token for ticket in self._tickets.of_caller()), 0)
 
     @property
     def lost(self) -> bool:
@@ -125,13 +125,13 @@ class LockBase:
     def lost_reason(self) -> str | None:
         """Why `lost` is true, such as "its lease could not be renewed in time"; otherwise None."""
         # A block that polls `lost` must also stop if another thread, such as that of `on_lost`, has released for it.
-        without_claim = Loss.RELEASED.value if self._claims.caller_is_in_block else None
-        return next((claim.acquisition.lost_reason for claim in self._claims.of_caller()), without_claim)
+        without_ticket = Loss.RELEASED.value if self._tickets.caller_is_in_block else None
+        return next((ticket.acquisition.lost_reason for ticket in self._tickets.of_caller()), without_ticket)
 
     @property
     def valid_until(self) -> float:
         """The `time.monotonic()` value before which the lease cannot expire, or `-inf` if it is not held."""
-        return next((claim.acquisition.valid_until for claim in self._claims.of_caller()), -inf)
+        return next((ticket.acquisition.valid_until for ticket in self._tickets.of_caller()), -inf)
 
     async def _acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
         """Wait for the lock. Waiters are served in order of arrival.
@@ -181,21 +181,21 @@ class LockBase:
     async def _enter(self, value: Data, timeout: Duration | None, blocking: bool = True) -> bool:
         deadline = self._deadline(timeout, blocking)
         acquisition = Acquisition(self._client, self._terms, checked_value(value))
-        claim = Claim(acquisition)
-        for superseded in self._claims.superseded_by(claim):
+        ticket = Ticket(acquisition)
+        for superseded in self._tickets.superseded_by(ticket):
             await self._end(superseded, REVOKE_SECONDS)
-        self._check_reentry(claim)
+        self._check_reentry(ticket)
         is_acquired = False
         try:
-            self._callers.add((self._full_name, claim.pid, claim.owner))
-            if await self._claims.admit(claim, deadline):
+            self._callers.add((self._full_name, ticket.pid, ticket.owner))
+            if await self._tickets.admit(ticket, deadline):
                 is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
-            if claim.is_withdrawn:
+            if ticket.is_withdrawn:
                 raise Closed(f"{self._title}: the campaign was ended by resign()")
             return is_acquired
         finally:
             if not is_acquired:
-                await self._end(claim, REVOKE_SECONDS)
+                await self._end(ticket, REVOKE_SECONDS)
 
     def _deadline(self, timeout: Duration | None, blocking: bool) -> Deadline:
         if not blocking:
@@ -204,11 +204,11 @@ class LockBase:
             return Deadline(0)
         return Deadline(None if timeout is True else timeout_seconds(timeout, f"{self._title}: timeout"))
 
-    def _check_reentry(self, new: Claim) -> None:
+    def _check_reentry(self, new: Ticket) -> None:
         is_reentry = self._is_exclusive and (self._full_name, new.pid, new.owner) in self._callers
         blocks_thread = self._client_type is Client  # then no other task of this thread could release meanwhile
-        for claim in self._claims.related_to(new):
-            is_reentry |= claim.thread is new.thread if blocks_thread else claim.owner is new.owner
+        for ticket in self._tickets.related_to(new):
+            is_reentry |= ticket.thread is new.thread if blocks_thread else ticket.owner is new.owner
         if is_reentry:
             who = "thread" if blocks_thread else "task"
             raise InvalidRequest(f"{self._title} is already held by this {who}; acquiring it again would deadlock")
@@ -224,21 +224,21 @@ class LockBase:
         Raises:
             InvalidRequest: There is nothing to release.
         """
-        for claim in self._claims.to_release():
-            if await self._end(claim):
+        for ticket in self._tickets.to_release():
+            if await self._end(ticket):
                 return
         # Shutdown code may release while another thread is still waiting for its turn.
-        if self._claims.holding() or not self._claims.admitted():
+        if self._tickets.holding() or not self._tickets.admitted():
             raise InvalidRequest(f"{self._title}: there is nothing to release")
 
-    async def _end(self, claim: Claim, timeout: float | None = None) -> bool:
-        """Release `claim`. Returns False if another thread has already done that."""
-        claim.acquisition._abandon()
-        self._callers.discard((self._full_name, claim.pid, claim.owner))
-        if not self._claims.remove(claim):
+    async def _end(self, ticket: Ticket, timeout: float | None = None) -> bool:
+        """Release `ticket`. Returns False if another thread has already done that."""
+        ticket.acquisition._abandon()
+        self._callers.discard((self._full_name, ticket.pid, ticket.owner))
+        if not self._tickets.remove(ticket):
             return False
-        if claim.pid == os.getpid():  # after a fork, the key stays with the parent
-            await claim.acquisition._release(timeout)
+        if ticket.pid == os.getpid():  # after a fork, the key stays with the parent
+            await ticket.acquisition._release(timeout)
         return True
 
 
@@ -252,11 +252,11 @@ class BlockingLockBase(LockBase):
 
     def __enter__(self: Blocking) -> Blocking:
         self.acquire()
-        self._claims.enter_block()
+        self._tickets.enter_block()
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._claims.leaving_block():
+        with self._tickets.leaving_block():
             self.release()
 
 
@@ -272,9 +272,9 @@ class AsyncLockBase(LockBase):
 
     async def __aenter__(self: Awaited) -> Awaited:
         await self.acquire()
-        self._claims.enter_block()
+        self._tickets.enter_block()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        with self._claims.leaving_block():
+        with self._tickets.leaving_block():
             await self.release()

@@ -12,7 +12,7 @@ import pytest
 from tests.sampling import sampled
 from zraft import InvalidRequest, LockLost, PermissionDenied, QuotaExceeded, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
-from zraft.recipes.locks.claims import Claim
+from zraft.recipes.locks.tickets import Ticket
 from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options
 from zraft.sim.transcript import Trace
@@ -451,7 +451,7 @@ async def test_traffic_per_turn_does_not_grow_with_waiters_or_other_keys(world, 
 async def test_work_per_reader_does_not_grow_with_the_tasks_that_share_the_object(world, monkeypatch):
     reader, visits = KINDS["reader"](world.client), []
     monkeypatch.setattr(
-        Claim, "__getattribute__", lambda claim, name: visits.append(name) or object.__getattribute__(claim, name)
+        Ticket, "__getattribute__", lambda ticket, name: visits.append(name) or object.__getattribute__(ticket, name)
     )
 
     async def read():
