@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from copy import copy
 from functools import partial
 from typing import Any
 
 from zraft.client.aio import AsyncClient
 from zraft.client.core.requests import Request, failure
+from zraft.client.io.event_loop import Response
 from zraft.client.io.thread import GRACE_SECONDS, PendingResponse
 from zraft.client.sync import Client
+from zraft.errors import ZraftError
 
 Interruptible = Callable[[Callable[[], None]], AbstractContextManager[None]]
 """Wraps a wait, given the function that ends it. After calling that, it raises an exception when the wait has ended."""
@@ -32,7 +34,7 @@ def _in_thread(client: Client, request: Request, deadline: float, interruptible:
     thread.act(partial(response.submit, request, deadline, None))
     try:
         with interruptible(withdraw):
-            if not response.wait(deadline + GRACE_SECONDS - time.monotonic()):
+            if not (response.wait(deadline - time.monotonic()) or response.wait(GRACE_SECONDS)):
                 raise failure(request, "timed out; the client's background thread is not responding", False)
         return response.take()
     finally:
@@ -41,26 +43,25 @@ def _in_thread(client: Client, request: Request, deadline: float, interruptible:
 
 
 async def _in_task(client: AsyncClient, request: Request, deadline: float, interruptible: Interruptible) -> Any:
-    loop, home = asyncio.get_running_loop(), threading.get_ident()
-    runner, response, ended = client._running(loop), PendingResponse(), client._waiting.signal()
+    loop = asyncio.get_running_loop()
+    runner = client._running(loop)
+    response: asyncio.Future[Response] = loop.create_future()
+
+    def on_done(value: Any, error: ZraftError | None) -> None:
+        if not response.done():
+            response.set_result((value, error))
 
     def wake() -> None:
-        if threading.get_ident() == home:
-            return ended.set()
         with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(ended.set)
+            loop.call_soon_threadsafe(on_done, None, None)
 
-    def on_done(value: Any, error: Any) -> None:
-        response(value, error)
-        ended.set()
-
-    calls = []
-    runner.act(lambda core: calls.append(core.submit(request, deadline, on_done)))
+    call = runner._core.submit(request, deadline, on_done)
+    runner._pump_soon()
     try:
         with interruptible(wake):
-            if not await ended.wait(deadline + GRACE_SECONDS - loop.time()):
-                raise failure(request, "timed out", False)
-        return response.take()
+            value, error = await response
     finally:
-        if not response.is_done:
-            runner._core.cancel(calls[0])
+        runner._core.cancel(call)
+    if error is not None:
+        raise copy(error)  # the original would be in a reference cycle with this frame, and keep the client alive
+    return value

@@ -228,7 +228,9 @@ class QueueWaiters:
         """Return responses for the polls that get a hint or have timed out."""
         self.observe(machine)
         self._admit(now_ms)
-        for _, name in islice(self._timers.irange(maximum=(now_ms + 1, b""), inclusive=(True, False)), MAX_UNITS):
+        for due_ms, name in islice(self._timers, MAX_UNITS):
+            if due_ms > now_ms:
+                break
             self._unchecked[name] = None
         responses: list[ResponseRow] = []
         units = 0
