@@ -21,7 +21,10 @@ def renamed(function: F, owner: str, name: str) -> F:
 
 
 def rename_methods(cls: type, wrap: Callable[[Any], Any] | None = None) -> None:
-    """Name the constructor and public methods of a class after it. `wrap` has made those that wrap a function."""
+    """Name the constructor and public methods of a class after it.
+
+    If a method came from `wrap`, rename its inner function and wrap it again.
+    """
     inherited = (name for base in cls.__mro__ if base.__module__.startswith("zraft.") for name in vars(base))
     for name in dict.fromkeys(inherited):
         method = inspect.getattr_static(cls, name)

@@ -21,8 +21,9 @@ from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
 from zraft.messages import ActorDied
 from zraft.node.offline.backups import restored_state
-from zraft.node.offline.data_directory import State, new_store_id, write_files
+from zraft.node.offline.data_directory import write_files
 from zraft.node.offline.new_cluster import forced_state, newest_state
+from zraft.node.offline.state import State, new_store_id
 from zraft.raft import Membership
 from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, REPAIRS_PER_DAY, START_UNIX_US, EagerPolicy
 from zraft.sim.network import SimNetwork

@@ -1,4 +1,8 @@
-"""Observes reads of the clock, in a subprocess of `check`. What cannot be replaced in this Python is not observed."""
+"""Records clock reads in replicated commands, for `zraft.testing.check`.
+
+It replaces the clocks of the whole process, so it runs in a subprocess. A clock that cannot be replaced in this version
+of Python is not recorded.
+"""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
 from zraft.node.offline.backup_stamp import read_header, stamp_in
-from zraft.node.offline.data_directory import members_in
+from zraft.node.offline.state import members_in
 
 
 class StoredBackup(NamedTuple):

@@ -202,7 +202,7 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
     """
     require_unix("this command")
     # Imported here, because --help and usage errors do not need the state machine.
-    from zraft.node.offline.data_directory import encode_state
+    from zraft.node.offline.state import encode_state
 
     to_stdout = str(file) == "-"
     if not to_stdout and data_dir.resolve() in file.resolve().parents:
@@ -254,7 +254,7 @@ def _read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
 
 def _earlier_data(directory: Path) -> dict[Path, str]:
     """Return the subdirectories to which a repair or an operator moved the node's data, each with a description."""
-    from zraft.node.offline.data_directory import last_set_aside
+    from zraft.node.offline.old_data import last_set_aside
     from zraft.storage.files import COPY_NAME
 
     found = {}

@@ -92,7 +92,7 @@ def restore_command(
         raise click.UsageError(f"missing {' and '.join(missing)}; or use -c CONFIG to read them from a configuration")
     # Imported here, because --help and usage errors do not need the state machine and msgpack.
     from zraft.node import offline
-    from zraft.node.offline.data_directory import replaced_data
+    from zraft.node.offline.old_data import replaced_data
     from zraft.raft import Address
 
     with seekable_input(file) as path:

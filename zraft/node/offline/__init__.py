@@ -6,9 +6,10 @@ completed or undone by `settle`.
 """
 
 from zraft.node.offline.backups import entries_in, members_in_backup, read_backup, restore
-from zraft.node.offline.data_directory import MARK_NAME, Restored, State
+from zraft.node.offline.data_directory import MARK_NAME
 from zraft.node.offline.new_cluster import NoData, Survivor, force_new_cluster, stopped_node
 from zraft.node.offline.replacement import is_option_used, record_option_used, settle
+from zraft.node.offline.state import Restored, State
 from zraft.raft.bootstrap import INDEX_JUMP
 
 __all__ = [

@@ -12,18 +12,8 @@ from typing import IO
 
 from zraft.errors import ConfigError, StorageError
 from zraft.messages import VACANT
-from zraft.node.offline.data_directory import (
-    READ_BYTES,
-    Progress,
-    Restored,
-    State,
-    detach,
-    members_in,
-    new_store_id,
-    read_state,
-    require_unused,
-    write_store,
-)
+from zraft.node.offline.data_directory import require_unused, write_store
+from zraft.node.offline.state import READ_BYTES, Progress, Restored, State, detach, members_in, new_store_id, read_state
 from zraft.protocol.codec import Query, decode_result, encode_query, prefix_end
 from zraft.protocol.txn_schema import Read
 from zraft.raft import Address, Membership

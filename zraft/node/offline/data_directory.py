@@ -1,45 +1,37 @@
 """Writes a new data directory from a given state, marking it as incomplete until it is durable.
 
 The directory may be a mount point, so it is never renamed, and files that no node wrote (`lost+found`) are left alone.
+Old data moves file by file into a staging subdirectory (`MOVING_NAME`), which then gets its final name. No node starts
+while the marker file (`MARK_NAME`) exists. A crash leaves one of these states, and a repeated call continues from it:
+
+1. No marker, and perhaps an empty staging directory: the old data is untouched, and its node can start.
+2. The marker and the staging directory: the old data is split between the two directories. The rest is moved.
+3. Only the marker: the old data, if there was any, is in its final subdirectory. Node files beside the marker belong
+   to the new data and may be incomplete, so they are deleted and written again.
+4. No marker, and the new data: it is complete and durable.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from itertools import chain
 from pathlib import Path
-from random import Random
-from typing import NamedTuple
 
 from zraft.errors import StorageError
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
-from zraft.raft import Membership
-from zraft.raft.bootstrap import INDEX_JUMP, MAX_SMALL_REVISION
-from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot_decoder import StateDecoder
+from zraft.node.offline.old_data import OLD_DATA_PREFIX, has_old_data, next_subdirectory
+from zraft.node.offline.state import State, encode_state
 from zraft.storage.disk import Disk, RealDisk
-from zraft.storage.errors import CorruptSnapshot, DirectoryInUse
+from zraft.storage.errors import DirectoryInUse
 from zraft.storage.files import is_node_file
 from zraft.storage.log.format import HardState
-from zraft.storage.log.meta import load_meta
 from zraft.storage.log.opening import LOCK_NAME, take_lock
 from zraft.storage.log.wal import SEGMENT_BYTES, WriteAheadLog
-from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import SnapshotStore
 from zraft.system.paths import exists
 
-READ_BYTES = 1024 * 1024
-
 MARK_NAME = "restore.unfinished"
 """The marker file of an incomplete directory. The process writing the directory holds a lock on it."""
-
-OLD_DATA_PREFIX = "before-restore-"
-"""Begins the name of each subdirectory with data that a restore replaced."""
-
-SET_ASIDE_PREFIX = "set-aside-"
-"""Begins the name of each subdirectory with data that an operator set aside."""
 
 MOVING_NAME = f"{OLD_DATA_PREFIX}incomplete"
 """Receives the old data while the marker file exists, and is renamed once it has all of it."""
@@ -47,31 +39,6 @@ MOVING_NAME = f"{OLD_DATA_PREFIX}incomplete"
 UNFINISHED = "a restore or set-aside did not finish: run the same `zraft-cli set-aside` or `zraft-cli restore` again"
 
 _EXPECTED_FILE = re.compile(r"lock|lost\+found|\..+|before-.+|set-aside-.+|force-new-cluster\.used")
-
-Progress = Callable[[int, int], None]
-
-
-class State(NamedTuple):
-    """A state machine, the term of its last applied entry, and the members at that point."""
-
-    machine: StateMachine
-    term: int
-    members: Membership
-
-    @property
-    def has_small_revisions(self) -> bool:
-        """Whether the cluster was restored with small revisions, or continues those of etcd."""
-        return bool(self.members.base_revision) and self.machine.revision <= MAX_SMALL_REVISION
-
-
-class Restored(NamedTuple):
-    """A summary of the state in a new data directory. After `restore`, `cluster_id` is provisional."""
-
-    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
-    term: int
-    revision: int
-    keys: int
-    cluster_id: int
 
 
 def require_unused(data_dir: Path, replace: bool = False) -> None:
@@ -95,56 +62,6 @@ def require_unused(data_dir: Path, replace: bool = False) -> None:
 def node_files(data_dir: Path) -> list[Path]:
     """Return the files and subdirectories that make up a node's data."""
     return [path for path in data_dir.iterdir() if is_node_file(path.name) and path.name != MARK_NAME]
-
-
-def members_in(header: SnapshotHeader) -> Membership:
-    try:
-        members = Membership.decode(header.config)
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-        raise CorruptSnapshot("its membership is malformed") from error
-    addresses = [*members.voters.values(), *members.learners.values(), *members.outgoing.values()]
-    texts = [*members.target, *members.stores, *members.quotas, *(text for at in addresses for text in at)]
-    texts += [text for pair in members.former for text in pair]
-    numbers = [members.cluster_id, members.level, members.epoch, members.provisional_id, members.base_revision]
-    numbers += [*members.stores.values(), *members.quotas.values()]
-    if any(type(text) is not str for text in texts) or any(type(number) is not int for number in numbers):
-        raise CorruptSnapshot("its membership is malformed")
-    return members
-
-
-def read_state(blocks: Iterable[bytes]) -> State:
-    """Decode the bytes of a snapshot file. Raises CorruptSnapshot or SnapshotError if it is invalid."""
-    parser, decoder = SnapshotParser(), StateDecoder()
-    for data in blocks:
-        for chunk in parser.feed(data):
-            decoder.feed(chunk)
-    if parser.header is None or not parser.complete:
-        raise CorruptSnapshot("the file is truncated")
-    machine = decoder.finish()
-    if machine.last_applied != parser.header.index:
-        raise CorruptSnapshot(
-            f"its state is at index {machine.last_applied}, but its header says {parser.header.index}"
-        )
-    return State(machine, parser.header.term, members_in(parser.header))
-
-
-def new_store_id(rng: Random) -> int:
-    return rng.randrange(1, 1 << 63)
-
-
-def detach(machine: StateMachine, small_revisions: bool = False) -> None:
-    """Detach a state from the log of its old cluster. Raises StorageError if there is no state.
-
-    An epoch needs feature level 3, and small revisions need level 4. A higher level would end rollback needlessly.
-    """
-    if machine.last_applied < 1:
-        raise StorageError("there is no state to start a cluster from: no entry was ever applied")
-    if small_revisions and machine.revision > MAX_SMALL_REVISION:
-        raise StorageError(
-            f"the data is at revision {machine.revision}, and revisions cannot go back: omit --small-revisions, or "
-            "renumber the keys in a new, empty cluster with `zraft-cli export --backup FILE | zraft-cli import`"
-        )
-    machine.jump(machine.last_applied + INDEX_JUMP, LEVEL_4 if small_revisions else LEVEL_3)
 
 
 def write_store(data_dir: Path, node: str, state: State, term: int, replace: bool = False) -> None:
@@ -185,13 +102,9 @@ def _marked(disk: RealDisk, data_dir: Path, replace: bool) -> Iterator[None]:
         except BaseException:
             with suppress(OSError):
                 # Where data was replaced the marker stays, or the node would start as if it had never had any.
-                if not node_files(data_dir) and not _has_old_data(data_dir):
+                if not node_files(data_dir) and not has_old_data(data_dir):
                     (data_dir / MARK_NAME).unlink()
             raise
-
-
-def _has_old_data(data_dir: Path) -> bool:
-    return any(path.name.startswith((OLD_DATA_PREFIX, SET_ASIDE_PREFIX)) for path in data_dir.iterdir())
 
 
 def lock_marker(disk: RealDisk, data_dir: Path) -> int:
@@ -219,40 +132,8 @@ def move_old_data(disk: RealDisk, data_dir: Path, prefix: str) -> None:
         disk.rename(str(path), str(moving / path.name))
     disk.sync_directory(str(moving))
     disk.sync_directory(str(data_dir))
-    disk.rename(str(moving), str(data_dir / f"{prefix}{max(_numbers(data_dir, prefix), default=0) + 1}"))
+    disk.rename(str(moving), str(next_subdirectory(data_dir, prefix)))
     disk.sync_directory(str(data_dir))
-
-
-def replaced_data(data_dir: Path) -> Path | None:
-    """Return the subdirectory with the data that a restore replaced last, or None.
-
-    A repeated restore replaces only the result of the previous one. That is skipped, because an operator who returns
-    to the old data, or decides what to keep, needs the data of the last cluster that ran.
-    """
-    newest_first = _newest_first(data_dir, OLD_DATA_PREFIX)
-    return next(chain(filter(_was_in_a_cluster, newest_first), newest_first), None)
-
-
-def last_set_aside(data_dir: Path) -> Path | None:
-    """Return the subdirectory with the data that an operator set aside last, or None."""
-    return next(iter(_newest_first(data_dir, SET_ASIDE_PREFIX)), None)
-
-
-def _was_in_a_cluster(directory: Path) -> bool:
-    try:
-        meta = load_meta(RealDisk(), str(directory))
-    except (OSError, StorageError):
-        return True  # damaged data may still be the only copy
-    return meta is None or meta.cluster_id != 0
-
-
-def _newest_first(data_dir: Path, prefix: str) -> list[Path]:
-    return [data_dir / f"{prefix}{number}" for number in sorted(_numbers(data_dir, prefix), reverse=True)]
-
-
-def _numbers(data_dir: Path, prefix: str) -> list[int]:
-    suffixes = [path.name.removeprefix(prefix) for path in data_dir.glob(f"{prefix}*")]
-    return [int(suffix) for suffix in suffixes if suffix.isdecimal()]
 
 
 def _write_or_remove(disk: RealDisk, data_dir: Path, node: str, state: State, term: int) -> None:
@@ -286,17 +167,3 @@ def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, s
         log.append([], HardState(term, None), (index, state.term))
         if not members.is_provisional:
             log.set_cluster_id(members.cluster_id)
-
-
-def encode_state(state: State) -> Iterator[bytes]:
-    """Yield the bytes of the snapshot file, or backup, that holds `state`."""
-    machine, term, members = state
-    encoder = SnapshotEncoder(SnapshotHeader(machine.last_applied, term, members.encode()))
-    state_encoder = machine.freeze()
-    try:
-        yield encoder.begin()
-        while (chunk := state_encoder.next_chunk()) is not None:
-            yield encoder.add(chunk)
-        yield encoder.finish()
-    finally:
-        state_encoder.release()

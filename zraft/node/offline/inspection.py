@@ -11,9 +11,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zraft.errors import StorageError, is_safety_stop
-from zraft.node.offline.data_directory import MARK_NAME, READ_BYTES, UNFINISHED, Progress, last_set_aside
+from zraft.node.offline.data_directory import MARK_NAME, UNFINISHED
 from zraft.node.offline.new_cluster import NoData, ignore_progress
+from zraft.node.offline.old_data import last_set_aside
 from zraft.node.offline.replacement import STAGING_NAME
+from zraft.node.offline.state import READ_BYTES, Progress
 from zraft.storage.checksums import read_readable
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion

@@ -13,17 +13,9 @@ from typing import NamedTuple
 
 from zraft.errors import StorageError
 from zraft.messages import EntryKind
-from zraft.node.offline.data_directory import (
-    READ_BYTES,
-    Progress,
-    Restored,
-    State,
-    detach,
-    last_set_aside,
-    new_store_id,
-    read_state,
-)
+from zraft.node.offline.old_data import last_set_aside
 from zraft.node.offline.replacement import replace_store
+from zraft.node.offline.state import READ_BYTES, Progress, Restored, State, detach, new_store_id, read_state
 from zraft.protocol.wire.peers import unpack_entries
 from zraft.protocol.wire.values import WireError
 from zraft.raft import Address, Membership

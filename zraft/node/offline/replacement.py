@@ -16,7 +16,8 @@ from itertools import count
 from pathlib import Path
 
 from zraft.errors import StorageError
-from zraft.node.offline.data_directory import MARK_NAME, UNFINISHED, State, write_store
+from zraft.node.offline.data_directory import MARK_NAME, UNFINISHED, write_store
+from zraft.node.offline.state import State
 from zraft.storage.disk import RealDisk, closing_file
 from zraft.storage.files import DATA_SUFFIXES, META_NAME
 from zraft.storage.log.opening import take_lock

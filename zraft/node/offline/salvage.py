@@ -11,9 +11,9 @@ from contextlib import closing, suppress
 from typing import NamedTuple
 
 from zraft.messages import EntryKind
-from zraft.node.offline.data_directory import Progress, State, members_in, read_state
 from zraft.node.offline.inspection import Inspection, blocks_of, reading
 from zraft.node.offline.new_cluster import apply_batch, ignore_progress
+from zraft.node.offline.state import Progress, State, members_in, read_state
 from zraft.protocol.wire.peers import unpack_entries
 from zraft.protocol.wire.values import WireError
 from zraft.raft import Membership

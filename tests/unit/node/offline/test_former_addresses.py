@@ -5,8 +5,8 @@ from random import Random
 from tests.unit.node.offline.old_cluster import LAST_INDEX, MEMBERS, OLD_CLUSTER, state_at
 from zraft.actors.consensus.addresses import AddressBook
 from zraft.node.offline.backups import restored_state
-from zraft.node.offline.data_directory import State
 from zraft.node.offline.new_cluster import forced_state
+from zraft.node.offline.state import State
 from zraft.protocol.levels import LEVEL_4
 from zraft.raft import Address, Membership
 

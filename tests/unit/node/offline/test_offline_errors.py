@@ -25,8 +25,8 @@ from tests.wording import mentions
 from zraft.messages import Entry, EntryKind
 from zraft.node.offline import stopped_node
 from zraft.node.offline.backups import members_in_backup
-from zraft.node.offline.data_directory import OLD_DATA_PREFIX, replaced_data
 from zraft.node.offline.inspection import DataHealth, inspect_directory
+from zraft.node.offline.old_data import OLD_DATA_PREFIX, replaced_data
 from zraft.node.offline.replacement import OPTION_USED_NAME, STAGING_NAME, record_option_used, settle
 from zraft.node.offline.salvage import salvage
 from zraft.protocol.wire.peers import pack_entries

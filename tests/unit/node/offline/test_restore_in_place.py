@@ -21,7 +21,8 @@ from tests.unit.node.offline.old_cluster import (
 from tests.wording import mentions
 from zraft.errors import StorageError
 from zraft.node import offline
-from zraft.node.offline.data_directory import replaced_data, require_unused
+from zraft.node.offline.data_directory import require_unused
+from zraft.node.offline.old_data import replaced_data
 from zraft.storage.disk import RealDisk
 from zraft.storage.log.meta import load_meta, save_meta
 
