@@ -277,14 +277,6 @@ def test_a_discarded_result_is_an_unknown_outcome(script):
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
-def test_too_many_unanswered_is_tried_again_later(script):
-    script.set()
-    (attempt,) = script.sent()
-    script.response(attempt, body=encode_result(ResultCode.TOO_MANY_UNANSWERED))
-    assert script.sent() == []
-    assert [again.body for again in script.sent(after=0.1)] == [attempt.body]
-
-
 @pytest.mark.parametrize("body", [b"", b"garbage", b"\x90", encode_result(ResultCode.OK), encode_result(77)])
 def test_a_malformed_result_fails_only_its_own_call(script, body):
     write, read, other = script.set(), script.get(), script.set()

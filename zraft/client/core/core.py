@@ -17,7 +17,8 @@ Time is passed in as `now`, in monotonic seconds. A runner drives the core with 
 method of the core. On a closed core, `submit` itself runs it.
 
 Writes are applied exactly once: every attempt carries the same session and sequence number, and nodes apply the first
-and return its result for the duplicates. Sessions are valid in one cluster only; see `cluster_check`.
+and return its result for the duplicates. For the one case in which the number changes, see `renumbering`. Sessions are
+valid in one cluster only; see `cluster_check`.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from zraft.client.core.leader_probe import LeaderProbe
 from zraft.client.core.leases import KeptLeases
 from zraft.client.core.link import PING_AFTER_SECONDS, Call, Link, LinkState, OnDone
 from zraft.client.core.outbox import HEADING_ID, Outgoing, RequestOutbox, number, split_request_id, split_results
+from zraft.client.core.renumbering import PLACEHOLDER, PLACEHOLDER_RESULT, retry_rejected
 from zraft.client.core.requests import CLOSE_SESSION, OPEN_SESSION, READ_ANYTHING, Request, rejection
 from zraft.client.core.route import RECONNECT_SECONDS, Random, Route, describe_timeout, last_error
 from zraft.client.core.session import ClientSession
@@ -396,7 +398,7 @@ class ClientCore:
                 if kind != _READ_HERE and self._route.settled(link):
                     self._on_leader_found(link, now)
                 if result[0] != _RESULT_OK and result[0] != call.request.accepted_code:
-                    self._on_result(call, link, request_id, result, current, now)
+                    self._on_result(call, link, request_id, result, current)
                     return
                 value = call.request.convert(result)
             else:
@@ -409,12 +411,14 @@ class ClientCore:
         self._calls.end(call)
         call.on_done(value, None)
 
-    def _on_result(
-        self, call: Call, link: Link, request_id: int, result: tuple[Any, ...], current: bool, now: float
-    ) -> None:
+    def _on_result(self, call: Call, link: Link, request_id: int, result: tuple[Any, ...], current: bool) -> None:
         """Handle a state machine result other than OK."""
         code = result[0]
-        if code == ResultCode.BAD_COMMAND:
+        if call.command is PLACEHOLDER and result == PLACEHOLDER_RESULT:
+            call.on_all_rejected()
+            if current:
+                self._outbox.renumber(call)
+        elif code == ResultCode.BAD_COMMAND:
             text = str(result[1]) if len(result) > 1 else "unknown command"
             self._calls.reject(call, text, link.endpoint)
         elif code == ResultCode.SESSION_UNKNOWN:
@@ -424,8 +428,7 @@ class ClientCore:
         elif code == ResultCode.TOO_MANY_UNANSWERED:
             call.on_rejected(request_id)
             if current:
-                self._outbox.add(call)
-                self._route.hold(now)
+                retry_rejected(call, self._outbox)
         elif (error := rejection(call.request, code, result[-1])) is not None:
             self._calls.end(call)
             call.on_done(None, error)
@@ -440,7 +443,7 @@ class ClientCore:
         if call.may_be_applied or call.request is CLOSE_SESSION:
             self._calls.give_up(call, "the session expired")
             return
-        call.session = None
+        call.start_over()
         self._outbox.add(call)
 
     def _on_rejection(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from zraft.client.core.link import Call, Link
@@ -82,6 +84,7 @@ class RequestOutbox:
     def __init__(self, route: Route) -> None:
         self._route = route
         self._last_id = 0
+        self._last_position = 0
         self.start_over(0)
 
     def start_over(self, cluster_id: int) -> None:
@@ -99,6 +102,8 @@ class RequestOutbox:
     def add(self, call: Call) -> None:
         """Append a call for the leader to the appropriate queue. Only writes that need a session wait for one."""
         if call.request.kind.is_write and call.session is None and call.request is not OPEN_SESSION:
+            self._last_position += 1
+            call.position = self._last_position
             (self.renewals if call.request.op == Op.RENEW else self.writes).append(call)
         elif call.request.op == Op.RENEW:
             self.ready.appendleft(call)
@@ -115,6 +120,14 @@ class RequestOutbox:
             self.watches.appendleft(call)
         else:
             self.ready.appendleft(call)
+
+    def renumber(self, call: Call) -> None:
+        """Settle the number of a write that cannot be applied under it, and return the write to its place."""
+        assert call.session is not None
+        call.session.settle(call.number)
+        call.session.set_barrier()
+        call.start_over()
+        insort(self.writes, call, key=attrgetter("position"))
 
     def is_waiting(self) -> bool:
         """Return whether any call for the leader is queued."""
@@ -242,8 +255,10 @@ class RequestOutbox:
     def _take(self, taken: Callable[[deque[Call]], Iterator[Call]]) -> Iterator[Call]:
         """Lazily dequeue the calls for the leader, assigning sequence numbers to new writes."""
         yield from taken(self.ready)
-        if self.session is not None and not self.ready:  # new writes must not overtake retries
-            yield from map(partial(number, self.session), islice(taken(self.writes), self.session.room()))
+        session = self.session
+        # New writes must not overtake retries.
+        if session is not None and not self.ready and session.low_water >= session.barrier:
+            yield from map(partial(number, session), islice(taken(self.writes), session.room()))
 
 
 def _pack_bare(endpoint: str, request_id: int, kind: int) -> Outgoing:
@@ -254,6 +269,7 @@ def number(session: ClientSession, call: Call) -> Call:
     """Assign a write its sequence number in `session`. Nodes use it to deduplicate retries."""
     call.session = session
     call.number = session.next_number()
+    call.command = call.request
     size_bytes = _WRITE_OVERHEAD_BYTES
     for argument in call.request.arguments:
         size_bytes += len(argument) if type(argument) is bytes else _size_of(argument)
@@ -301,9 +317,9 @@ def _add_calls(items: list[WireRequest], calls: Sequence[Call]) -> None:
         else:
             end = _end_of_batch(calls, begin)
             if end == begin + 1:
-                body = pack_command(session.id, call.number, session.low_water, request.op, request.arguments)
+                body = pack_command(session.id, call.number, session.low_water, call.command.op, call.command.arguments)
             else:
-                commands = [(one.request.op, *one.request.arguments) for one in calls[begin:end]]
+                commands = [(one.command.op, *one.command.arguments) for one in calls[begin:end]]
                 body = pack_batch(session.id, call.number, session.low_water, commands)
         items.append((call.request_id << _MORE_BITS | end - begin - 1, kind, body))
         begin = end

@@ -12,17 +12,23 @@ class ClientSession:
         id: The session id assigned by the cluster.
         low_water: All numbers up to and including this one are completed or abandoned. Nodes discard the cached results
             up to this mark, so any number that may still be sent must be above it.
+        barrier: No write but a renewal gets a number until `low_water` has reached this one.
     """
 
     def __init__(self, session_id: int) -> None:
         self.id = session_id
         self.low_water = 0
+        self.barrier = 0
         self._last = 0
         self._settled: set[int] = set()
 
     def room(self, reserve: int = 0) -> int:
         """Return how many more sequence numbers fit in the window."""
         return max(0, MAX_IN_FLIGHT + reserve - (self._last - self.low_water))
+
+    def set_barrier(self) -> None:
+        """Make new writes wait until all numbers assigned so far are settled."""
+        self.barrier = self._last
 
     def next_number(self) -> int:
         """Allocate the next sequence number, starting at 1."""

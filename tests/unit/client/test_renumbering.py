@@ -1,0 +1,262 @@
+"""A write that the session's cached results block gets a new number, and is still applied exactly once."""
+
+import random
+
+import pytest
+
+from tests.sampling import sampled
+from tests.unit.client.scripted_cluster import BUSY, UNKNOWN, A, Script, ok
+from zraft import txn
+from zraft.client.core.leases import renew
+from zraft.client.core.renumbering import PLACEHOLDER, PLACEHOLDER_RESULT
+from zraft.client.txn import transaction
+from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.protocol.codec import (
+    Op,
+    Query,
+    ResultCode,
+    decode_result,
+    encode_command,
+    encode_query,
+    encode_result,
+    pack_command,
+)
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2
+from zraft.statemachine.machine import StateMachine
+
+CACHE_FULL = encode_result(ResultCode.TOO_MANY_UNANSWERED)
+SESSION_UNKNOWN = encode_result(ResultCode.SESSION_UNKNOWN)
+VOID = encode_result(*PLACEHOLDER_RESULT)
+LARGE_BYTES = 1_003_117  # four of them fit in one log entry's results, and in a session's cache
+
+
+def describe(attempt):
+    """Return the number and acknowledgment of a SET or a placeholder, and the value or "placeholder"."""
+    _, number, acknowledged, op, arguments = attempt.command
+    is_placeholder = (op, arguments) == (PLACEHOLDER.op, PLACEHOLDER.arguments)
+    return number, acknowledged, "placeholder" if is_placeholder else arguments[1]
+
+
+def sent(script, after=0.0):
+    return [describe(attempt) for attempt in script.sent(after)]
+
+
+def retry_without_response(script):
+    """Make the client presume that its only pending attempt is lost, and return the retry."""
+    script.frontend_id[A] += 10
+    script.sign_of_life(A)
+    (attempt,) = script.sent()
+    return attempt
+
+
+def lose_and_reject(script):
+    """Return a write, its first attempt, which is still in transit, and the placeholder that follows a rejection."""
+    outcome = script.set(b"a")
+    (lost,) = script.sent()
+    script.response(retry_without_response(script), body=CACHE_FULL)
+    (placeholder,) = script.sent()
+    assert describe(placeholder) == (2, 1, "placeholder")
+    return outcome, lost, placeholder
+
+
+def test_a_rejected_write_acknowledges_the_later_results_under_a_new_number(script):
+    outcome, _ = script.set(b"a"), script.set(b"b")
+    first, second = script.sent()
+    script.response(first, body=CACHE_FULL)
+    script.response(second, body=ok(7))
+    (again,) = script.sent()
+    assert describe(again) == (4, 3, b"a")
+    script.response(again, body=ok(8))
+    assert (outcome.times, outcome.value) == (1, 8)
+
+
+def test_rejected_writes_go_first_and_in_order_once_all_numbers_are_settled(script):
+    for value in (b"a", b"b", b"c"):
+        script.set(value)
+    first, second, third = script.sent()
+    script.response(first, body=CACHE_FULL)
+    script.set(b"d")
+    script.response(second, body=CACHE_FULL)
+    assert sent(script) == []
+    script.response(third, body=ok(7))
+    assert sent(script) == [(5, 4, b"a"), (6, 4, b"b"), (7, 4, b"d")]
+
+
+def test_reads_and_renewals_do_not_wait_with_a_rejected_write(script):
+    script.set(b"a"), script.set(b"b")
+    first, second = script.sent()
+    script.response(first, body=CACHE_FULL)
+    script.get(), script.submit(renew(31))
+    renewal, _read = script.sent()
+    assert renewal.command[3] == Op.RENEW
+    script.response(second, body=ok(7))
+    assert sent(script) == [(5, 3, b"a")], "nor does the write wait for later renewals"
+
+
+@pytest.mark.parametrize("ends_by", ["timeout", "cancel"])
+def test_a_rejected_write_that_ends_while_it_waits_is_not_sent_again(script, ends_by):
+    outcome, _ = script.set(b"a", timeout=0.03), script.set(b"b")
+    first, second = script.sent()
+    script.response(first, body=CACHE_FULL)
+    if ends_by == "cancel":
+        script.core.cancel(outcome.call)
+    assert sent(script, after=0.05) == []
+    assert type(outcome.error) is (Unavailable if ends_by == "timeout" else type(None))
+    script.response(second, body=ok(7))
+    script.set(b"c")
+    assert sent(script) == [(4, 3, b"c")]
+
+
+def test_a_rejected_write_moves_to_a_new_session(script):
+    script.set(b"a"), script.set(b"b")
+    first, second = script.sent()
+    script.response(first, body=CACHE_FULL)
+    script.response(second, body=SESSION_UNKNOWN)
+    assert [describe(each) for each in script.open_session(script.sent())] == [(1, 0, b"a"), (2, 0, b"b")]
+
+
+def test_a_write_with_an_unresolved_attempt_is_renumbered_after_its_placeholder(script):
+    outcome, lost, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=VOID)
+    (again,) = script.sent()
+    assert describe(again) == (3, 2, b"a")
+    script.response(lost, body=VOID)
+    assert (outcome.times, sent(script)) == (0, [])
+    script.response(again, body=ok(8))
+    assert (outcome.times, outcome.value) == (1, 8)
+
+
+def test_a_placeholder_returns_the_result_of_the_attempt_that_came_first(script):
+    outcome, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=ok(7))
+    assert (outcome.value, sent(script)) == (7, [])
+
+
+def test_a_placeholder_returns_the_rejection_of_the_attempt_that_came_first(script):
+    outcome, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=encode_result(ResultCode.BAD_COMMAND, "too large"))
+    assert (type(outcome.error), sent(script)) == (InvalidRequest, [])
+
+
+@pytest.mark.parametrize("status", [BUSY, UNKNOWN])
+def test_a_placeholder_is_retried(script, status):
+    _, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, status)
+    assert sent(script, after=0.1) == [(2, 1, "placeholder")]
+
+
+def test_a_late_response_with_the_result_of_a_queued_placeholder_queues_the_write_once(script):
+    _, lost, placeholder = lose_and_reject(script)
+    script.response(placeholder, UNKNOWN)
+    script.response(lost, body=VOID)
+    script.response(script.next_attempt(), body=VOID)
+    assert sent(script) == [(3, 2, b"a")]
+
+
+def test_a_session_that_expires_before_the_placeholder_leaves_the_outcome_unknown(script):
+    outcome, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=SESSION_UNKNOWN)
+    assert (type(outcome.error), sent(script)) == (OutcomeUnknown, [])
+
+
+def test_a_late_response_from_a_former_session_is_ignored(script):
+    outcome, lost, placeholder = lose_and_reject(script)
+    repeated = retry_without_response(script)
+    script.response(placeholder, body=VOID)
+    script.response(repeated, body=SESSION_UNKNOWN)
+    (again,) = script.open_session(script.sent())
+    script.response(lost, body=VOID)
+    script.response(again, body=ok(8))
+    assert (outcome.error, outcome.value) == (None, 8)
+
+
+# ---- with the real state machine -----------------------------------------------------------------------------------
+
+
+class Store(Script):
+    """A client of a state machine that has a large value."""
+
+    def __init__(self, level):
+        super().__init__(A)
+        self.machine = StateMachine()
+        self.machine.skip(1, 0, level)
+        self.submit(transaction(txn.txn(then=[txn.put("large", bytes(LARGE_BYTES))])))
+        self.serve()
+
+    def apply(self, body):
+        return self.machine.apply(self.machine.last_applied + 1, 0, body)
+
+    def serve(self):
+        """Apply what the client sends until it has nothing left. Return the number of round trips."""
+        for round_trips in range(100):
+            attempts = self.sent(after=0.06)
+            if not attempts:
+                return round_trips
+            for attempt in attempts:
+                self.response(attempt, body=self.apply(attempt.body))
+        raise AssertionError("the client makes no progress")
+
+    def fetch(self, name, reads=1, padding=0):
+        """Submit a transaction that returns the large value. The version of the key `name` counts its applications."""
+        operations = [txn.put(name, bytes(padding)), *[txn.get("large")] * reads]
+        return self.submit(transaction(txn.txn(then=operations)), timeout=1_000)
+
+    def applications(self, name):
+        entry = decode_result(self.machine.query(encode_query(Query.GET, name.encode())))[1]
+        return entry[4] if entry else 0
+
+
+@pytest.mark.parametrize("level", range(LEVEL_2, HIGHEST_LEVEL + 1))
+def test_the_placeholder_has_no_effect_and_takes_its_number_despite_a_full_cache(level):
+    store = Store(level)
+    session = decode_result(store.apply(encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
+    fetch = transaction(txn.txn(then=[txn.put("k", ""), *[txn.get("large")] * 3]))
+    codes = [store.apply(encode_command(session, number, 0, fetch.op, *fetch.arguments))[1] for number in (2, 3, 1)]
+    assert codes == [ResultCode.OK, ResultCode.OK, ResultCode.TOO_MANY_UNANSWERED]
+    assert store.apply(pack_command(session, 1, 0, PLACEHOLDER.op, PLACEHOLDER.arguments)) == VOID
+    assert store.apply(encode_command(session, 1, 0, fetch.op, *fetch.arguments)) == VOID
+    assert store.applications("k") == 2
+
+
+@pytest.mark.parametrize("level", range(LEVEL_2, HIGHEST_LEVEL + 1))
+def test_a_batch_over_its_budget_completes_although_later_results_fill_the_cache(level):
+    store = Store(level)
+    outcomes = [store.fetch(f"batched{reads}", reads) for reads in (2, 3)]
+    outcomes += [store.fetch(f"alone{reads}", reads, padding=140_003) for reads in (2, 3)]
+    assert store.serve() <= 3
+    assert [(outcome.times, outcome.error) for outcome in outcomes] == [(1, None)] * 4
+
+
+def run_with_late_attempts(seed):
+    """Check that each write is applied once, and return how many responses had the result of a placeholder."""
+    rng = random.Random(seed)
+    store = Store(rng.randint(LEVEL_2, HIGHEST_LEVEL))
+    outcomes, in_transit, placeholders = {}, [], 0
+    while len(outcomes) < 37 or not all(outcome.times for outcome in outcomes.values()):
+        assert store.now < 400, "the client makes no progress"
+        for _ in range(min(rng.choice([0, 0, 0, 3]), 37 - len(outcomes))):
+            name = f"k{len(outcomes)}"
+            outcomes[name] = store.fetch(name, reads=rng.choice([0, 1, 3]))
+        in_transit += store.sent(after=0.01)
+        store.sign_of_life(A)
+        if not in_transit:
+            continue
+        attempt = in_transit.pop(rng.randrange(len(in_transit)))
+        fate = rng.choices(["served", "overtaken", "response lost"], [5, 3, 1])[0]
+        if fate == "overtaken":  # the client gives this attempt up, but it stays in transit
+            store.response(attempt, UNKNOWN)
+            in_transit.append(attempt)
+        else:
+            result = store.apply(attempt.body)
+            store.response(attempt, *((0, result) if fate == "served" else (UNKNOWN, b"")))
+            placeholders += VOID in result
+    for attempt in in_transit:
+        store.apply(attempt.body)
+    assert {(outcome.error, store.applications(name)) for name, outcome in outcomes.items()} == {(None, 1)}
+    return placeholders
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", sampled([range(3), range(3, 30)], [range(3)]), ids=str)
+def test_each_write_is_applied_once_however_attempts_are_delayed_or_lost(seeds):
+    assert sum(map(run_with_late_attempts, seeds)) > 0
