@@ -9,7 +9,7 @@ import pytest
 from zraft.flow import costs, limits
 from zraft.protocol import limits as replicated_limits
 from zraft.sim.limits.probes import PROBED
-from zraft.sim.limits.shrinking import WORKLOAD_SIZES, draw_limits, small_limits
+from zraft.sim.limits.shrinking import MODULE_RANGES, WORKLOAD_SIZES, draw_limits, small_limits
 from zraft.sim.runner import SimPlan, run
 
 ROOT = Path(__file__).parents[2]
@@ -19,13 +19,15 @@ def test_each_limit_has_a_probe_or_a_listed_test():
     page = (ROOT / "docs/contributing/testing.md").read_text()
     listed = re.findall(r"^\| `([A-Z_]+)` \| `(\S+)::(\w+)` \|$", page, re.MULTILINE)
     others = {"KIB", "MIB", *vars(costs), *vars(replicated_limits), *WORKLOAD_SIZES}
-    assert set(filter(str.isupper, vars(limits))) - others == {*PROBED, *(name for name, _, _ in listed)}
+    reached = {*PROBED, *(name for name, _, _ in listed)}
+    assert set(filter(str.isupper, vars(limits))) - others == reached - {*MODULE_RANGES, "MIN_RESULT_CACHE_BYTES"}
     for _, file, test in listed:
         assert f"def {test}(" in (ROOT / "tests/unit" / file).read_text()
 
 
 def test_drawn_limits_are_smaller_keep_their_relations_and_are_restored():
     before = dict(vars(limits))
+    assert all(high < vars(module)[name] for name, (module, _, high) in MODULE_RANGES.items())
     for seed in range(100):
         with small_limits(seed):
             assert all(getattr(limits, name) == value <= before[name] for name, value in draw_limits(seed).items())

@@ -265,6 +265,7 @@ def with_drawn_load(options: Options, seed: int) -> Options:
         accounts=rng.choice([0, 4]),
         loss=rng.choice([0.0, 0.0, 0.03]),
         sync_us=rng.choice([300, 3_000]),
+        quota_bytes=1 << 30,  # never reached, but only a store with a quota limits the results of all sessions
         bootstrap_level=rng.choice([LEVEL_2, LEVEL_3, LEVEL_4, HIGHEST_LEVEL, HIGHEST_LEVEL]),
     )
 

@@ -87,7 +87,7 @@ PROFILES = {
     # overload
     "limits": _LIGHT._replace(
         faults=(*("burst",) * 12, *_BACKLOGS), fault_interval_ms=100, has_small_limits=True, burst=6, think_ms=100,
-        read_ratios=(0.2,), client_timeout_ms=(1_000, 3_000), spares=0,
+        read_ratios=(0.2,), client_timeout_ms=(1_000, 3_000), spares=0, has_large_results=True,
     ),
     # snapshots
     "snapshots": _SNAPSHOTS._replace(faults=("crash-in-snapshot", "crash-power"), fault_interval_ms=500, watchers=1),

@@ -6,7 +6,7 @@ limits is reached, and changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -15,7 +15,8 @@ from zraft.actors.applier.watches import Result, Watches
 from zraft.actors.frontend import forwarder
 from zraft.actors.frontend.actor import Frontend
 from zraft.actors.frontend.pending import Request
-from zraft.client.core.link import Link
+from zraft.client.core import outbox as client_outbox
+from zraft.client.core.link import Call, Link
 from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.streams import Subscription
 from zraft.flow import limits
@@ -28,16 +29,19 @@ from zraft.flow.windows import ByteWindow, PeerWindow
 from zraft.messages import SnapshotRead
 from zraft.protocol.kinds import LimitClass
 from zraft.raft import Raft
-from zraft.sim.limits.shrinking import RANGES
+from zraft.sim.limits.shrinking import MODULE_RANGES, RANGES
 from zraft.sim.replaced import replaced
 from zraft.sim.slot import SimContext
+from zraft.statemachine import machine, sessions
+from zraft.statemachine.capacity import Capacity
+from zraft.statemachine.sessions import Session, Sessions
 
-PROBED = (*RANGES, "SHARE_OF_FREE", "CREDIT_MESSAGES", "MAX_TAIL_BYTES")
+PROBED = (*RANGES, "SHARE_OF_FREE", "CREDIT_MESSAGES", "MAX_TAIL_BYTES", *MODULE_RANGES, "MIN_RESULT_CACHE_BYTES")
 
 Reached = dict[str, bool]
 Probe = Callable[..., Reached]
 
-_PROBES: list[tuple[type, str, Probe]] = []
+_PROBES: list[tuple[Any, str, Probe]] = []
 _PENDING_LIMITS = {LimitClass.DATA: "MAX_PENDING", LimitClass.WATCH: "MAX_WATCHES", LimitClass.CONTROL: "MAX_CONTROL"}
 
 
@@ -56,7 +60,7 @@ def recording_limits(reached: set[str]) -> AbstractContextManager[None]:
     return replaced(*((owner, name, probed(vars(owner)[name], probe)) for owner, name, probe in _PROBES))
 
 
-def _before(owner: type, method: str) -> Callable[[Probe], None]:
+def _before(owner: Any, method: str) -> Callable[[Probe], None]:
     return lambda probe: _PROBES.append((owner, method, probe))
 
 
@@ -72,6 +76,16 @@ def _calls(outbox: RequestOutbox, *_: Any) -> Reached:
 def _renewals(outbox: RequestOutbox, link: Link, *_: Any) -> Reached:
     return {
         "RENEWAL_RESERVE": len(link.pending) + len(outbox.renewals) >= limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE
+    }
+
+
+@_before(client_outbox, "_end_of_batch")
+def _batches(calls: Sequence[Call], begin: int) -> Reached:
+    writes = [call for call in calls[begin:] if call.session is not None]
+    return {
+        "MAX_CALLS_PER_FRAME": len(calls) >= client_outbox.MAX_CALLS_PER_FRAME,
+        "MAX_BATCH_COMMANDS": len(writes) > vars(client_outbox)["MAX_BATCH_COMMANDS"],
+        "MAX_BATCH_BYTES": len(writes) > 1 and sum(call.size_bytes for call in writes) > client_outbox.MAX_BATCH_BYTES,
     }
 
 
@@ -225,3 +239,46 @@ def _streams(watches: Watches, token: int, result: Result) -> Reached:
     if stream is None:
         return {}
     return {"STREAM_RESPONSES": stream.left_responses <= 1, "STREAM_BYTES": stream.left_bytes <= len(result.body)}
+
+
+# --- the state machine
+
+
+@_before(Capacity, "change")
+def _changes(budget: Capacity, size_bytes: int) -> Reached:
+    return {"MAX_CHANGED_KEYS": budget.changed_keys < 1, "MAX_CHANGED_BYTES": budget.changed_bytes < size_bytes}
+
+
+@_before(Capacity, "delete")
+def _deletes(budget: Capacity, keys: int) -> Reached:
+    return {"MAX_DELETED_KEYS": budget.deleted_keys < keys}
+
+
+@_before(Capacity, "look_up")
+def _scans(budget: Capacity, keys: int) -> Reached:
+    return {"MAX_SCANNED_KEYS": budget.lookups < keys}
+
+
+@_before(Capacity, "respond")
+def _results(budget: Capacity, size_bytes: int) -> Reached:
+    return {"MAX_RESPONSE_BYTES": budget.response_bytes < size_bytes}
+
+
+@_before(Session, "cached_bytes")
+def _cached_results(session: Session, acknowledged: int) -> Reached:
+    size_bytes = sum(len(result) for number, result in session.results.items() if number > acknowledged)
+    return {"MAX_CACHED_BYTES": size_bytes > vars(machine)["MAX_CACHED_BYTES"]}
+
+
+@_before(Sessions, "close")
+def _ended_sessions(table: Sessions, session_id: int) -> Reached:
+    return {
+        "MAX_SESSIONS": len(table) >= vars(sessions)["MAX_SESSIONS"],
+        "MIN_RESULT_CACHE_BYTES": table.cached_bytes > table.max_cached_bytes > 0,
+    }
+
+
+@_before(Sessions, "find")
+def _expired_sessions(table: Sessions, session_id: int, now_ms: int) -> Reached:
+    timeout_ms = vars(sessions)["SESSION_TIMEOUT_MS"]
+    return {"SESSION_TIMEOUT_MS": any(each.last_used_ms + timeout_ms <= now_ms for each in table._by_use.values())}

@@ -1,4 +1,4 @@
-"""Shrinks the limits of `flow.limits` at random, so that a few seconds of load reach them.
+"""Shrinks the limits of flow control, the state machine and the client at random, so that short runs reach them.
 
 A limit makes something wait. If only the waiting work could free the room, the cluster deadlocks, but with production
 values that takes far more data than a run can write. The drawn values satisfy `limits.check_relations`.
@@ -23,6 +23,7 @@ from zraft.flow.costs import LOGGED_BYTES_PER_UNIT
 from zraft.raft import applying
 from zraft.sim.options import LARGE_VALUE_BYTES
 from zraft.sim.replaced import replaced
+from zraft.statemachine import capacity, machine, sessions, set_groups, write_set
 
 WORKLOAD_SIZES = {"MAX_KEY_BYTES": 50, "MAX_LARGE_VALUE_BYTES": LARGE_VALUE_BYTES, "MAX_FRAME_BYTES": 4_000}
 """The relations use these in place of the protocol's maximums, which stay as they are for all other code."""
@@ -76,6 +77,23 @@ RANGES = {
     "MIN_UNSENT_BYTES": (10_000, 12_000),
 }
 
+MODULE_RANGES: dict[str, tuple[Any, int, int]] = {
+    "MAX_CALLS_PER_FRAME": (outbox, 2, 6),
+    "MAX_BATCH_COMMANDS": (outbox, 2, 5),
+    "MAX_BATCH_BYTES": (outbox, 700, 2 * LARGE_VALUE_BYTES),
+    "MAX_CHANGED_KEYS": (capacity, 4, 8),
+    "MAX_CHANGED_BYTES": (capacity, 3_200, 3_400),
+    "MAX_DELETED_KEYS": (capacity, 4, 5),
+    "MAX_SCANNED_KEYS": (capacity, 4, 5),
+    "MAX_RESPONSE_BYTES": (capacity, 1_700, 3_000),
+    "MAX_CACHED_BYTES": (machine, 700, 2_000),
+    "MAX_SESSIONS": (sessions, 3, 5),
+    "SESSION_TIMEOUT_MS": (sessions, 1_000, 10_000),
+}
+"""The limits outside `flow.limits`, each with the module that enforces it. Any one command of a workload fits."""
+
+RESULT_CACHE_RANGE = (1_500, 9_000)  # for the results of all sessions
+
 
 def draw_limits(seed: int) -> dict[str, int]:
     rng = Random(f"limits {seed}")
@@ -91,21 +109,32 @@ def draw_limits(seed: int) -> dict[str, int]:
 def small_limits(seed: int) -> Iterator[None]:
     """Apply the limits of a seed for the duration of the block."""
     values = draw_limits(seed) | WORKLOAD_SIZES
-    with replaced(*((limits, name, value) for name, value in values.items())), replaced(*_derived_values()):
+    with (
+        replaced(*((limits, name, value) for name, value in values.items())),
+        replaced(*_draw_module_limits(seed)),
+        replaced(*_derived_values()),
+    ):
         limits.check_relations()
         yield
+
+
+def _draw_module_limits(seed: int) -> list[tuple[Any, str, Any]]:
+    rng = Random(f"module limits {seed}")
+    drawn = [(module, name, rng.randint(low, high)) for name, (module, low, high) in MODULE_RANGES.items()]
+    cache_bytes = rng.randint(*RESULT_CACHE_RANGE)
+    return [*drawn, (machine, "result_cache_bytes", lambda quota_bytes: cache_bytes)]
 
 
 def _derived_values() -> list[tuple[Any, str, Any]]:
     """Return the values that other modules take from the limits on import, or that must stay in proportion."""
     stream = partial(watches.Stream, left_responses=limits.STREAM_RESPONSES, left_bytes=limits.STREAM_BYTES)
+    cached_results = limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE  # the least that the relations allow
     return [
         (route, "MAX_IN_FLIGHT", limits.MAX_IN_FLIGHT),
         (session, "MAX_IN_FLIGHT", limits.MAX_IN_FLIGHT),
         (core, "RENEWAL_RESERVE", limits.RENEWAL_RESERVE),
         (outbox, "RENEWAL_RESERVE", limits.RENEWAL_RESERVE),
         (outbox, "SMALL_BYTES", limits.SMALL_BYTES),
-        (outbox, "MAX_BATCH_BYTES", LARGE_VALUE_BYTES),
         (streams, "MAX_BUFFERED_WATCH_BYTES", limits.MAX_BUFFERED_WATCH_BYTES),
         (forwarder, "REPORTED_BYTES", limits.SMALL_QUEUE_BYTES // 2),
         (forwarder, "_QUEUE_LIMIT", UnsentLimit(limits.MAX_FORWARDING_BYTES, limits.MAX_FORWARDING_PER_CONNECTION)),
@@ -115,4 +144,7 @@ def _derived_values() -> list[tuple[Any, str, Any]]:
         (watches, "Stream", stream),
         (applying, "KEEP_TAIL_BYTES", limits.MAX_TAIL_BYTES // 8),
         (log_writer, "TAIL_BYTES", limits.MAX_TAIL_BYTES // 32),
+        (sessions, "MAX_CACHED_RESULTS", cached_results),
+        (set_groups, "MAX_CACHED_RESULTS", cached_results),
+        (write_set, "_FULL_CAPACITY", capacity.Capacity(vars(capacity)["MAX_RESPONSE_BYTES"])),
     ]

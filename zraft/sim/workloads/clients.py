@@ -14,6 +14,7 @@ from zraft.chaos.checker.history import RecordedOperation, Value
 from zraft.client import requests, txn
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
+from zraft.client.core.outbox import Outgoing
 from zraft.client.requests import Request
 from zraft.client.watch import WatchReader, select
 from zraft.errors import Compacted, OutcomeUnknown
@@ -219,8 +220,7 @@ class SimClient:
             self._lease.run(not self.running)
         core.tick(now)
         for outgoing in core.frames_to_send(now):
-            node = self._shared.node_at[outgoing.endpoint]
-            if not self._network.send_client(self.name, node, outgoing.frame, is_response=False):
+            if not self._send(self._shared.node_at[outgoing.endpoint], outgoing):
                 core.on_send_failed(outgoing, now)
         wakeup = core.next_wakeup(now)
         time_us = NEVER_US if wakeup is None else max(now_us + 1_000, int(wakeup * 1_000_000) + 1)
@@ -229,6 +229,9 @@ class SimClient:
         if self._lease is not None:
             time_us = min(time_us, self._lease.next_us)
         self._run_at(time_us)
+
+    def _send(self, node: str, outgoing: Outgoing) -> bool:
+        return self._network.send_client(self.name, node, outgoing.frame, is_response=False)
 
     # --- operations
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from zraft.chaos.checker.history import RecordedOperation
 from zraft.client import txn
+from zraft.client.core.outbox import Outgoing
 from zraft.errors import InvalidRequest, OutcomeUnknown
 from zraft.sim.network import SimNetwork
 from zraft.sim.options import LARGE_VALUE_BYTES
@@ -18,6 +19,8 @@ from zraft.sim.workloads.clients import PendingOperation, SimClient
 
 PATIENT_SHARE = 0.8  # the fraction of calls without a timeout, which would end a deadlock and so hide it
 CANCELED_SHARE = 0.1
+LATE_SHARE = 0.1  # the fraction of batches that arrive only after their retry, during the faults
+SMALL_KEYS = 3
 ONCE = "a call is applied once"
 
 
@@ -30,6 +33,7 @@ class LargeResultsClient(SimClient):
         self._applied: Counter[bytes | None] = Counter()
         self._rejected: set[bytes] = set()  # the tokens of calls that were reported as not applied
         self._checked = 0  # how many committed changes `_applied` covers
+        self._late: list[tuple[str, Outgoing, int]] = []  # each with its node, and the request id of its last call
 
     def has_written_since(self, time_us: int) -> bool:
         """Also requires that no older call is left, because newer calls must not starve it."""
@@ -39,22 +43,48 @@ class LargeResultsClient(SimClient):
     def whole_history(self) -> list[RecordedOperation]:
         return []
 
+    def _send(self, node: str, outgoing: Outgoing) -> bool:
+        is_batch = sum(call.session is not None for call in outgoing.calls) > 1
+        if is_batch and self._scheduler.now_us < self._options.faults_ms * 1000 and self._rng.random() < LATE_SHARE:
+            self._late.append((node, outgoing, outgoing.calls[-1].request_id))
+            return True
+        return super()._send(node, outgoing)
+
+    def take(self, node: str, frame: bytes) -> None:
+        """Also deliver the batches that have been retried, as a proxy might that has kept a former connection."""
+        for late in list(self._late):
+            receiver, outgoing, request_id = late
+            if outgoing.calls[-1].request_id != request_id and self._rng.random() < 0.7:
+                self._late.remove(late)
+                self._network.deliver(receiver, "frontend", "clients", (b"former", outgoing.frame))
+        super().take(node, frame)
+
     def _start_operation(self, now: float, burst: list[int]) -> None:
         rng = self._rng
         self._written += 1
         number = self._written
-        large_key = f"{self.name}/large{rng.randrange(2)}"
-        operations = [txn.put(self._token_key, self._token(number))]
-        if rng.random() < 0.2:
-            operations.append(txn.put(large_key, b"." * rng.randint(LARGE_VALUE_BYTES // 2, LARGE_VALUE_BYTES)))
-        if rng.random() < 0.8:
-            operations.append(txn.get(large_key))
         timeout = inf if rng.random() < PATIENT_SHARE else rng.randint(*self._options.client_timeout_ms) / 1000
-        request = txn.transaction(txn.txn(then=operations))
+        request = txn.transaction(self._draw_transaction(number))
         call = self._core.submit(request, now + timeout, partial(self._on_done, number, burst))
-        self.open_operations[number] = PendingOperation("txn", large_key, (), self._scheduler.now_us, 0, [call])
+        self.open_operations[number] = PendingOperation("txn", "", (), self._scheduler.now_us, 0, [call])
         if rng.random() < CANCELED_SHARE:
             self._scheduler.at(self._scheduler.now_us + rng.randrange(50_000), self._cancel, number, burst)
+
+    def _draw_transaction(self, number: int) -> txn.Operation:
+        """Draw a transaction that fits each limit of a log entry, but may use most of it."""
+        rng = self._rng
+        large_key, group = f"{self.name}/large", f"{self.name}/{rng.randrange(2)}/"
+        operations = [txn.put(self._token_key, self._token(number))]
+        dice = rng.random()
+        if dice < 0.2:
+            operations.append(txn.put(large_key, b"." * rng.randint(LARGE_VALUE_BYTES // 2, LARGE_VALUE_BYTES)))
+        elif dice < 0.35:
+            operations += [txn.put(f"{group}{each}", b"") for each in range(SMALL_KEYS)]
+        elif dice < 0.5:
+            operations.append(txn.delete(txn.prefix(group)))
+        if rng.random() < 0.7:
+            operations.append(txn.get(large_key))
+        return txn.txn([txn.prefix(group).version != -1] if rng.random() < 0.5 else [], operations)
 
     def _token(self, number: int) -> bytes:
         return f"{self.name}:{number}".encode()
