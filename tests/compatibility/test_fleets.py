@@ -48,14 +48,14 @@ def test_each_number_of_a_counter_is_issued_once(fleet):
                 client.increment("n")
 
 
-def test_workers_in_the_line_and_an_old_one_each_get_an_item(fleet):
+def test_idle_workers_and_an_old_one_each_get_an_item(fleet):
     cluster, old, *_ = fleet
     with ThreadPoolExecutor(4) as pool, ExitStack() as stack:
         client, *others = [stack.enter_context(cluster.client(timeout=15)) for _ in range(5)]
         workers = [pool.submit(Queue(other, "jobs").take, 60) for other in others]
         old("(worker := pool.submit((queue := Queue(client, 'jobs')).take, 60))")
-        in_line = len(workers) + fleet.old_knows_level_4
-        eventually("the workers line up", lambda: client.range("jobs/.idle/", limit=0).total == in_line)
+        in_line = int(fleet.old_knows_level_4)
+        eventually("the old worker lines up", lambda: client.range("jobs/.idle/", limit=0).total == in_line)
         assert old("queue.size()") == 0
         old("[queue.put(value) for value in 'abcde']")
         values = [worker.result(30).value.decode() for worker in workers]

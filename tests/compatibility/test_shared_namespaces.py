@@ -1,11 +1,16 @@
 """A current client in a namespace, with credentials for only that, shares recipes with a release under full names."""
 
+from functools import partial
+
 import pytest
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since
 from zraft.auth import directory
+from zraft.client.waiting import finish
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
+from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.hints import waited_queues
 
 
 @pytest.mark.parametrize("version", releases_since("0.3.0"))
@@ -33,7 +38,9 @@ def test_every_recipe_is_shared(releases, version, tmp_path):
             assert old("client.get('org/app/k')") == "fenced"
 
             new("(worker := pool.submit(Queue(app, 'jobs').take))")
-            eventually("the worker is idle", lambda: old("len(client.range('org/app/jobs/.idle/'))"))
+            with cluster.client(timeout=15) as admin:
+                waited = partial(waited_queues, awaited(admin), b"", None)
+                eventually("the worker is idle", lambda: finish(waited()) == [(b"org/app/jobs", 1)])
             old("Queue(client, 'org/app/jobs').put('job')")
             assert new("(item := worker.result(15)).value, item.done()") == ["job", True]
 

@@ -59,7 +59,12 @@ SCOPE = {
     # the etcd gateway
     "etcd/auth/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
     # queues
-    "recipes/queue/line.py": "recipes/queue/test_line.py recipes/test_full_quotas.py",
+    "recipes/queue/claimer.py recipes/queue/search.py recipes/queue/fallbacks/*.py": """
+        recipes/queue/test_search.py recipes/queue/test_idle_workers.py recipes/queue/test_fallbacks.py
+        recipes/queue/test_work.py recipes/test_failure_handling.py""",
+    "recipes/queue/delivery.py recipes/queue/intake.py recipes/queue/runners.py recipes/queue/work.py": """
+        recipes/queue/test_work.py recipes/queue/test_work_threads.py recipes/queue/test_queue.py
+        recipes/test_failure_handling.py""",
     # replicated objects
     "recipes/replicated/*.py recipes/replicated/*/*.py": """
         recipes/replicated/test_inspection.py recipes/replicated/test_lagging.py

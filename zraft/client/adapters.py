@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from math import inf
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from weakref import finalize
 
@@ -255,6 +256,22 @@ def report_loss(lease: AnyLease) -> None:
 def abandon(lease: AnyLease) -> None:
     """Stop renewing `lease`, so that it expires. This does no I/O, and is safe in any thread."""
     lease._kept.is_abandoned = True
+
+
+def abandon_after(lease: AnyLease, seconds: float) -> None:
+    """Abandon `lease` instead of renewing it once this time has passed, unless `resume` is called before that."""
+    lease._kept.abandon_at = lease._clock() + seconds
+
+
+def resume(lease: AnyLease) -> bool:
+    """Undo `abandon_after`, and return whether that was in time and the lease is still held."""
+    kept = lease._kept
+    abandon_at = kept.abandon_at
+    kept.abandon_at = inf
+    # In this order, because the client's thread may have read the old time, and be about to abandon the lease.
+    if lease._clock() >= abandon_at:
+        abandon(lease)
+    return not lease.lost
 
 
 def abandon_when_dropped(lease: AnyLease) -> None:

@@ -19,6 +19,7 @@ from zraft.errors import Unavailable
 from zraft.protocol.key_layout import ITEMS, claim_of
 from zraft.recipes.locks.holders import Line
 from zraft.recipes.queue import admin as queue_admin
+from zraft.recipes.queue.layout import DEAD, is_id
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
 from zraft.web.data_history import Version, read_versions
@@ -80,9 +81,9 @@ async def get_entry(request: web.Request) -> web.Response:
 async def _is_queued_job(request: web.Request, key: bytes) -> bool:
     """Return whether the key is a queue's item, other than a dead letter that no worker has claimed."""
     queue, separator, item_id = key.rpartition(ITEMS)
-    if not separator or not queue_admin.is_id(item_id):
+    if not separator or not is_id(item_id):
         return False
-    if not queue.endswith(queue_admin.DEAD):
+    if not queue.endswith(DEAD):
         return True
     claim, _ = await _read(request, lambda reader: reader.entry(claim_of(queue, key)))
     return claim is not None

@@ -34,27 +34,26 @@ async def test_a_counter_changes_only_while_it_needs_no_further_digit(node):
 
 
 @in_virtual_time
-async def test_a_worker_without_a_place_keeps_no_lease_for_it_and_drains_the_queue(node):
+async def test_an_idle_worker_keeps_no_lease_and_drains_the_queue(node):
     client, queue = node.client, AsyncQueue(node.client, "a/jobs")
     await queue.put("job", delay=1000)
     limit_to_usage(node)
     taking = asyncio.create_task(queue.take())
     await asyncio.sleep(2)
-    assert (await client.range("a/jobs/.idle/"), node.store.machine.lease_count) == ([], 1)  # the delay
+    assert node.store.machine.lease_count == 1  # the delay
     await client.delete_prefix("a/jobs/claims/")
     limit_to_usage(node)
     assert await (await asyncio.wait_for(taking, 0.1)).done()
 
 
 @in_virtual_time
-async def test_a_worker_gives_up_its_place_if_its_claim_needs_that_lease(node, monkeypatch):
+async def test_waiting_leaves_the_last_lease_for_a_claim(node, monkeypatch):
     monkeypatch.setattr(quota, "MAX_LEASES", 1)
     monkeypatch.setattr(quota, "RESERVE_LEASES", 0)
     node.store.machine.set_quota(10**6)
     queue = AsyncQueue(node.client, "jobs")
     taking = asyncio.create_task(queue.take())
     await asyncio.sleep(2)
-    assert len(await node.client.range("jobs/.idle/")) == 1
     await queue.put("first")
     assert (await taking).value == b"first"
     await queue.put("second")

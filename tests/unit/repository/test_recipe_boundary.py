@@ -52,3 +52,18 @@ def test_a_lease_exposes_no_state_that_the_check_would_miss():
 )
 def test_the_check_detects_violations(source, is_violation):
     assert bool(violations(source)) == is_violation
+
+
+def test_no_class_of_the_queue_uses_the_private_members_of_another():
+    """The exception is `_Queue._put` and the like, from which the two subclasses make their public methods."""
+    found = [
+        f"{path.name}:{node.lineno}: {ast.unparse(node)}"
+        for path in sorted((PACKAGE / "recipes/queue").rglob("*.py"))
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Attribute)
+        and node.attr.startswith("_")
+        and not node.attr.startswith("__")
+        and node.attr != "_replace"  # of named tuples
+        and ast.unparse(node.value) not in ("self", "cls", "_Queue", "_Item")
+    ]
+    assert found == []

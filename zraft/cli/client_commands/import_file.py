@@ -46,7 +46,7 @@ class ImportFile:
     def check(self) -> tuple[int, list[str]]:
         """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
         from zraft.client.requests import checked_key, checked_value
-        from zraft.recipes.queue.admin import DELAYED
+        from zraft.recipes.queue.layout import DELAYED
         from zraft.recipes.replicated.store.layout import object_name
 
         detector = Base64Detector(_is_native_layout(self._path))

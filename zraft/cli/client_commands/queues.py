@@ -163,7 +163,7 @@ def cancel_command(session: CliSession, name: str, ids: tuple[str, ...]) -> None
     others are still canceled.
     """
     from zraft.recipes import Queue
-    from zraft.recipes.queue.admin import is_id
+    from zraft.recipes.queue.layout import is_id
 
     for job in ids:
         if not is_id(os.fsencode(job)):
@@ -193,7 +193,7 @@ def cancel_command(session: CliSession, name: str, ids: tuple[str, ...]) -> None
 
 
 def _why_kept(client: Client, queue: bytes, job: bytes) -> str:
-    from zraft.recipes.queue.admin import DEAD
+    from zraft.recipes.queue.layout import DEAD
 
     if client.get(queue + ITEMS + job) is not None:
         return "claimed"

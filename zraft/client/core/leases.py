@@ -71,6 +71,7 @@ class KeptLease(Validity):
         is_reported: Whether `on_lost` has been called.
         denial: The error message if the latest renewal was denied, which tells that apart from an outage.
         is_abandoned: Stops the renewals, so that the lease expires. Any thread may set this.
+        abandon_at: From this time on, the next tick sets `is_abandoned`.
         watch_at: When to begin watching a guard that `is_deferred`. The watch still sees all earlier changes.
         cleanup: For an abandoned lease, a request to send if the cluster can be reached before the lease expires.
     """
@@ -91,6 +92,7 @@ class KeptLease(Validity):
         self.renew_at = valid_until - ttl + ttl / RENEWALS
         self.renewal: Call | None = None
         self.is_abandoned = False
+        self.abandon_at = inf
         self.guard: GuardedKey | None = None
         self.watch_at = inf
         self.cleanup: Request | None = None
@@ -129,6 +131,8 @@ class KeptLeases:
     def tick(self, now: float) -> None:
         """Renew the leases that are due, and give up those that may have expired."""
         for lease in list(self._leases):
+            if now >= lease.abandon_at:
+                lease.is_abandoned = True
             if lease.is_abandoned or now >= lease.check(now):
                 self._lose(lease, Loss.TIMED_OUT)
             elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_FRACTION:

@@ -1,16 +1,18 @@
 """A job queue with at-least-once delivery, retries, delays and a dead-letter queue.
 
-The key layout is shared with the workers of 0.2.0, which take any item that has no claim:
+From the top down:
 
-- `NAME/items/TIME-RANDOM[+N]` holds the payload and nothing else. Each claim rewrites the key, so its version counts
-  deliveries even if workers crash. N is the count from before the item was moved to this position.
-- `NAME/claims/...` belongs to the worker's lease. A delay is a claim whose lease nobody renews, so it runs on the
-  cluster's clock and ends without the help of any client.
+- `api` has the public classes, and `item` the handle that a holder gets.
+- `work` runs handlers, with the help of `runners` and `signals`.
+- `intake` turns claims into deliveries, and `delivery` has the ways in which one ends.
+- `search` decides when to claim, from the leader's `hints`. `claimer` sends the transactions.
+- `layout` names the keys.
 
-Idle workers also have keys under `NAME/.idle/`, which older ones ignore (see `line`).
+`fallbacks` serves older clusters. `admin` and `purge` serve operators.
 """
 
-from zraft.recipes.queue.api import AsyncQueue, Queue, exponential_backoff
+from zraft.recipes.queue.api import AsyncQueue, Queue
 from zraft.recipes.queue.item import AsyncItem, Item
+from zraft.recipes.queue.retries import exponential_backoff
 
 __all__ = ["AsyncItem", "AsyncQueue", "Item", "Queue", "exponential_backoff"]

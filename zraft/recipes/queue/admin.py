@@ -1,32 +1,30 @@
 """Finds, counts and lists queues, and requeues dead letters: for `Queue.counts`, `zraft-cli queues` and the console.
 
-Nothing marks a queue but the names of its keys, which `zraft.recipes.queue` describes.
+A queue is known only by its keys, which `layout` describes, and the clients that wait for it.
 """
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import NamedTuple
 
 from zraft.client import leases, txn
 from zraft.client.leases import LeaseDetails
 from zraft.client.pages import PAGE_BYTES, PAGE_ENTRIES, page_request
 from zraft.client.values import Entries, KeyValue
-from zraft.errors import ZraftError
+from zraft.errors import Unsupported, ZraftError
 from zraft.protocol.codec import prefix_end
 from zraft.protocol.key_layout import CLAIMS, ITEMS
-from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LIST
+from zraft.protocol.limits import MAX_LIST
 from zraft.recipes.adapters import RecipeClient
-
-DEAD = b"/dead"
-DELAYED = b"delayed"
-"""The value of a claim that delays its item."""
+from zraft.recipes.queue import hints
+from zraft.recipes.queue.layout import DEAD, DELAYED, MAX_NAME_BYTES, deliveries, is_id, queue_of
 
 STATES = ("waiting", "delayed", "claimed", "dead")
-MAX_NAME_BYTES = MAX_KEY_BYTES - 64
 
 FIRST_PAGE_KEYS = 16
 """Reads start small, because most of a page that begins in a queue is skipped."""
@@ -34,9 +32,6 @@ FIRST_PAGE_KEYS = 16
 SEARCH_KEYS = 4 * PAGE_ENTRIES
 SLICE_BYTES = 2 * 1024 * 1024
 """The size of the claims that one transaction filters. It stays within the limits on scans and on responses."""
-
-_ID = rb"[0-9a-f]{16}-[0-9a-f]{8}(?:\+[0-9]{1,15})?"
-_QUEUE_KEY = re.compile(rb"(.*)/(?:(?:items|claims)/%s|\.idle/[0-9a-f]{16}-[0-9a-f]+)" % _ID, re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,22 +68,6 @@ class Requeued(NamedTuple):
     skipped: list[bytes]
 
 
-def deliveries(item: KeyValue) -> int:
-    """Return how often an item has been claimed. Each claim rewrites it, and its id has the count before a move."""
-    earlier = re.search(rb"\+(\d{1,15})\Z", item.key)
-    return item.version - 1 + (int(earlier[1]) if earlier else 0)
-
-
-def is_id(item_id: bytes) -> bool:
-    """Return whether a queue could have given an item this id."""
-    return re.fullmatch(_ID, item_id) is not None
-
-
-def id_text(item_id: bytes) -> str:
-    """Return an id as users see it. Only a key that no queue has written can be invalid UTF-8."""
-    return item_id.decode(errors="backslashreplace")
-
-
 def cancellation(name: bytes, item_id: bytes) -> txn.Operation:
     """Delete an item and its delay, unless a worker holds it. The result is whether the item was deleted."""
     item = txn.key(name + ITEMS + item_id)
@@ -108,29 +87,42 @@ async def find_queues(client: RecipeClient, prefix: bytes, start: bytes, limit: 
     The keys of a queue are skipped. All others have to be read, so a call ends after about `SEARCH_KEYS` of them.
     """
     names: dict[bytes, None] = {}
+    waited = await _waited_queues(client, prefix)
     end, size, scanned = prefix_end(prefix), FIRST_PAGE_KEYS, 0
     while scanned < SEARCH_KEYS:
         page = await _page(client, txn.between(start, end), size, keys_only=True)
-        name = None
-        for entry in page:
-            if (name := _queue_of(entry.key, prefix)) is not None:
+        found = [(entry.key, _listed_name(queue_of(entry.key), prefix)) for entry in page]
+        following = b""
+        if page.more and found[-1][1] is None:
+            following, size = page[-1].key + b"\0", min(4 * size, PAGE_ENTRIES)
+        elif page.more:
+            following, size = page[-1].key.rpartition(b"/")[0] + b"0", FIRST_PAGE_KEYS  # "0" follows "/"
+        found += [(key, name) for key, name in waited if start <= key and (key < following or not following)]
+        for key, name in sorted(found, key=itemgetter(0)):
+            if name is not None:
                 if name not in names and len(names) == limit:
-                    return list(names), entry.key
+                    return list(names), key
                 names[name] = None
-        if not page.more:
-            return list(names), b""
-        last, scanned = page[-1].key, scanned + len(page)
-        if name is None:
-            start, size = last + b"\0", min(4 * size, PAGE_ENTRIES)
-        else:
-            start, size = last.rpartition(b"/")[0] + b"0", FIRST_PAGE_KEYS  # "0" follows "/"
+        start, scanned = following, scanned + len(page)
+        if not start:
+            break
     return list(names), start
 
 
-def _queue_of(key: bytes, prefix: bytes) -> bytes | None:
-    """Return the queue that owns a key or has it as a dead letter, if all its keys have the prefix."""
-    match = _QUEUE_KEY.fullmatch(key)
-    for name in (match[1].removesuffix(DEAD), match[1]) if match else ():
+async def _waited_queues(client: RecipeClient, prefix: bytes) -> list[tuple[bytes, bytes | None]]:
+    """Return the queues that clients wait for. They may have no key, so each comes with one that gives its position."""
+    queues: list[bytes] = []
+    start = prefix.removesuffix(b"/")
+    with suppress(Unsupported):
+        while rows := await hints.waited_queues(client, start, prefix_end(prefix)):
+            queues += [queue for queue, _ in rows]
+            start = queues[-1] + b"\0"
+    return [(queue + ITEMS, _listed_name(queue, prefix)) for queue in queues]
+
+
+def _listed_name(queue: bytes | None, prefix: bytes) -> bytes | None:
+    """Return the queue or, for dead letters, the one that they belong to, if all its keys have the prefix."""
+    for name in () if queue is None else (queue.removesuffix(DEAD), queue):
         if (name + b"/").startswith(prefix) and len(name) <= MAX_NAME_BYTES:
             return name
     return None

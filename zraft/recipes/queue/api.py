@@ -1,10 +1,8 @@
-"""`Queue` and `AsyncQueue`: adding and taking items, and the policy for retries."""
+"""`Queue` and `AsyncQueue`: adding, taking and counting jobs."""
 
 from __future__ import annotations
 
 import logging
-import secrets
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import cached_property, partial
@@ -20,40 +18,29 @@ from zraft.client.txn import Operation, Scope, deferred, put, txn
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest
-from zraft.protocol.limits import MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.pickling import Unpicklable
-from zraft.recipes.queue.admin import DEAD, DELAYED, MAX_NAME_BYTES, QueueCounts, cancellation, count_items, id_text
-from zraft.recipes.queue.claimer import Claim, Claimer
-from zraft.recipes.queue.item import MAX_TTL, AsyncItem, Item, _Item
+from zraft.recipes.queue.admin import QueueCounts, cancellation, count_items
+from zraft.recipes.queue.delivery import Delivery
+from zraft.recipes.queue.intake import Intake
+from zraft.recipes.queue.item import AsyncItem, Item
+from zraft.recipes.queue.layout import DEAD, MAX_DELAY, MAX_NAME_BYTES, Layout, Write, id_text
+from zraft.recipes.queue.retries import RetryPolicy, exponential_backoff
 from zraft.recipes.queue.runners import Handler, Tasks, Threads, check_handler
 from zraft.recipes.queue.search import Search
 from zraft.recipes.queue.signals import listening
 from zraft.recipes.queue.work import Work
-from zraft.recipes.waiting import Deadline, retrying
+from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger("zraft.recipes.queue")
 
-MIN_TTL = MIN_TTL_MS / 1000
-MAX_DELIVERIES_IN_PLACE = 3
-"""An item that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
-
-Write = tuple[bytes, bytes, float | None]
-"""A key, its value and its TTL."""
-
-T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
-ItemT = TypeVar("ItemT", bound=_Item)
-
-
-def exponential_backoff(attempts: int) -> float:
-    """The default `retry_delay`: none after the first failed attempt, then 1, 2, 4... seconds, up to a minute."""
-    return 0.0 if attempts <= 1 else min(2.0 ** min(attempts - 2, 6), 60.0)
+ItemT = TypeVar("ItemT", bound=Item | AsyncItem)
 
 
 class _Queue(Generic[ClientT, ItemT]):
     _client_type: type[Client] | type[AsyncClient]
-    _item_type: type[ItemT]
+    _item_type: Callable[[Delivery], ItemT]
 
     def __init__(
         self,
@@ -70,19 +57,12 @@ class _Queue(Generic[ClientT, ItemT]):
         self._client = awaited(client)
         if len(self._name) > (limit := MAX_NAME_BYTES - len(self._client.prefix)):
             raise InvalidRequest(f"queue name has {len(self._name)} bytes; the limit is {limit}")
-        if max_attempts is not None and (type(max_attempts) is not int or max_attempts < 1):
-            raise InvalidRequest(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
-        if callable(retry_delay):
-            self._retry_delay = retry_delay
-        else:
-            seconds = to_seconds(retry_delay, "retry_delay", maximum=MAX_TTL)
-            self._retry_delay = lambda _: seconds
+        policy = RetryPolicy(self._name, retry_delay, max_attempts)
         self._ttl = checked_ttl(ttl, "queue")
-        self._max_attempts = max_attempts
         self._given_client = client
-        self._search = Search.of(client, self._name)
-        self._claimer = Claimer(self._client, self._name, self._ttl, self._search.line)
-        self._last_ns = 0
+        self._layout = Layout(self._name)
+        self._new_intake = partial(Intake, self._client, self._layout, policy, Search.of(client, self._name), self._ttl)
+        self._intake = self._new_intake()
         self._takes: list[Deadline] = []
         self._works: list[Work] = []
         self._is_stopped = False
@@ -105,12 +85,13 @@ class _Queue(Generic[ClientT, ItemT]):
             OutcomeUnknown: The request timed out, and the item may have been added.
         """
         payload = checked_value(value)
-        seconds = to_seconds(delay, "delay", maximum=MAX_TTL)
-        name = self._new_name(seconds)
+        seconds = to_seconds(delay, "delay", maximum=MAX_DELAY)
+        name = self._layout.new_name(seconds)
         if seconds or fence is not None:
-            await self._client.txn([], self._insertion(name, payload, seconds), fence=fence)
+            writes = self._layout.insertion(name, payload, seconds)
+            await self._client.txn([], [put(key, data, ttl=ttl) for key, data, ttl in writes], fence=fence)
         else:
-            await self._client.set(self._search.items + name, payload)
+            await self._client.set(self._layout.items + name, payload)
         return id_text(name)
 
     def put_operation(self, value: Data, *, delay: Duration = 0.0) -> Operation:
@@ -131,10 +112,10 @@ class _Queue(Generic[ClientT, ItemT]):
             InvalidRequest: `value` is too large, or `delay` is not a valid duration.
         """
         payload = checked_value(value)
-        seconds = to_seconds(delay, "delay", maximum=MAX_TTL)
+        seconds = to_seconds(delay, "delay", maximum=MAX_DELAY)
 
         def build(scope: Scope) -> Operation:
-            name = self._new_name(seconds)
+            name = self._layout.new_name(seconds)
             puts = [put(key, data, ttl=ttl) for key, data, ttl in self._writes_in(scope, name, payload, seconds)]
             operation = puts[0] if len(puts) == 1 else txn([], puts)
             return operation._replace(convert=lambda result, revision: id_text(name))
@@ -158,8 +139,8 @@ class _Queue(Generic[ClientT, ItemT]):
         if not isinstance(transaction, Transaction | AsyncTransaction):
             raise TypeError(f"put_in: expected the transaction that transact passes, not {type(transaction).__name__}")
         payload = checked_value(value)
-        seconds = to_seconds(delay, "delay", maximum=MAX_TTL)
-        name = self._new_name(seconds)
+        seconds = to_seconds(delay, "delay", maximum=MAX_DELAY)
+        name = self._layout.new_name(seconds)
         for key, data, ttl in self._writes_in(scope_of(transaction), name, payload, seconds):
             transaction.set(key, data, ttl=ttl)
         return id_text(name)
@@ -191,7 +172,7 @@ class _Queue(Generic[ClientT, ItemT]):
         Raises:
             Unavailable: The request timed out.
         """
-        return (await self._client.range(self._search.items, keys_only=True, limit=1)).total
+        return await self._intake.count_items()
 
     async def _counts(self) -> QueueCounts:
         """Count the items by state, without reading them.
@@ -213,79 +194,24 @@ class _Queue(Generic[ClientT, ItemT]):
             work.abort()
         for deadline in self._takes.copy():
             deadline.interrupt()
-        await self._claimer.revoke_all()
-        await self._search.line.leave()
-
-    def _new_name(self, delay: float = 0.0) -> bytes:
-        """Names sort by due time, so that a scan reaches delayed items last."""
-        self._last_ns = max(self._last_ns + 1, time.time_ns())
-        return b"%016x-%s" % (self._last_ns + round(delay * 1e9), secrets.token_hex(4).encode())
-
-    def _is_exhausted(self, attempts: int) -> bool:
-        return self._max_attempts is not None and attempts >= self._max_attempts
-
-    def _delay_after(self, attempts: int) -> float:
-        try:
-            return to_seconds(self._retry_delay(attempts), "retry_delay", maximum=MAX_TTL)
-        except Exception:  # raising would leave the item at the head of the queue, where it fails every `take`
-            log.exception("queue %r: retry_delay failed for attempt %d; using the default", self._name, attempts)
-            return exponential_backoff(attempts)
-
-    async def _schedule(
-        self, value: bytes, delay: float, attempts: int, commit: Callable[[list[Operation]], Awaitable[T]]
-    ) -> T:
-        """Pass `commit` the operations that insert an item, and return its result."""
-        name = self._new_name(delay) + (b"+%d" % attempts if attempts else b"")
-        return await commit(self._insertion(name, value, delay))
-
-    def _insertion(self, name: bytes, value: bytes, delay: float) -> list[Operation]:
-        return [put(key, data, ttl=ttl) for key, data, ttl in self._writes(name, value, delay)]
-
-    def _writes(self, name: bytes, value: bytes, delay: float) -> list[Write]:
-        writes: list[Write] = [(self._search.items + name, value, None)]
-        if delay:
-            writes.append((self._search.claims + name, DELAYED, max(delay, MIN_TTL)))
-        return writes
+        await self._intake.close()
 
     def _writes_in(self, scope: Scope, name: bytes, value: bytes, delay: float) -> list[Write]:
         translate = partial(key_for, scope, self._given_client, f"queue {self._name!r}")
-        return [(translate(key), data, ttl) for key, data, ttl in self._writes(name, value, delay)]
+        return [(translate(key), data, ttl) for key, data, ttl in self._layout.insertion(name, value, delay)]
 
     async def _take(self, timeout: Duration | None) -> ItemT | None:
         deadline = Deadline(timeout_seconds(timeout))
         self._takes.append(deadline)
         try:
-            return await self._wait_for_item(self._claimer, deadline)
+            delivery = await self._intake.take(deadline)
+        except Closed:
+            if deadline.is_interrupted:
+                raise Closed("take: the queue was closed during the wait") from None
+            raise
         finally:
             self._takes.remove(deadline)
-
-    async def _wait_for_item(self, claimer: Claimer, deadline: Deadline) -> ItemT | None:
-        try:
-            item = await retrying(self._client, deadline, partial(self._next_item, claimer, deadline))
-            if not deadline.is_interrupted:
-                return item
-            if item is not None:
-                await item._put_back(item._withdraw())
-        except Closed:
-            if not deadline.is_interrupted:
-                raise
-        await self._search.line.leave()
-        raise Closed("take: the queue was closed during the wait")
-
-    async def _next_item(self, claimer: Claimer, deadline: Deadline) -> ItemT | None:
-        while (claim := await self._search.take(claimer, deadline)) is not None:
-            if (item := await self._accept(claimer, claim)) is not None:
-                return item
-        return None
-
-    async def _accept(self, claimer: Claimer, claim: Claim) -> ItemT | None:
-        """Return the claimed item, unless it has been abandoned too often to run now."""
-        item = self._item_type(self, claimer, claim)
-        if not self._is_exhausted(item.attempts - 1) and claim.entry.version <= MAX_DELIVERIES_IN_PLACE:
-            return item
-        item.attempts -= 1  # fail it on behalf of the worker that abandoned it
-        await item._exit(Exception)
-        return None
+        return None if delivery is None else self._item_type(delivery)
 
     async def _work(
         self,
@@ -299,7 +225,8 @@ class _Queue(Generic[ClientT, ItemT]):
         check_handler(handler, runner)
         if type(concurrency) is not int or concurrency < 1:
             raise InvalidRequest(f"concurrency must be a positive integer, not {concurrency!r}")
-        work = Work(self, runner, handler, to_seconds(grace, "grace"))
+        # Not the queue's intake, whose leases `close` revokes: that would use up the attempts of running jobs.
+        work = Work(self._new_intake(), runner, handler, to_seconds(grace, "grace"))
         self._works.append(work)  # before the check, so that a concurrent `stop` is not missed
         try:
             if self._is_stopped:

@@ -6,7 +6,8 @@ from zraft.errors import InvalidRequest
 from zraft.protocol.limits import MAX_LIST
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.queue.admin import DEAD, cancellation, is_id, list_items
+from zraft.recipes.queue.admin import cancellation, list_items
+from zraft.recipes.queue.layout import DEAD, is_id
 
 PAGE_ITEMS = 8 * MAX_LIST
 

@@ -12,6 +12,8 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from zraft.client.waiting import finish
+from zraft.recipes.queue.delivery import Delivery
+from zraft.recipes.queue.item import AsyncItem, Item
 
 Handler = Callable[[Any], object]
 Body = Callable[[], Coroutine[Any, Any, None]]
@@ -30,9 +32,9 @@ class Threads:
     def notify(self, callback: Callable[[], None]) -> None:
         callback()
 
-    async def call(self, handler: Handler, item: object) -> bool:
+    async def call(self, handler: Handler, delivery: Delivery) -> bool:
         """Call the handler, and return whether it was of the right kind."""
-        return _has_run(handler(item))
+        return _has_run(handler(Item(delivery)))
 
     def cancel_handlers(self) -> None:
         """A thread cannot be canceled."""
@@ -59,11 +61,11 @@ class Tasks:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(callback)
 
-    async def call(self, handler: Handler, item: object) -> bool:
+    async def call(self, handler: Handler, delivery: Delivery) -> bool:
         task = asyncio.current_task(self._loop)
         self._in_handler.add(task)
         try:
-            result = handler(item)
+            result = handler(AsyncItem(delivery))
             return inspect.isawaitable(result) and _has_run(await result)
         finally:
             self._in_handler.remove(task)

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from zraft.recipes.queue.admin import DELAYED
+from zraft.recipes.queue.layout import DELAYED
 from zraft.sim.violation import Violation
 
 ITEMS = b"jobs/items/"

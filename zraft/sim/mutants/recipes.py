@@ -11,7 +11,9 @@ from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.protocol.txn_schema import Field
 from zraft.recipes.locks.base import LockBase
-from zraft.recipes.queue import api, claimer
+from zraft.recipes.queue import api
+from zraft.recipes.queue.claimer import Claimer
+from zraft.recipes.queue.fallbacks import scan
 from zraft.sim.mutants.mutant import mutant
 
 
@@ -53,7 +55,7 @@ def _item_goes_with_its_worker(patch: Any) -> None:
         return txn.delete(key, previous=True)._replace(convert=lambda result, revision: key_value(result[1][0]))
 
     _claim_by_name(patch)
-    patch(claimer, "_count_delivery", delete)
+    patch(scan, "_count_delivery", delete)
 
 
 @mutant("cancels-a-held-job", "one-worker-an-item")
@@ -71,4 +73,5 @@ def _cancels_a_held_job(patch: Any) -> None:
 
 def _claim_by_name(patch: Any) -> None:
     """Make workers claim as they do below feature level 5, whatever the level of the run."""
-    patch(claimer.Claimer, "cluster_chooses", False)
+    patch(Claimer, "claim", lambda self: self._scan.claim(self._attempt))
+    patch(Claimer, "release_and_claim", Claimer.release)

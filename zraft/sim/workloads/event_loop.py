@@ -13,8 +13,8 @@ from typing import Any, cast
 from zraft.client import aio, contention, processes
 from zraft.recipes import waiting
 from zraft.recipes.locks import acquisition
-from zraft.recipes.queue import api as queue
-from zraft.recipes.queue import line as queue_line
+from zraft.recipes.queue import layout
+from zraft.recipes.queue.fallbacks import scan
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 
@@ -110,17 +110,16 @@ def _loop() -> SimLoop:
 
 
 def recipes_in_virtual_time() -> AbstractContextManager[None]:
-    """Patch the recipes to use the clock and random generator of the running `SimLoop`.
-
-    The places of idle queue workers get a short TTL, so that they expire during faults and before the end of a run.
-    """
+    """Patch the recipes to use the clock and random generator of the running `SimLoop`."""
     clock = SimpleNamespace(monotonic=lambda: _loop().time(), time_ns=lambda: int(_loop().time() * 1_000_000) * 1_000)
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
-    chosen = SimpleNamespace(uniform=lambda low, high: _loop().rng.uniform(low, high))
+    chosen = SimpleNamespace(
+        uniform=lambda low, high: _loop().rng.uniform(low, high), choice=lambda options: _loop().rng.choice(options)
+    )
     return replaced(
-        (queue, "time", clock), (queue, "secrets", drawn),
-        (queue_line, "random", chosen), (waiting, "monotonic", clock.monotonic),
+        (layout, "time", clock), (layout, "secrets", drawn),
+        (scan, "random", chosen), (waiting, "monotonic", clock.monotonic),
         (acquisition, "randbelow", lambda limit: _loop().rng.randrange(limit)),
         (aio, "suspended_seconds", lambda: 0.0), (contention, "random", chosen),
-        (queue_line, "PLACE_TTL", 2.0), (processes, "this_process", lambda: "simulated:1"),
+        (processes, "this_process", lambda: "simulated:1"),
     )  # fmt: skip

@@ -205,7 +205,7 @@ async def test_cancelling_the_watching_worker_hands_over_to_the_next(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         queue = AsyncQueue(client, "jobs", max_attempts=1)
         first, second = (asyncio.create_task(queue.take()) for _ in range(2))
-        await asyncio.to_thread(node.wait_for, RequestKind.WATCH, 2)
+        await asyncio.to_thread(node.wait_for, RequestKind.WATCH, 1)
         first.cancel()
         await queue.put("x")
         with pytest.raises(KeyError):
@@ -247,5 +247,5 @@ def test_held_is_marked_as_a_fence_so_that_a_restore_voids_it(client):
     item = filled(client, "x").take()
     [fence] = txn([item.held]).fences
     assert (fence.position, fence.is_lost()) == (0, False)
-    item._claim.lease.revoke()
+    item._delivery._claim.lease.revoke()
     assert fence.is_lost()

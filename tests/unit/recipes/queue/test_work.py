@@ -154,14 +154,14 @@ async def test_an_outage_does_not_prevent_a_stop(node, level):
 @pytest.mark.parametrize("error", [zraft.OutcomeUnknown, zraft.Unavailable, zraft.QuotaExceeded])
 @in_virtual_time
 async def test_a_failed_combined_request_neither_repeats_nor_strands_a_job(node, level, error, monkeypatch, caplog):
-    send = Claimer.acknowledge_and_claim
+    send = Claimer.release_and_claim
 
     async def fail(*arguments):
         if error is zraft.OutcomeUnknown:
             await send(*arguments)
         raise error("injected")
 
-    monkeypatch.setattr(Claimer, "acknowledge_and_claim", fail)
+    monkeypatch.setattr(Claimer, "release_and_claim", fail)
     handler = Handler()
     await (await filled(node, 3)).work(handler, until_empty=True)
     assert handler.values == [0, 1, 2]
@@ -179,7 +179,7 @@ async def test_a_job_that_lost_its_claim_is_reported_and_repeated(node, level, i
     async def handle(item):
         ids.append(item.id)
         if item.attempts == 1 and claim_survives:
-            abandon(item._claim.lease)
+            abandon(item._delivery._claim.lease)
         elif item.attempts == 1:
             await node.client.delete(f"jobs/claims/{item.id}")
 
@@ -205,11 +205,10 @@ async def test_a_wrong_handler_acknowledges_nothing(node, handler):
 
 
 @at_both_levels
-@pytest.mark.parametrize("clients_ahead", [0, 3])
+@pytest.mark.parametrize("knows_hints", [True, False])
 @in_virtual_time
-async def test_close_ends_only_the_takes_of_its_object(node, level, clients_ahead):
-    for number in range(clients_ahead):
-        await node.client.set(f"jobs/.idle/{number:016}", "")
+async def test_close_ends_only_the_takes_of_its_object(node, level, knows_hints):
+    node.store.knows_hints = knows_hints
     queue = await filled(node, 0)
     takes = [asyncio.create_task(queue.take())]
     unaffected = asyncio.create_task(AsyncQueue(node.client, "jobs").take())
@@ -306,3 +305,49 @@ async def test_unfinished_jobs_are_put_back_concurrently(node, level):
     await asyncio.sleep(0.01)
     assert (await queue.counts()).waiting == 50
     await work
+
+
+@at_level_5
+@in_virtual_time
+async def test_a_stopping_worker_claims_no_further_job(node, level):
+    queue = await filled(node, 3)
+    before = await node.client.range("jobs/items/")
+
+    async def handle(item):
+        queue.stop()
+
+    await queue.work(handle)
+    assert await node.client.range("jobs/items/") == before[1:]
+
+
+@at_both_levels
+@in_virtual_time
+async def test_a_loss_is_final_even_if_the_claim_has_survived(node, level):
+    item = await (await filled(node, 1, ttl=1.3)).take()
+    node.block(1.4)  # the clock of the store stands still
+    assert item.lost
+    assert await item.done()
+    assert item.lost
+
+
+@at_both_levels
+@in_virtual_time
+async def test_a_rejected_fence_makes_the_item_lost_at_once(node, level):
+    item = await (await filled(node, 1)).take()
+    node.holds_watches = True
+    await node.client.delete_prefix("jobs/claims/")
+    with pytest.raises(zraft.LockLost):
+        await node.client.set("effect", "", fence=item)
+    assert item.lost
+
+
+@at_both_levels
+@in_virtual_time
+async def test_the_fence_of_a_settled_item_does_not_harm_the_next_claim(node, level):
+    queue = await filled(node, 2)
+    first = await queue.take()
+    await first.done()
+    second = await queue.take()
+    with pytest.raises(zraft.LockLost):
+        await node.client.set("effect", "", fence=first)
+    assert not second.lost

@@ -11,7 +11,8 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import Store
-from zraft.client.sync import Watch
+from tests.unit.eventually import eventually
+from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue, Queue
 
 pytestmark = pytest.mark.slow
@@ -118,14 +119,13 @@ def test_a_thread_stops_asynchronous_work(queue, node):
     assert queue.size() == 0
 
 
-def test_close_ends_a_take_in_another_thread(client, monkeypatch):
+@pytest.mark.parametrize("knows_hints", [True, False])
+def test_close_ends_a_take_in_another_thread(node, client, knows_hints):
+    node.store.knows_hints = knows_hints
     queue = Queue(client, "jobs")
-    is_waiting = threading.Event()
-    next_batch = Watch.next_batch
-    monkeypatch.setattr(Watch, "next_batch", lambda *arguments: is_waiting.set() or next_batch(*arguments))
     with ThreadPoolExecutor() as pool:
         take = pool.submit(queue.take, 30)
-        assert is_waiting.wait(30)
+        eventually(lambda: any(kind in (RequestKind.WATCH, RequestKind.STREAM) for _, kind, _ in node.items))
         queue.close()
         with pytest.raises(zraft.Closed, match="the queue was closed"):
             take.result()
@@ -139,14 +139,33 @@ def test_a_forked_child_can_be_terminated(queue):
     assert child.exitcode == -signal.SIGTERM
 
 
-def test_a_forked_child_that_leaves_the_handler_does_not_become_a_worker(queue):
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_that_leaves_the_handler_does_not_become_a_worker(queue, monkeypatch):
     queue.put("second")
+    parent = os.getpid()
+    run = threading.Thread.run
+    seen = []
+
+    def exit_with_the_worker(thread):
+        run(thread)
+        if os.getpid() != parent:
+            os._exit(7)
 
     def handle(item):
-        item._pid = -1  # as a child sees it
+        child = os.fork()
+        if child:
+            status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+            seen.append((item.value, item.lost, status))
 
+    monkeypatch.setattr(threading.Thread, "run", exit_with_the_worker)
     queue.work(handle, until_empty=True)
-    assert queue.size() == 2
+    assert seen == [(b"first", False, 7), (b"second", False, 7)]
+
+
+def test_a_hung_handler_does_not_prevent_an_exit(queue):
+    are_daemons = []
+    queue.work(lambda item: are_daemons.append(threading.current_thread().daemon), until_empty=True)
+    assert are_daemons == [True]
 
 
 def test_a_job_is_put_back_when_no_thread_can_start(queue, monkeypatch):

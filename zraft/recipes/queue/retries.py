@@ -1,0 +1,40 @@
+"""When a failed job runs again, and when it becomes a dead letter."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from zraft.client.durations import Duration, to_seconds
+from zraft.errors import InvalidRequest
+from zraft.recipes.queue.layout import MAX_DELAY
+
+log = logging.getLogger("zraft.recipes.queue")
+
+
+def exponential_backoff(attempts: int) -> float:
+    """The default `retry_delay`: none after the first failed attempt, then 1, 2, 4... seconds, up to a minute."""
+    return 0.0 if attempts <= 1 else min(2.0 ** min(attempts - 2, 6), 60.0)
+
+
+class RetryPolicy:
+    """The `retry_delay` and `max_attempts` of the queue `name`."""
+
+    def __init__(self, name: bytes, delay: Duration | Callable[[int], Duration], max_attempts: int | None) -> None:
+        if max_attempts is not None and (type(max_attempts) is not int or max_attempts < 1):
+            raise InvalidRequest(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
+        self._name = name
+        self._delay = delay if callable(delay) else to_seconds(delay, "retry_delay", maximum=MAX_DELAY)
+        self._max_attempts = max_attempts
+
+    def is_exhausted(self, attempts: int) -> bool:
+        return self._max_attempts is not None and attempts >= self._max_attempts
+
+    def delay_after(self, attempts: int) -> float:
+        if not callable(self._delay):
+            return self._delay
+        try:
+            return to_seconds(self._delay(attempts), "retry_delay", maximum=MAX_DELAY)
+        except Exception:  # raising would leave the item at the head of the queue, where it fails every `take`
+            log.exception("queue %r: retry_delay failed for attempt %d; using the default", self._name, attempts)
+            return exponential_backoff(attempts)
