@@ -46,8 +46,6 @@ class SimLoop:
 
     call_soon_threadsafe = call_soon
 
-    call_soon_threadsafe = call_soon
-
     def call_at(
         self, when: float, callback: Callable[..., object], *args: Any, context: Any = None
     ) -> asyncio.TimerHandle:
