@@ -3,8 +3,11 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import Cluster, Packet, elected_cluster, log_of_terms
+from zraft.flow.limits import MAX_TAIL_BYTES
 from zraft.messages import AppendEntries, AppendResponse, Entry, EntryKind, Heartbeat
 from zraft.raft import RaftRole
+from zraft.raft.applying import ApplyQueue
+from zraft.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
 
 
 def appends(cluster, to):
@@ -171,6 +174,34 @@ def test_a_quorum_serves_with_more_uncommitted_entries_than_fit_in_a_tail(cluste
     cluster.start(cluster["n3"])
     leader = cluster.elect("n2")
     assert cluster.run(2_000, until=lambda: len(cluster["n3"].applied) == leader.raft.log.last_index)
+
+
+@pytest.mark.parametrize("excess_bytes", [-1, 0, 1, 37])
+def test_a_follower_evicts_as_soon_as_its_tail_blocks_entries(cluster, small_tail, monkeypatch, excess_bytes):
+    """At any size at which a follower drops entries but does not yet evict, its tail would stay forever."""
+    cluster.stop(cluster["n3"])
+    assert propose_large(cluster, 9) == 9
+    cluster.stop(cluster["n1"])
+    cluster.stop(cluster["n2"])
+    cluster.start(cluster["n2"], tail=1)
+    cluster.start(cluster["n3"], tail=0)
+    log = cluster["n3"].raft.log
+    tail_bytes = log.tail_bytes + 3 * (200 + ENTRY_OVERHEAD_BYTES)
+    monkeypatch.setattr("zraft.flow.limits.MAX_TAIL_BYTES", tail_bytes - excess_bytes)
+    leader = cluster.elect("n2")
+    assert cluster.run(2_000, until=lambda: len(cluster["n3"].applied) == leader.raft.log.last_index)
+
+
+def test_eviction_makes_room_with_the_real_limits():
+    """The other tests shrink both limits, which hides a wrong relation between them."""
+    log = RaftLog([], 0, [])
+    entry = Entry(1, 0, EntryKind.COMMAND, bytes(100_003))
+    while log.tail_bytes <= MAX_TAIL_BYTES:
+        log.append([entry])
+    log.sent(1, log.last_index)
+    log.synced(1)
+    ApplyQueue(log, applied=0).make_room(commit_index=0, is_leader=False)
+    assert log.tail_bytes < MAX_TAIL_BYTES // 2
 
 
 def test_a_full_tail_does_not_wait_for_a_report_that_needs_more_entries(cluster, small_tail, monkeypatch):

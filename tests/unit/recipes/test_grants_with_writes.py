@@ -96,6 +96,22 @@ async def test_the_ttl_counts_from_the_request_and_is_then_renewed(node):
         assert not lock.lost
 
 
+@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("ttl", [2.437, 6.519])
+@in_virtual_time
+async def test_the_cluster_grants_exactly_the_ttl_that_a_holder_relies_on(node, level, ttl):
+    async with AsyncLock(node.client, "a", ttl=ttl):
+        (entry,) = await node.client.range("a/")
+        assert (await node.client.show_lease(entry.lease)).ttl == ttl
+
+
+@pytest.mark.parametrize("level", [4, 5])
+@in_virtual_time
+async def test_a_write_gets_exactly_its_ttl(node, level):
+    await node.client.set("a", "", ttl=2.437)
+    assert (await node.client.show_lease((await node.client.get_entry("a")).lease)).ttl == 2.437
+
+
 @in_virtual_time
 async def test_a_rejected_write_raises_and_leaves_no_lease(node):
     machine = finalize(node)

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
 from zraft.protocol.codec import Op
 from zraft.protocol.query_schema import WatchDetails
-from zraft.protocol.txn_schema import Delete
+from zraft.protocol.txn_schema import Delete, Put
 from zraft.statemachine import history
 
 KEY = b"leader"
@@ -64,6 +64,19 @@ def test_every_position_agrees_with_a_complete_history(details):
             assert watched(user.machine, since, details=details) == expected
             resumed += bool(expected)
     assert resumed
+
+
+@pytest.mark.parametrize("has_missed_a_change", [False, True])
+def test_only_the_record_of_the_watched_key_counts_in_a_revision_with_several_keys(has_missed_a_change):
+    user = User(5)
+    before, after = b"before", b"trailing"
+    for key in (before, KEY, after):
+        since = put(user, key)
+    for key in [KEY] if has_missed_a_change else [before, after]:
+        put(user, key)
+    evict(user)
+    user.transact((), tuple(Put(key, b"new") for key in (before, KEY, after)))
+    assert watched(user.machine, since) == (None if has_missed_a_change else [user.machine.revision])
 
 
 def test_ranges_and_absent_keys_need_the_history():
