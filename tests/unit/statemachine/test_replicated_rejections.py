@@ -14,6 +14,7 @@ import pytest
 from tests.unit.statemachine.driver import chunks_of
 from tests.unit.statemachine.random_commands import LEASES as RANDOM_LEASES
 from tests.unit.statemachine.random_commands import Draw
+from zraft.protocol.codec import ResultCode
 from zraft.protocol.permissions import Permissions
 from zraft.statemachine.write_set import AtomicChanges
 
@@ -366,3 +367,108 @@ def test_the_steps_in_which_a_quota_counts_existing_keys_are_pinned(driver):
     results = [change_quota(driver, b"a", 1 << 20), driver.set(session, 20_000, b"b", b"", acknowledged=19_999)]
     assert results[0][1][-1] is False, "the quota has not counted all keys yet"
     assert hashes_of(driver, results) == ["da52e3083e544fdd", "7997bb05fc870fd1", "0d43dfbb55056780"]
+
+
+# ---- from feature level 5 on -------------------------------------------------------------------------------------
+
+DELETE_RANGE, NESTED, CLAIM = 2, 4, 6
+CLAIM_SHAPE = "a claim is [6, queue, lease, place or nil]"
+GRANT_SHAPE = "a grant in a put is [lease or 0, ttl_ms, auto_revoke, process]"
+CLAIM_IS_LAST = "a claim must be the last operation of its branch, and cannot be nested"
+TTLS = "ttl_ms must be an integer from 1000 to 9000000000000"
+LEVEL_5_CACHED = [
+    ([[CLAIM]], CLAIM_SHAPE),
+    ([[CLAIM, "q", 1]], CLAIM_SHAPE),
+    ([[CLAIM, b"q", 1, None, None]], CLAIM_SHAPE),
+    ([[CLAIM, b"q", [0, 1000]]], CLAIM_SHAPE),
+    ([[CLAIM, KEY + b"k", 1]], "key has 4097 bytes; the limit is 4096"),
+    ([[CLAIM, b"q", 1, KEY + b"k"]], "key has 4097 bytes; the limit is 4096"),
+    ([[CLAIM, b"q", 0]], f"{LEASES}, but not 0"),
+    ([[CLAIM, b"q", 1], [PUT, b"k", b""]], CLAIM_IS_LAST),
+    ([[NESTED, [], [[CLAIM, b"q", 1]], []]], CLAIM_IS_LAST),
+    ([[7]], "unknown operation 7 in a transaction"),
+    ([[PUT, b"k", b"", "lease"]], "a put is [1, key, value, lease, previous]"),
+    ([[PUT, b"k", b"", [0]]], GRANT_SHAPE),
+    ([[PUT, b"k", b"", [0, 1000, 1]]], GRANT_SHAPE),
+    ([[PUT, b"k", b"", [0, 1000, False, "p", "p"]]], GRANT_SHAPE),
+    ([[PUT, b"k", b"", [2**63, 1000]]], LEASES),
+    ([[PUT, b"k", b"", [0, 999]]], TTLS),
+    ([[PUT, b"k", b"", [0, 9 * 10**12 + 1]]], TTLS),
+    ([[PUT, b"k", b"", [0, 1000, False, "é" * 40 + "p"]]], "the process of a lease is a text of at most 80 bytes"),
+]
+"""The operations of a transaction, and the error message that the session caches."""
+
+
+def test_state_and_snapshot_after_level_5_rejections_are_pinned(driver):
+    driver.skip(level=5)
+    (send,) = clients_of(driver, "")
+
+    def transact(*operations):
+        return send(TRANSACTION, [], operations, [])
+
+    longest_item = b"q/items/".ljust(len(KEY), b"0")  # its claim would exceed the limit, so it is never available
+    results = [
+        transact([PUT, b"k", b"", [1, 9 * 10**12, False, "é" * 40]]),
+        transact([PUT, longest_item, b""], [PUT, b"q/items/1", b"job"], [PUT, b"q/.idle/1", b"", [0, 1000, True]]),
+        transact([CLAIM, b"q", 1, b"q/.idle/1"]),
+        transact([CLAIM, b"q", 1, b"k"]),
+    ]
+    assert {result[0] for result in results} == {0}
+    results += [transact([CLAIM, b"q", 77]), transact([PUT, b"k", b"", [1, 1000]])]
+    assert [result[0] for result in results[-2:]] == [ResultCode.LEASE_UNKNOWN, ResultCode.LEASE_EXISTS]
+    for operations, text in LEVEL_5_CACHED:
+        assert transact(*operations) == (2, text)
+    assert hashes_of(driver, results) == ["12164be242366e77", "04449ff40a493e75", "c7d9d44ad649291a"]
+
+
+def draw_queue_operations(rng):
+    """Return the operations of a producer or a worker, which may also be invalid or forbidden."""
+    queue = rng.choice([b"a", b"a", b"b", b"c"])
+    item, claim, place = (b"%s/%s/%d" % (queue, kind, rng.randrange(7)) for kind in (b"items", b"claims", b".idle"))
+    lease = rng.choice(RANDOM_LEASES)
+    grant = [rng.choice([0, 0, lease]), rng.randint(1_000, 9_000), rng.random() < 0.5, rng.choice(["", "host:7"])]
+    take = [CLAIM, queue, lease, rng.choice([None, place])]
+    return rng.choice(
+        [
+            [[PUT, item, bytes(rng.randrange(90))]],
+            [[PUT, item, b"delayed", rng.choice([0, grant])], [PUT, claim, b"", grant]],
+            [[PUT, item, b"new"], take],
+            [[PUT, place, b"", [lease, *grant[1:]]], take],
+            [take],
+            [[DELETE_RANGE, claim, claim + b"\0"], take],
+            [[DELETE_RANGE, item, item + b"\0"], [DELETE_RANGE, claim, claim + b"\0"], take],
+        ]
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("epoch", "hashes"),
+    [
+        (0, ["402a325b2529d12d", "5de265370bb1a178", "cbaefddd086e77cb"]),
+        (7_000_003, ["49b785ec58f6551c", "641920f74d42fa78", "b7fdf5fb6153e869"]),
+    ],
+    ids=["no epoch", "epoch"],
+)
+def test_state_and_snapshot_after_random_level_5_commands_are_pinned(driver, epoch, hashes):
+    """Adds claims and grants in puts, under quotas. Without an epoch, the ids of leases are assigned differently."""
+    driver.machine.start_epoch(epoch)
+    driver.skip(level=5)
+    driver.machine.set_quota(23_000)
+    clients, results = clients_of(driver, "", "app"), []
+    for number in range(1, 1001):
+        rng = Random(number)
+        send = clients[number % 2]
+        if number == 701:
+            driver.machine.set_quota(3_300)
+        elif number % 23 == 0:
+            results.append(change_quota(driver, rng.choice([b"a", b"b"]), rng.choice([None, 700, 3_100])))
+        elif number % 7 == 0:
+            results.append(send(*Draw(rng, 0, driver.machine.revision).command()))
+        else:
+            results.append(send(TRANSACTION, [], draw_queue_operations(rng), []))
+        driver.time_ms += 97
+    texts = ("permission denied", "the prefix 'a' is", "app is limited to", "the store is", "b'a/items/", "b'delayed'")
+    assert [text for text in texts if text not in repr(results)] == []
+    assert {ResultCode.LEASE_UNKNOWN, ResultCode.LEASE_EXISTS} < {result[0] for result in results}
+    assert hashes_of(driver, results) == hashes
