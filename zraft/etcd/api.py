@@ -173,6 +173,10 @@ class Api:
 
     # ---- keys ----------------------------------------------------------------------------------------------------
 
+    def close(self) -> None:
+        """Stop the background work that belongs to no request. Closing the client also ends it."""
+        self._store.leader.stop()
+
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
         read, revision = read_of(request), max(0, request.revision)
         with RangeReader(self._store, self._load) as reader:

@@ -142,6 +142,7 @@ class Gateway:
         await asyncio.gather(*(runner.cleanup() for runner in self._runners), self._rpc.shut_down(SHUTDOWN_SECONDS))
         for transport in self.load.connections.open | self._probe_connections.open:
             transport.abort()
+        self._api.close()
         if self._identities is not None:
             await self._identities.close()
 

@@ -218,6 +218,7 @@ async def test_queues_of_the_same_name_in_two_namespaces_do_not_wait_for_each_ot
     await asyncio.sleep(2)
     await queues[1].put("job")
     assert (await asyncio.wait_for(busy, 0.1)).value == b"job" and not idle.done()
+    idle.cancel()
 
 
 def test_equal_namespaces_are_one_object_while_they_are_in_use(client):

@@ -6,6 +6,8 @@ from threading import Thread
 
 import pytest
 
+from tests.leaks import check_tasks, no_leaks  # noqa: F401
+
 for package in ("aiohttp", "grpclib", "google.protobuf", "ngh2", "prometheus_client"):
     pytest.importorskip(package)
 
@@ -15,30 +17,31 @@ from zraft.etcd.gateway import Gateway  # noqa: E402
 
 @contextmanager
 def serving(**options):
-    """Run a gateway on a free loopback port."""
+    """Run a gateway on a free loopback port. It must leave no task behind when it stops."""
     gateway = Gateway(MemoryClient(), "127.0.0.1", 0, **options)
     loop = asyncio.new_event_loop()
     thread = Thread(target=loop.run_forever)
+
+    def run(coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, loop).result(10)
+
     thread.start()
-    asyncio.run_coroutine_threadsafe(gateway.__aenter__(), loop).result(10)
     try:
-        yield gateway
+        run(gateway.__aenter__())
+        try:
+            yield gateway
+        finally:
+            run(gateway.__aexit__())
+        run(check_tasks())
     finally:  # after a failed test, the thread would keep pytest from exiting
-        asyncio.run_coroutine_threadsafe(gateway.__aexit__(), loop).result(10)
+        run(loop.shutdown_default_executor())
         loop.call_soon_threadsafe(loop.stop)
         thread.join(10)
         loop.close()
 
 
-@pytest.fixture(scope="session")
-def gateway():
-    """A gateway shared by all tests."""
-    with serving(gateways={"n2": "http://gateway.test:80"}, origins=["https://allowed.test"]) as gateway:
-        yield gateway
-
-
 @pytest.fixture
-def new_gateway():
+def gateway():
     """A gateway with an empty store."""
-    with serving() as gateway:
+    with serving(gateways={"n2": "http://gateway.test:80"}, origins=["https://allowed.test"]) as gateway:
         yield gateway

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import inspect
 import time
+from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 from tests.unit.client.machine_session import MachineSession
@@ -111,12 +112,22 @@ def call(api, path, needs_leader=False, **fields):
 
 
 def with_api(test):
-    """Run an async test, with a new `MemoryClient` and its API as the first two arguments."""
+    """Run an async test, with a new `MemoryClient` and its API as the first two arguments.
+
+    `api.exits` ends what the test has started on purpose. Any task that remains after that fails the test.
+    """
+
+    async def scenario(fixtures):
+        client = MemoryClient()
+        api = api_of(client)
+        api.exits = AsyncExitStack()
+        await asyncio.wait_for(test(client, api, **fixtures), 30)
+        await api.exits.aclose()  # not after a failure, which an error of the cleanup would hide
+        api.close()
 
     @functools.wraps(test)
     def run(**fixtures):
-        client = MemoryClient()
-        asyncio.run(asyncio.wait_for(test(client, api_of(client), **fixtures), 30))
+        asyncio.run(scenario(fixtures))
 
     run.__signature__ = inspect.Signature(list(inspect.signature(test).parameters.values())[2:])
     return run

@@ -76,6 +76,27 @@ async def test_a_renewal_never_shares_a_write_from_before_its_arrival(client, ap
 
 
 @with_api
+async def test_a_stream_that_ends_cancels_its_renewals(client, api):
+    async def renew(lease, **options):
+        running.add(lease)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            running.remove(lease)
+
+    running = set()
+    client.renew_lease = renew
+    stream = Stream(api, path="lease/keepalive")
+    for lease in (17, 29, 43):
+        stream.send(ID=lease)
+    response = asyncio.create_task(stream.next())
+    await until(lambda: len(running) == 3)
+    response.cancel()
+    await settle()
+    assert running == set()
+
+
+@with_api
 async def test_watches_that_arrive_together_are_read_together_and_created_in_order(client, api):
     reads = Delayed(client, "range")
     stream = Stream(api)
@@ -156,6 +177,24 @@ async def test_watches_that_resume_in_turn_share_a_read(client, api, monkeypatch
 
 
 @with_api
+async def test_a_new_watch_does_not_share_the_stale_read_of_a_resumed_one(client, api, monkeypatch):
+    monkeypatch.setattr(watches, "SHARE_READ_SECONDS", 60)
+    await api.health_error()
+    first = await client.set("a", "")
+    stream = await watching(api, b"other", start_revision=first)
+    for _ in range(3):
+        current = await client.set("a", "")  # the gateway does not learn of these
+    for watch_id, start_revision in ((11, 0), (13, first)):
+        stream.send(create_request={"key": b"a", "watch_id": watch_id, "start_revision": start_revision})
+    created = await stream.next()
+    assert (created.watch_id, created.header.revision) == (11, current)
+    later = await client.set("a", "")
+    while not (response := await stream.next()).events or response.watch_id != 11:
+        pass
+    assert [event.kv.mod_revision for event in response.events] == [later]
+
+
+@with_api
 async def test_a_watch_that_shares_a_read_still_notices_a_compaction(client, api, monkeypatch):
     monkeypatch.setattr(watches, "SHARE_READ_SECONDS", 60)
     await api.health_error()
@@ -186,6 +225,9 @@ async def test_the_batches_of_all_streams_share_a_memory_limit(client, api, monk
     await settle()
     assert api._load.batched_bytes == 0
     assert not any(task.done() for task in idle)
+    for task in idle:
+        task.cancel()
+    await asyncio.wait(idle)
 
 
 @pytest.mark.parametrize("ending", ["pause", "cancellation"])

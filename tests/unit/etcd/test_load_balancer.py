@@ -7,6 +7,7 @@ import pytest
 from tests.unit.etcd.memory_client import MEMBERS, call, with_api
 from zraft.errors import Unavailable
 from zraft.etcd.errors import EtcdError
+from zraft.etcd.gateway import Gateway
 
 BALANCER = "tcp://10.0.0.9:7100"
 
@@ -35,3 +36,12 @@ async def test_an_outage_is_reported(client, api, endpoint, recovery_seconds):
     await lose_node(client, api, endpoint, recovery_seconds)
     with pytest.raises(EtcdError, match="no leader"):
         await call(api, "kv/range", needs_leader=True, key=b"k")
+
+
+@with_api
+async def test_a_gateway_that_stops_during_an_outage_stops_looking_for_a_leader(client, api):
+    """The client stays open, so only the gateway can end that task before the check for leaks."""
+    async with Gateway(client, "127.0.0.1", 0) as gateway:
+        await lose_node(client, gateway._api, MEMBERS[0]["client"], recovery_seconds=60)
+        with pytest.raises(EtcdError, match="no leader"):
+            await call(gateway._api, "kv/range", needs_leader=True, key=b"k")

@@ -49,10 +49,10 @@ def test_only_readiness_needs_a_quorum(gateway, monkeypatch, path, status, text)
     assert text in body
 
 
-def test_metrics_count_calls_by_status(new_gateway):
+def test_metrics_count_calls_by_status(gateway):
     for body in (b'{"key":"YQ=="}', b"{}", b"{}"):
-        http_request(new_gateway, "/v3/kv/put", body)
-    _, text = http_request(new_gateway, "/metrics")
+        http_request(gateway, "/v3/kv/put", body)
+    _, text = http_request(gateway, "/metrics")
     assert "etcd_server_has_leader 1" in text
     for code, count in (("OK", 1), ("InvalidArgument", 2)):
         assert f'_total{{grpc_code="{code}",grpc_method="Put",grpc_service="etcdserverpb.KV"}} {count}' in text

@@ -147,11 +147,11 @@ def changes_since(server, revision):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_responses_match_etcd(tmp_path, new_gateway, seed):
+def test_responses_match_etcd(tmp_path, gateway, seed):
     draw = RequestGenerator(seed)
     answered = 0
     with etcd(tmp_path) as url:
-        servers = Probe(url), Probe(f"http://127.0.0.1:{new_gateway.port}")
+        servers = Probe(url), Probe(f"http://127.0.0.1:{gateway.port}")
         for _ in range(1500):
             path, request = draw.request()
             theirs, ours = (normalize(server.send(f"/v3/{path}", request).json) for server in servers)

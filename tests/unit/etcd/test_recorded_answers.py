@@ -22,14 +22,14 @@ DIFFERENT = {
 @pytest.mark.parametrize(
     "group", ["general", "range", "put", "delete", "compare", "txn", "compaction", "lease", "election", "odd"]
 )
-def test_responses_match_etcd(new_gateway, group):
-    assert different_cases(new_gateway, group) == {title for title in DIFFERENT if title.startswith(f"{group}/")}
+def test_responses_match_etcd(gateway, group):
+    assert different_cases(gateway, group) == {title for title in DIFFERENT if title.startswith(f"{group}/")}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("group", sampled(["expiry", "watch", "lock"], ["lock"]))
-def test_time_dependent_responses_match_etcd(new_gateway, group):
-    assert different_cases(new_gateway, group) == set()
+def test_time_dependent_responses_match_etcd(gateway, group):
+    assert different_cases(gateway, group) == set()
 
 
 def different_cases(gateway, group):

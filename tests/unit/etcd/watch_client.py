@@ -12,8 +12,7 @@ class Stream:
         self.requests = asyncio.Queue()
         self._method = api.methods[HTTP_PATHS[path]]
         self.responses = self._method.handler(self._requests(), needs_leader)
-        # A transport closes its streams. If a test does not, the garbage collector must not destroy their tasks.
-        asyncio.get_running_loop().call_later(3600, lambda: self)
+        api.exits.push_async_callback(self.responses.aclose)  # as a transport does
 
     async def _requests(self):
         while (request := await self.requests.get()) is not None:

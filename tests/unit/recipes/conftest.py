@@ -3,6 +3,7 @@
 import pytest
 
 import zraft
+from tests.leaks import no_leaks  # noqa: F401
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.client.key_spaces import key_space, pytest_generate_tests  # noqa: F401
 from tests.unit.recipes.replicated.application import deploy  # noqa: F401

@@ -1,10 +1,12 @@
 """A node and a client in virtual time, so that tests of timeouts are exact and do not wait."""
 
 import inspect
+from contextlib import AsyncExitStack
 from copy import deepcopy
 from functools import wraps
 from types import SimpleNamespace
 
+from tests.leaks import without_task_leaks
 from tests.unit.client.batches import singles
 from tests.unit.client.fake_node import Polls, Store
 from zraft.protocol.codec import Query, decode_query
@@ -27,12 +29,15 @@ class VirtualNode:
 
     It drops all frames while `is_down`, and holds all watches while `holds_watches`. It also holds the watches from
     revisions below `holds_watches_below`. Long polls for items count as watches, and are kept in `polls`.
+
+    `exits` ends what a test has started on purpose. Any task that remains after that fails the test.
     """
 
     def __init__(self, store):
         self.store = store
         self.is_down = self.holds_watches = False
         self.frames = self.holds_watches_below = 0
+        self.exits = AsyncExitStack()
         self._scheduler = Scheduler()
         self._watches = []
         self.polls = Polls(store)
@@ -64,10 +69,14 @@ class VirtualNode:
             seed=1, scheduler=self._scheduler, names=["n1"], endpoint_of={"n1": ENDPOINT}, node_at={ENDPOINT: "n1"}
         )
 
+        async def run_and_clean_up():
+            await main()
+            await self.exits.aclose()  # not after a failure, which an error of the cleanup would hide
+
         async def start(program):
             self.client = program.client
             try:
-                await main()
+                await without_task_leaks(run_and_clean_up())
             except BaseException as error:  # `Program` would wrap it
                 return error
 

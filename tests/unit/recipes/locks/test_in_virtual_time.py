@@ -9,6 +9,7 @@ from math import inf
 
 import pytest
 
+from tests.leaks import without_task_leaks
 from tests.sampling import sampled
 from zraft import InvalidRequest, LockLost, PermissionDenied, QuotaExceeded, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
@@ -66,7 +67,7 @@ def world():
 def simulated(test):
     @wraps(test)
     def run(world, **arguments):
-        world.run(lambda _: test(world, **arguments))
+        world.run(lambda _: without_task_leaks(test(world, **arguments)))
 
     return run
 

@@ -37,7 +37,9 @@ class Upgraded(Inflating):
 
 
 def opened(node, cls=Inflating, **options):
-    return AsyncReplicated(node.client, "j", cls, **options)
+    replica = AsyncReplicated(node.client, "j", cls, **options)
+    node.exits.push_async_callback(replica.close)
+    return replica
 
 
 def about(seconds):

@@ -221,6 +221,8 @@ class Lifetime:
             await asyncio.sleep(self.rng.choice([0, 0, 0.3]))
             for replica in self.replicas:
                 assert await replica.call.state() == self.expected
+        for replica in self.replicas:
+            await replica.close()
 
     async def keep_busy(self, replicas):
         for replica in replicas:

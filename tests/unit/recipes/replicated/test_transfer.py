@@ -219,7 +219,8 @@ async def test_of_two_loads_only_the_later_one_completes(node):
         zraft.Unavailable,
         type(None),
     ]
-    assert (await AsyncReplicated(node.client, "copy", Inflating).start()).stale.read() == [0, 1, 2, 0]
+    async with AsyncReplicated(node.client, "copy", Inflating) as copy:
+        assert copy.stale.read() == [0, 1, 2, 0]
 
 
 @in_virtual_time
