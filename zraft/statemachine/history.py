@@ -138,13 +138,21 @@ def runs_of(steps: Sequence[Step], command_bytes: int, keeps_replaced: bool) -> 
     """Convert the steps of a write set into history runs. `command_bytes` is the size of the entry's command.
 
     Adjacent steps with one revision per change are merged. A step whose changes share a revision is its own run.
+
+    The size of the command stands for the records that it spells out. A claim, or a put that keeps the value, writes a
+    large record with a small command, so a run is also charged for what the command does not cover.
     """
     if len(steps) > 1:
         steps = list(_merge_steps(steps))
     runs = []
+    covered_bytes = 0
     for first, last, keys, replaced, records in steps:
         size_bytes = command_bytes + _ENTRY_BYTES + _CHANGE_BYTES * len(keys)
         command_bytes = 0
+        covered_bytes += size_bytes - bytes_of(records)
+        if covered_bytes < 0:
+            size_bytes -= covered_bytes
+            covered_bytes = 0
         before, replaced_bytes = (replaced, bytes_of(replaced)) if keeps_replaced else ((), 0)
         runs.append(Run(first, last, keys, records, before, size_bytes, replaced_bytes))
     return runs
@@ -564,7 +572,7 @@ def _change_of(
 def take_runs(runs: deque[Run], max_runs: int, max_bytes: int) -> list[Run]:
     """Pop leading runs, up to `max_runs` and about `max_bytes`. The first is taken regardless of its size."""
     taken: list[Run] = []
-    # `size_bytes` is not enough: a small put that keeps a value can produce a large record
+    # `size_bytes` is not enough: it omits the replaced records, and a batch charges its first run for all of them
     left_bytes = _MAX_CHUNK_PAYLOAD_BYTES
     while runs and len(taken) < max_runs:
         run = runs[0]

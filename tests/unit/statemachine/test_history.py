@@ -5,6 +5,7 @@ import random
 import pytest
 
 from tests.sampling import sampled
+from tests.unit.statemachine import claim_driver
 from tests.unit.statemachine.driver import Driver, User, chunks_of, restored
 from tests.wording import facts
 from zraft.protocol.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
@@ -229,3 +230,29 @@ def test_watches_of_different_keys_do_not_each_scan_all_changes(driver):
     machine.history.forget(2_000)
     machine.history._drop(len(machine.history._runs))
     assert not machine.history._blocks._keys, "evicted keys are freed"
+
+
+def saved_record_bytes(machine, max_bytes=None):
+    return sum(history.bytes_of(run.records) for run in machine.history.saved(max_bytes))
+
+
+@pytest.mark.parametrize("per_entry", [1, 3])
+def test_claims_count_toward_the_history_of_a_snapshot(per_entry):
+    item_bytes = 203_117
+    user = claim_driver.with_items()
+    for number in range(33):
+        user.do(Op.SET, b"q/items/%d" % number, bytes(item_bytes))
+    added_bytes = user.machine.history.added_bytes
+    for _ in range(33 // per_entry):
+        claim_driver.batch(user, *[claim_driver.command(claim_driver.CLAIM)] * per_entry)
+    assert user.machine.history.added_bytes - added_bytes > 33 * item_bytes, "idle watches must keep up with this"
+    for machine in (user.machine, restored(chunks_of(user.machine))):
+        assert saved_record_bytes(machine) // item_bytes == history.SAVED_WEIGHT // history.MAX_WEIGHT
+        assert saved_record_bytes(machine, 1_000_003) // item_bytes == 5
+
+
+def test_the_values_in_a_batch_are_charged_once():
+    user = User(level=5)
+    puts = [claim_driver.command(Put(b"a", bytes(9_973)), Put(b"b", b""))] * 7
+    claim_driver.batch(user, *puts)
+    assert user.machine.history.added_bytes // 9_973 == 7
