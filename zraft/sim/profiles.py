@@ -116,6 +116,9 @@ PROFILES = {
         faults=("transfer",), bootstrap_level=LEVEL_1, accounts=4, plain_transfers=0.8, read_ratios=(0.0,)
     ),
     "leases": _LIGHT._replace(nodes=1, faults=("loss-burst",), fault_interval_ms=4_000, lease_holders=2, think_ms=500),
+    "restored-leases": _LIGHT._replace(
+        faults=("crash-process",), fault_interval_ms=1_000, clients=1, programs=2, snapshot_entries=50
+    ),
     "recipes": _LIGHT._replace(nodes=1, faults=("transfer",), clients=1, programs=5),
     "tenants": _LIGHT._replace(
         faults=("transfer", "transfer", "kill-actor", "crash-process"), fault_interval_ms=1_000, clients=1,

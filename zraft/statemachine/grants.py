@@ -65,6 +65,8 @@ class AtomicGrants:
             if lease_id in writes.contents.leases.by_id:  # this entry has ended an earlier lease with the same id
                 writes.leases[lease_id] = None
             else:
+                # This also forgets an earlier lease that the entry has both granted and revoked. Which ids are assigned
+                # next depends on that, so it must never change.
                 del writes.leases[lease_id]
         writes.last_id = self._last_id
         writes.granted = self._granted

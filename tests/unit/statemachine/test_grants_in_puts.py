@@ -1,13 +1,17 @@
 """Puts that grant their own lease, at feature level 5."""
 
+from random import Random
+
 import pytest
 
 from tests.unit.statemachine.driver import User, chunks_of, restored
+from tests.unit.statemachine.recount import assert_counters_match
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batch
 from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_LIST
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.rejections import Reason, classify
-from zraft.protocol.txn_schema import Grant, Put, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Claim, Grant, Put, Transaction, fields_of_transaction
+from zraft.statemachine import write_set
 
 TTL = Grant(0, 5000, auto_revoke=True)
 FAILING = Put(b"missing", None)
@@ -60,6 +64,45 @@ def test_a_rejection_does_not_revive_the_lease_that_had_the_id(user):
     user.do(Op.GRANT, 7, 5000)
     batch(user, (Op.REVOKE, 7), transaction(Put(b"a", b"", Grant(7, 5000)), FAILING))
     assert (user.machine.lease_count, user.machine.store_bytes) == (0, 0)
+
+
+@pytest.fixture
+def small_budget(monkeypatch):
+    """Lets a put fail after its grant was staged, but before its key is."""
+    monkeypatch.setattr(write_set._FULL_CAPACITY, "changed_bytes", 997)
+
+
+@pytest.mark.parametrize("write", [(Op.SET, b"b", b""), (Op.DELETE, b"b")], ids=["changes a key", "changes none"])
+def test_a_rejection_leaves_no_charge_for_a_lease_that_the_entry_granted_and_revoked(user, small_budget, write):
+    batch(user, (Op.GRANT, 7, 5000), (Op.REVOKE, 7), write, transaction(Put(b"a", bytes(997), Grant(7, 5000))))
+    assert user.machine.lease_count == 0
+    assert user.machine.store_bytes == restored(chunks_of(user.machine)).store_bytes
+
+
+def test_such_an_entry_leaves_the_id_unassigned_as_on_released_nodes(user):
+    user.machine.start_epoch(4711)
+    reuse = transaction(Put(b"a", b"", Grant(4712, 5000)), FAILING)
+    granted, *_ = batch(user, (Op.GRANT, 0, 5000), (Op.REVOKE, 4712), (Op.SET, b"b", b""), reuse)
+    assert granted[1] == user.do(Op.GRANT, 0, 5000)[1] == 4712
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_counters_stay_exact_when_batches_reuse_ids_and_are_partly_rolled_back(user, small_budget, seed):
+    rng = Random(seed)
+
+    def any_command():
+        lease, key = rng.choice([7, 8]), rng.choice([b"q/items/a", b"q/claims/a", b"b"])
+        grant = Grant(lease, 1000, rng.random() < 0.3)
+        put = Put(key, bytes(rng.choice([13, 613, 997])), rng.choice([grant, grant, lease, 0]))
+        last = rng.choice([FAILING, Claim(b"q", lease, b"b"), Put(b"c", bytes(rng.randrange(999)))])
+        simple = [(Op.GRANT, *grant[:3]), (Op.REVOKE, lease), (Op.DELETE, key), (Op.SET, key, b"")]
+        return rng.choice([*simple, transaction(put), transaction(put, last), transaction(put, FAILING)])
+
+    for _ in range(700):
+        user.time_ms += rng.choice([0, 1013])
+        user.machine.set_quota(rng.choice([0, 0, 1709]))
+        batch(user, *[any_command() for _ in range(rng.randint(1, 9))])
+        assert_counters_match(user.machine)
 
 
 def test_a_full_store_admits_overwrites_and_locks_and_a_rejection_leaves_no_trace(user):

@@ -59,6 +59,7 @@ class Invariants:
         self._leader_runs: dict[int, tuple[list[int], list[int], int]] = {}  # term -> its leader's log at its election
         self.frames = FrameChecker(self.disk_models, self.configurations, self.leader_of)
         self._hash_at: dict[int, str] = {}
+        self._usage_at: dict[int, tuple[int, dict[str, tuple[int, int]]]] = {}
         self._snapshot_at: dict[int, tuple[str, bytes]] = {}  # index -> (the first node that saved one, its hash)
         # node -> (its state machine, the applied index) at the last check
         self._applied: dict[str, tuple[Any, int]] = {}
@@ -360,11 +361,23 @@ class Invariants:
         state_hash = machine.state_hash
         if self._hash_at.setdefault(index, state_hash) != state_hash:
             raise Violation("equal state", f"{name} at {index}: {state_hash}, elsewhere {self._hash_at[index]}")
+        self._check_usage(name, machine)
         if machine.revision != self.reference.revision_at[index]:
             raise Violation(
                 "applied once",
                 f"{name} at {index}: revision {machine.revision}, must be {self.reference.revision_at[index]}",
             )
+
+    def _check_usage(self, name: str, machine: Any) -> None:
+        """Check the counters that quotas depend on, but that are neither hashed nor stored (quotas-are-replicated).
+
+        A node that loads a snapshot recomputes them, which also exposes an error that all replicas have made alike.
+        """
+        index = machine.last_applied
+        holdings = {owner: (each.leases, each.used_bytes) for owner, each in machine._store.leases.by_owner.items()}
+        usage = machine.store_bytes, holdings
+        if self._usage_at.setdefault(index, usage) != usage:
+            raise Violation("equal usage", f"{name} at {index}: {usage}, elsewhere {self._usage_at[index]}")
 
     # --- recovery
 
