@@ -457,6 +457,7 @@ class Applied(NamedTuple):
     trimmable: int = 0  # entries up to this index are older than the last `snapshot.keep` commands before a snapshot
     lease_ends_ms: int = 0  # the log time of the next lease expiry, when the leader must append an entry; or 0
     snapshot_index: int = 0  # of the snapshot that is being taken, or 0; a change is reported at once
+    renewable_ends_ms: int = 0  # of the next lease without `auto_revoke`, or 0; if it is far off, a lower bound
 
 
 class RestoreSnapshot(NamedTuple):

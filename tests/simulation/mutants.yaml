@@ -27,6 +27,7 @@ cuts-damage: {profile: corrupt-logs, invariant: durable data is recovered}
 deletes-free-no-quota: {profile: tenants, invariant: applied once}
 double-counted-votes: {profile: elections, invariant: elected by a majority}
 end-from-records-alone: {profile: lost-ends, invariant: durable data is recovered}
+ended-leases-stay-charged: {profile: restored-leases, invariant: equal usage}
 epoch-from-the-backup: {profile: slow-links, invariant: a new history has new numbers}
 evicts-only-applied: {profile: limits, invariant: liveness}
 expiry-by-use: {profile: sessions, invariant: equal state}

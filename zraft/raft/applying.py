@@ -26,6 +26,7 @@ class ApplyQueue:
         self.applied_index = self.delivered_index = applied or 0
         self.compactable_index = 0  # Overrides `snapshot_keep` for entries up to this index (`Applied.trimmable`).
         self.lease_ends_ms = 0  # The log time at which the next lease expires, or 0 if there are no leases.
+        self.renewable_ends_ms = 0  # The same among the leases that a holder may renew (`Applied.renewable_ends_ms`).
         self.snapshot_index = 0  # The index of the snapshot that the state machine is taking, or 0.
         self._runs: deque[int] = deque()  # The last index of each run that is delivered but not yet applied.
         self.is_reading = False  # Whether entries for the state machine are being read from disk.

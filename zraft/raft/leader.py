@@ -8,6 +8,7 @@ from zraft.messages import AppendResponse, Entry, EntryKind, HeartbeatResponse, 
 from zraft.protocol.levels import LEVEL_1
 from zraft.raft import replication, snapshots
 from zraft.raft.interface import ReadyReads
+from zraft.raft.log_clock import LogClock
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 from zraft.raft.preferred_quorum import PreferredQuorum
@@ -34,9 +35,7 @@ class Leader:
         self.set_members(node.membership)
         self.heartbeat_due_ms = node.now_ms  # When the next heartbeat is broadcast.
         self.read_index = ReadIndex(node.current_term)
-        # The offset of the log clock from this node's clock. It starts one tick behind, because `now_ms` may be that
-        # old, and a log clock that ran ahead would expire leases early.
-        self.log_clock_ahead_ms = self.log.last_time_ms - node.now_ms - node.settings.longest_tick_ms
+        self.clock = LogClock(self.log.last_time_ms, node.settings.longest_tick_ms)
         self.transferee: str | None = None  # The successor that leadership is being transferred to.
         self.sampled_index = node.commit_index  # The commit index when the node last sampled its speed.
         self.transfer_deadline_ms = 0  # When an unfinished leadership transfer is aborted.
@@ -74,16 +73,13 @@ class Leader:
 
     @property
     def log_now_ms(self) -> int:
-        """The log clock. It stops while the leader is absent or paused, so that outages do not expire leases."""
-        return max(self.log.last_time_ms, self.node.now_ms + self.log_clock_ahead_ms)
+        """The log time at the last tick, or at the last command that needed an accurate timestamp."""
+        return self.clock.now_ms
 
-    def append(self, kind: EntryKind, payloads: Iterable[bytes], since_tick_ms: int = 0) -> int:
-        """Append entries in the current term, and return the index of the first.
-
-        `since_tick_ms` is the time since the last tick, for entries that need an accurate timestamp.
-        """
+    def append(self, kind: EntryKind, payloads: Iterable[bytes]) -> int:
+        """Append entries in the current term, and return the index of the first."""
         first = self.log.last_index + 1
-        time_ms = max(self.log_now_ms, self.node.now_ms + self.log_clock_ahead_ms + since_tick_ms)
+        time_ms = self.clock.now_ms
         term = self.node.current_term
         new = tuple.__new__  # faster than the NamedTuple constructor
         self.log.append([new(Entry, (term, time_ms, kind, data)) for data in payloads])
@@ -220,7 +216,6 @@ class Leader:
     def shift_deadlines(self, missed_ms: int) -> None:
         """Postpone all deadlines by the duration of a process pause."""
         self.transfer_deadline_ms += missed_ms
-        self.log_clock_ahead_ms -= missed_ms
         for progress in self.progress.values():
             progress.last_contact_ms += missed_ms
             progress.last_progress_ms += missed_ms

@@ -72,7 +72,7 @@ class RaftLog:
         self.tail_bytes = size_of(tail)
         if last_index > base[0] and not tail:
             raise impossible("a log without its last entry", last_index=last_index)
-        self.last_time_ms = tail[-1].time_ms if tail else 0  # The log clock. Truncation never rewinds it.
+        self.last_time_ms = tail[-1].time_ms if tail else 0  # Where a new leader's log clock starts.
         self.durable_index = last_index
         self.unsent_index = last_index + 1  # The first entry not yet submitted to the disk.
         self.reset_unsent = False  # Whether a reset to this base has yet to be submitted to the disk.
@@ -170,7 +170,8 @@ class RaftLog:
                 self._run_term.append(term)
         if entries:
             self.last_index = index
-            self.last_time_ms = max(self.last_time_ms, entries[-1].time_ms)
+            # Not the maximum: the clock of a deposed leader, whose entries these replace, may have been ahead.
+            self.last_time_ms = entries[-1].time_ms
             self._unmarked_bytes += self.tail_bytes - before
             if self._unmarked_bytes >= MARK_BYTES:
                 marks, self._unmarked_bytes = divmod(self._unmarked_bytes, MARK_BYTES)
@@ -221,6 +222,7 @@ class RaftLog:
         self.last_index = self.durable_index = index
         self.unsent_index = index + 1
         self._entries, self.tail_first, self.tail_bytes = [], index + 1, 0
+        self.last_time_ms = 0  # until the state machine has loaded the snapshot and reports its time
         self.reset_unsent = True
         for write in self._writes:
             write[1] = min(write[1], index)

@@ -94,10 +94,11 @@ class Raft(RaftState):
         is_heard = heard_ms is not None and self.now_ms - heard_ms < 3 * heartbeat_ms // 2
         return heartbeat_ms if is_heard else max(1, min(heartbeat_ms // 2, self.election_deadline_ms - self.now_ms))
 
-    def tick(self, now_ms: int) -> None:
+    def tick(self, now_ms: int, handled_ms: int = 0) -> None:
         """Advance the monotonic clock to `now_ms`, and handle timeouts.
 
         A jump means that the process was paused and has unread messages, so that time does not count toward timeouts.
+        If the tick has waited in a mailbox, `handled_ms` is the current time, which the log clock needs.
         """
         before, self.now_ms = self.now_ms, now_ms
         if not before:
@@ -116,6 +117,7 @@ class Raft(RaftState):
         elif silence := self.leader.silence():
             self.become_follower(self.current_term, None, silence)
         else:
+            self.leader.clock.advance(max(now_ms, handled_ms), self.applying.renewable_ends_ms)
             self.leader.tick()
             reconfiguration.update_annotations(self.leader)
 
@@ -370,7 +372,7 @@ class Raft(RaftState):
         Args:
             commands: The encoded commands.
             level: The feature level that they require.
-            now_ms: The current time, if later than the last tick. A lease's TTL must not start before the lease was
+            now_ms: The current time, if they may grant or renew a lease. Its TTL must not start before it was
                 requested (leases-last).
 
         Returns:
@@ -389,8 +391,9 @@ class Raft(RaftState):
             return None
         if level > self.membership.level and not reconfiguration.raise_level(leader, level):
             return None
-        since_tick_ms = min(max(0, now_ms - self.now_ms), self.settings.longest_tick_ms) if now_ms else 0
-        return leader.append(EntryKind.COMMAND, commands, since_tick_ms)
+        if now_ms:
+            leader.clock.advance(now_ms, self.applying.renewable_ends_ms)
+        return leader.append(EntryKind.COMMAND, commands)
 
     def read(self, contexts: Sequence[Any]) -> bool:
         """Queue reads, which later appear in `reads_ready` or `reads_rejected`. Return False if not the leader."""
@@ -510,24 +513,27 @@ class Raft(RaftState):
 
     # --- this node's state machine
 
-    def on_applied(self, index: int, compactable: int = 0, lease_ends_ms: int = 0, snapshot_index: int = 0) -> None:
+    def on_applied(self, index: int, compactable: int = 0, snapshot_index: int = 0) -> None:
         """Record that entries up to `index` are applied. `ApplyQueue` documents the other values."""
         self.applying.compactable_index = max(self.applying.compactable_index, compactable)
-        self.applying.lease_ends_ms = lease_ends_ms
         self.applying.snapshot_index = snapshot_index
         self.applying.on_applied(index, self.now_ms, self.output)
+
+    def on_lease_expiries(self, lease_ends_ms: int, renewable_ends_ms: int) -> None:
+        """Record when the next leases expire. `ApplyQueue` documents the values."""
+        self.applying.lease_ends_ms = lease_ends_ms
+        self.applying.renewable_ends_ms = renewable_ends_ms
 
     def on_applier_lost(self) -> None:
         """Suspend the delivery of entries while the state machine restarts."""
         self.applying.on_lost(self.now_ms, self.output)
 
-    def on_applier_restarted(self, applied: int, time_ms: int, lease_ends_ms: int = 0) -> None:
+    def on_applier_restarted(self, applied: int, time_ms: int) -> None:
         """Resume the delivery of entries after `applied`, whose log time is `time_ms`.
 
         If the next entry is compacted, the state machine loads the newest snapshot first. A leader hands over rather
         than make its clients wait for a long replay.
         """
-        self.applying.lease_ends_ms = lease_ends_ms
         if applied > self.log.last_index:
             raise DataLost(
                 f"the disk has lost durable entries: {applied} entries were applied, but the log ends at "

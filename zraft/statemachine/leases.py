@@ -222,6 +222,11 @@ class Leases:
             return None
         return min(filter(None, map(self._first_expiry_ms, (False, True))))
 
+    @property
+    def next_renewable_due_ms(self) -> int | None:
+        """The same among the leases without `auto_revoke`. The others measure a `ttl=` or a delay, with no holder."""
+        return self._first_expiry_ms(False)
+
     def _first_expiry_ms(self, auto_revoke: int) -> int | None:
         """Replace the stale entries at the top of a heap, and return the time of the first valid one."""
         queue = self._queues[auto_revoke]

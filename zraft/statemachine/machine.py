@@ -150,6 +150,11 @@ class StateMachine:
         return self._store.leases.next_due_ms
 
     @property
+    def next_renewable_expiry_ms(self) -> int | None:
+        """The same among the leases that have a holder who may renew them."""
+        return self._store.leases.next_renewable_due_ms
+
+    @property
     def state_hash(self) -> str:
         """A hash of the replicated state, as 16 hexadecimal digits.
 

@@ -200,13 +200,26 @@ def test_the_next_lease_expiry_is_reported_to_consensus(scene):
     assert reported(level_2_entries(1, b'{"level": 2}', OPEN)) == []
     assert reported(level_2_entries(3, encode_command(2, 1, 0, Op.GRANT, 7, 5_000))) == [6_000]
     assert reported(level_2_entries(4, encode_command(2, 2, 0, Op.GRANT, 8, 9_000))) == [], "it ends later"
-    assert reported(level_2_entries(5, encode_command(2, 3, 0, Op.GRANT, 9, 1_000))) == [2_000]
+    assert reported(level_2_entries(5, encode_command(2, 3, 0, Op.GRANT, 9, 3_100))) == [4_100]
     assert reported(level_2_entries(6, encode_command(2, 4, 0, Op.RENEW, (9,)), time_ms=1_900)) == [], (
         "renewals can wait"
     )
-    assert reported(level_2_entries(7, b"", time_ms=2_000)) == [2_900]
-    assert reported(level_2_entries(8, b"", time_ms=2_900)) == [6_000] and scene.actor.machine.lease_count == 2
+    assert reported(level_2_entries(7, b"", time_ms=4_100)) == [5_000]
+    assert reported(level_2_entries(8, b"", time_ms=5_000)) == [6_000] and scene.actor.machine.lease_count == 2
     assert reported(Recover()) == [6_000]
+
+
+def test_the_next_expiry_of_a_renewable_lease_is_reported_before_it_can_hold_back_the_clock(scene):
+    def reported(number, time_ms, *command):
+        entries = level_2_entries(number + 2, encode_command(2, number, 0, *command), time_ms=time_ms)
+        return [message.renewable_ends_ms for _, message in scene.say(entries) if type(message) is Applied]
+
+    scene.say(level_2_entries(1, b'{"level": 3}', OPEN))
+    assert reported(1, 1_000, Op.GRANT, 6, 8_300, True) == [0], "a delay has no holder"
+    assert reported(2, 1_000, Op.GRANT, 7, 9_700) == [10_700]
+    assert reported(3, 1_000, Op.GRANT, 8, 9_100) == [10_100]
+    assert reported(4, 8_099, Op.RENEW, (7, 8)) == []
+    assert reported(5, 8_100, Op.SET, b"a", b"") == [17_199]
 
 
 def test_the_remaining_ttl_uses_the_leader_clock(scene):

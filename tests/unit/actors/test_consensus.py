@@ -112,6 +112,25 @@ def test_a_leader_appends_an_entry_at_the_reported_lease_expiry(scene):
     assert scene.raft.log.last_index == last + 1
 
 
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_a_pause_does_not_pass_the_reported_expiry_of_a_renewable_lease(scene, has_restarted):
+    scene.tick()
+    ends_ms = scene.raft.leader.log_now_ms + 113
+    if has_restarted:
+        scene.restarted("applier")
+    scene.say("applier", Applied(scene.raft.log.last_index, 0, has_restarted, renewable_ends_ms=ends_ms))
+    scene.tick(217)
+    assert scene.raft.leader.log_now_ms < ends_ms
+
+
+def test_the_log_clock_does_not_start_at_the_time_of_a_stale_tick(scene):
+    before_ms = scene.raft.leader.log_now_ms
+    scene.clock.now_ms += 61
+    scene.say("election_timer", Tick(scene.clock.now_ms - 59))
+    scene.tick(13)
+    assert scene.raft.leader.log_now_ms == before_ms + 13
+
+
 @pytest.mark.parametrize(("voted_for", "granted"), [(None, True), ("n2", False)])
 def test_a_recovered_vote_prevents_a_second_vote_in_the_same_term(voted_for, granted):
     scene = Scene(recovered=stored(5, voted_for=voted_for))

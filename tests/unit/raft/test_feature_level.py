@@ -208,7 +208,7 @@ def test_a_leader_appends_an_empty_entry_when_a_lease_expires(cluster):
 
 def test_the_log_clock_stops_while_the_leader_is_paused(cluster):
     raft = cluster["n1"].raft
-    cluster.run(100)  # the clock of a new leader stands still at first
+    cluster.run(100)  # the clock of a new leader starts at its first tick
     before = raft.leader.log_now_ms
     cluster.run(1_000)
     assert 950 <= raft.leader.log_now_ms - before <= 1_050
@@ -225,7 +225,7 @@ def test_a_command_between_ticks_is_stamped_with_its_arrival_time(cluster):
     cluster.run(1_000)
     raft = cluster["n1"].raft
     clock_ms, tick_ms, longest_ms = raft.leader.log_now_ms, raft.now_ms, 3 * SETTINGS.heartbeat_ms // 2
-    for since_tick_ms, stamp_ms in ((7, 7), (9, 9), (5, 9), (0, 9), (10_000, longest_ms), (longest_ms, longest_ms)):
+    for since_tick_ms, stamp_ms in ((7, 7), (9, 9), (5, 9), (0, 9), (217, 217), (10_000, 217 + longest_ms)):
         index = cluster.input(
             cluster["n1"], lambda raft, at_ms=tick_ms + since_tick_ms: raft.propose((b"a",), 2, at_ms)
         )

@@ -75,13 +75,12 @@ def test_truncation_out_of_range_raises():
             log.truncate(first)
 
 
-def test_the_logs_clock_is_not_turned_back_by_a_truncation():
+def test_the_logs_clock_follows_the_entries_that_replace_truncated_ones():
     log = RaftLog([], 0, [])
     log.append([entry(1, time_ms=5), entry(1, time_ms=9)])
     log.truncate(2)
-    assert log.last_time_ms == 9
     log.append([entry(2, time_ms=7)])
-    assert log.last_time_ms == 9
+    assert log.last_time_ms == 7
 
 
 def test_entries_become_durable_when_their_write_completes():

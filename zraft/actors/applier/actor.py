@@ -45,6 +45,7 @@ from zraft.protocol.status import ApplierStatus
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import unpack_rows
 from zraft.raft.bootstrap import history_origin
+from zraft.raft.leader import CLOCK_CHECKPOINT_MS
 from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of, quota_setters_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
@@ -52,6 +53,8 @@ from zraft.storage.snapshots.format import SnapshotHeader
 
 ANNOUNCED_RUNS = limits.MAX_APPLYING_RUNS // 2
 """The number of Apply messages between progress reports to consensus: half of its flow control window."""
+EXACT_EXPIRY_MS = 2 * CLOCK_CHECKPOINT_MS
+"""The renewal of a lease is reported once its old expiry is this near, which would soon hold back the log clock."""
 CREDIT_RETRY_MS = 10
 """Responses to reads and watches can be large, so they wait while the frontend's mailbox is full."""
 
@@ -91,6 +94,7 @@ class Applier(Actor):
         self.outstanding = 0  # Recover and RestoreSnapshot requests
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
+        self.announced_renewable_ms = 0  # the same among the renewable leases
         self.announced_snapshot = 0  # the snapshot in progress that was last reported to consensus, or 0
         self.handle(Recover, self.on_recover)
         self.handle(Apply, self.on_apply)
@@ -174,18 +178,26 @@ class Applier(Actor):
         machine = self.machine
         lease_ms = self.announced_lease_ms = machine.next_lease_expiry_ms or 0
         snapshot = self.announced_snapshot = self.taker.taking_index
+        renewable_ms = self.announced_renewable_ms = machine.next_renewable_expiry_ms or 0
+        trimmable = self.taker.trimmable
         applied = Applied(
-            machine.last_applied, machine.log_time_ms, responds_to, self.taker.trimmable, lease_ms, snapshot
+            machine.last_applied, machine.log_time_ms, responds_to, trimmable, lease_ms, snapshot, renewable_ms
         )
         self.context.send("consensus", applied)
 
     @property
     def is_lease_time_outdated(self) -> bool:
-        """Whether the lease expiry reported to consensus has passed or is later than the actual next expiry."""
-        ends_ms, announced_ms = self.machine.next_lease_expiry_ms, self.announced_lease_ms
+        """Whether a lease expiry reported to consensus is too late, or is too early and about to matter."""
+        machine = self.machine
+        ends_ms, now_ms = machine.next_lease_expiry_ms, machine.log_time_ms
         if ends_ms is None:
             return False
-        return not announced_ms or ends_ms < announced_ms or announced_ms <= self.machine.log_time_ms
+        if not self.announced_lease_ms or ends_ms < self.announced_lease_ms or self.announced_lease_ms <= now_ms:
+            return True
+        renewable_ms, announced_ms = machine.next_renewable_expiry_ms or 0, self.announced_renewable_ms
+        if renewable_ms == announced_ms:
+            return False
+        return 0 < renewable_ms < announced_ms or announced_ms <= now_ms + EXACT_EXPIRY_MS
 
     # --- entries, reads, watches
 

@@ -46,7 +46,8 @@ class ApplierProgress:
         """Handle a response or an unsolicited progress report from the applier."""
         if not message.responds_to:
             if self.is_known:
-                raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms, message.snapshot_index)
+                raft.on_lease_expiries(message.lease_ends_ms, message.renewable_ends_ms)
+                raft.on_applied(message.last_applied, message.trimmable, message.snapshot_index)
         elif self.record(message) and not raft.output.restore:  # a pending restore makes this response stale
             self.check_response(raft)
 
@@ -66,4 +67,5 @@ class ApplierProgress:
         response, self.response = self.response, None
         if response is not None:
             self.is_known = True
-            raft.on_applier_restarted(response.last_applied, response.time_ms, response.lease_ends_ms)
+            raft.on_lease_expiries(response.lease_ends_ms, response.renewable_ends_ms)
+            raft.on_applier_restarted(response.last_applied, response.time_ms)

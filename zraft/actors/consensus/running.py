@@ -390,7 +390,7 @@ class Running:
     def advance_clock(self, now_ms: int) -> None:
         raft = self.raft
         raft.set_wall_clock(self.unix_us())
-        raft.tick(now_ms)
+        raft.tick(now_ms, self.context.now_ms())
         if self.restore_guard.is_blocking(raft):  # the peers ignore this node, but are reachable
             self.reachability.cause = NOT_ADMITTED
         else:

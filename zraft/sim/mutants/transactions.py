@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from zraft.protocol.command_schema import Op
-from zraft.raft.leader import Leader
+from zraft.raft import Raft
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine import machine, queue_index, snapshot_encoder, txn_executor
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS
@@ -13,6 +13,7 @@ from zraft.statemachine.grants import AtomicGrants
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.prefix_quotas import PrefixQuotas
+from zraft.statemachine.store import Store
 from zraft.statemachine.write_set import WriteSet
 
 
@@ -71,10 +72,10 @@ def _lease_waits_for_a_write(patch: Any) -> None:
 
 
 @mutant("lease-from-the-last-tick", "leases-last")
-@instead_of(Leader, "append")
-def _lease_from_the_last_tick(original: Any, self: Leader, kind: Any, datas: Any, since_tick_ms: int = 0) -> Any:
+@instead_of(Raft, "propose")
+def _lease_from_the_last_tick(original: Any, self: Raft, commands: Any, level: int, now_ms: int) -> Any:
     """Measures a lease's TTL from the leader's last tick instead of from the command's arrival."""
-    return original(self, kind, datas)
+    return original(self, commands, level)
 
 
 @mutant("put-grants-half-the-ttl", "leases-last")
@@ -88,6 +89,15 @@ def _put_grants_half_the_ttl(original: Any, self: AtomicGrants, grant: Any) -> A
 def _snapshot_without_quotas(patch: Any) -> None:
     """Omits the quotas of prefixes from snapshots, so that a node that loads one admits more than the others."""
     patch(snapshot_encoder, "_quota_chunks", lambda store: [])
+
+
+@mutant("ended-leases-stay-charged", "quotas-are-replicated")
+@instead_of(Store, "_commit_leases")
+def _ended_leases_stay_charged(original: Any, self: Store, writes: WriteSet) -> None:
+    """Never refunds a lease, so that the usage depends on when a node last loaded a snapshot."""
+    used_bytes = self.used_bytes
+    original(self, writes)
+    self.used_bytes = max(used_bytes, self.used_bytes)
 
 
 @mutant("deletes-free-no-quota", "quotas-are-replicated")
