@@ -105,7 +105,7 @@ class Scene:
         return messages[:limit]
 
     def deliver(self):
-        """Deliver messages and wakeups until both actors are idle, without waiting for a cooldown to end."""
+        """Deliver messages and wakeups until both actors are idle, without waiting for a snapshot to become due."""
         for _ in range(100_000):
             carried = self.to_writer() + self.to_applier()
             if self.applier.wakeup_ms is not None and not self.only_cools_down():
@@ -116,7 +116,7 @@ class Scene:
 
     def only_cools_down(self):
         taker = self.applier.taker
-        return taker.taking is None and 0 < taker.cooldown_until_ms == self.applier.wakeup_ms
+        return taker.taking is None and taker.next_ms is not None and taker.next_ms == self.applier.wakeup_ms
 
     def begin(self):
         """Let the applier load its state, and report it to consensus."""

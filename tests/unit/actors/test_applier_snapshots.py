@@ -103,6 +103,78 @@ def test_a_full_disk_ends_the_cooldown(monkeypatch):
     assert scene.applier.taker.taking is not None, "due by the usual rule, a tenth of `entries` later"
 
 
+def test_a_store_has_shrunk_once_it_has_lost_half_of_its_size_and_that_is_worth_a_snapshot():
+    mib, policy = 1024 * 1024, SnapshotPolicy()
+    assert policy.has_shrunk(37 * mib, 74 * mib) and not policy.has_shrunk(37 * mib + 1, 74 * mib)
+    assert policy.has_shrunk(0, 12 * mib) and not policy.has_shrunk(1, 12 * mib)
+
+
+def resize(scene, size_bytes):
+    """Apply an entry that sets the store's only key to a value of this size."""
+    index = scene.applier.machine.last_applied + 1
+    scene.say(Apply(index, pack_entries([command(index, b"backlog", bytes(size_bytes))]), ()))
+
+
+@pytest.fixture
+def filled(monkeypatch):
+    """An applier that has saved a store of 700 KB at index 3, and takes no snapshots by the usual rule."""
+    monkeypatch.setattr(snapshot_policy, "MIN_LOG_BYTES", 70_001)
+    scene = Scene().begin()
+    scene.say(entries(1, 2))
+    resize(scene, 700_001)
+    scene.say(TakeSnapshot(9, 0))
+    scene.deliver()
+    return scene
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_store_that_has_shrunk_gets_one_snapshot_without_further_writes(filled, restarts):
+    if restarts:
+        filled.restart()
+        filled.begin()
+    resize(filled, 13)
+    shrunk_ms = filled.clock.now_ms
+    filled.clock.now_ms += 977
+    resize(filled, 11)
+    assert filled.applier.taker.taking is None
+    filled.wake()
+    assert filled.clock.now_ms - shrunk_ms == snapshot_policy.SHRUNK_WAIT_MS
+    filled.deliver()
+    assert sorted(filled.files()) == [3, 5]
+    assert filled.applier.wakeup_ms is None
+
+
+def test_a_store_that_oscillates_gets_no_extra_snapshots(filled):
+    for size_bytes in [13, 700_001] * 4:
+        resize(filled, size_bytes)
+        filled.clock.now_ms += snapshot_policy.SHRUNK_WAIT_MS - 1
+        filled.applier.on_wakeup(filled.clock.now_ms)
+        filled.say()
+        assert filled.applier.taker.taking is None
+
+
+def test_a_store_that_shrinks_during_a_snapshot_gets_another_one_after_a_new_wait(filled):
+    resize(filled, 300_007)
+    filled.wake()
+    resize(filled, 13)
+    filled.deliver()
+    assert sorted(filled.files()) == [3, 4]
+    filled.wake()
+    filled.deliver()
+    assert sorted(filled.files()) == [4, 5]
+
+
+def test_a_store_that_has_shrunk_respects_the_cooldown_and_a_full_disk(filled):
+    cooled_ms = filled.applier.taker.cooldown_until_ms = filled.clock.now_ms + 31_013
+    resize(filled, 13)
+    filled.wake()
+    assert filled.applier.taker.taking is None
+    filled.wake()
+    assert filled.applier.taker.taking is not None and filled.clock.now_ms == cooled_ms
+    filled.say(SnapshotFailed("", 4, "no space"), sender="snapshot_writer")
+    assert filled.applier.taker.taking is None and filled.applier.wakeup_ms is None
+
+
 def test_jitter_staggers_the_snapshots_of_different_nodes():
     mib = 1024 * 1024
     policy = SnapshotPolicy(entries=100)

@@ -104,7 +104,7 @@ class Applier(Actor):
         self.handle(RestoreSnapshot, self.on_restore_snapshot)
         self.handle(SnapshotRead, self.on_snapshot_read)
         self.handle(SnapshotWritten, lambda _, message: self.taker.on_written(message))
-        self.handle(SnapshotSaved, lambda _, message: self.taker.on_saved(message))
+        self.handle(SnapshotSaved, lambda _, message: self.taker.on_saved(message, self.machine))
         self.handle(SnapshotFailed, lambda _, message: self.taker.on_failed(message, self.machine))
         self.handle(VolumeMeasured, lambda _, message: self.taker.on_volume_measured(message, self.machine))
         self.handle(NeedSnapshot, lambda _, message: self.taker.on_needed(message))

@@ -12,6 +12,7 @@ LARGE_SNAPSHOT_BYTES = 64 * 1024 * 1024  # a snapshot of this size takes seconds
 COOLDOWN_FACTOR = 12  # the cooldown after a large snapshot, as a multiple of the time it took
 COOLDOWN_LOG = 3  # the cooldown ends early when the log reaches this multiple of the snapshot size
 COOLDOWN_SPACE = 20  # the free disk space that a cooldown requires, in snapshot sizes; nodes may share a disk
+SHRUNK_WAIT_MS = 10_000  # how long a store must stay shrunk before it gets a snapshot for that reason
 
 
 class SnapshotPolicy(NamedTuple):
@@ -23,6 +24,10 @@ class SnapshotPolicy(NamedTuple):
       a few MiB would constantly compete with the log for the disk.
     - A large snapshot is followed by a cooldown, which ends early if the log reaches several times its size. Without
       it, write throughput with a million keys is 13 to 19% lower. The disk must have room for that much log.
+
+    A snapshot is also due, without any writes, once the store has shrunk to half of its size at the last snapshot and
+    stayed there for a while. Otherwise a restart would load data that is long gone. Each such snapshot is at most half
+    the size of the one before, so together they cost no more than the last regular one, however the store oscillates.
 
     `keep` is the number of entries that log compaction retains. A batch of n commands counts as n entries.
     """
@@ -57,6 +62,13 @@ class SnapshotPolicy(NamedTuple):
         if snapshot_bytes > SMALL_SNAPSHOT_BYTES:
             min_log_bytes = max(min_log_bytes, jitter * min(MIN_LOG_BYTES, self.bytes))
         return log_bytes >= min_log_bytes and (entries >= jitter * self.entries or log_bytes >= jitter * self.bytes)
+
+    def has_shrunk(self, store_bytes: int, saved_store_bytes: int) -> bool:
+        """Return whether the store is much smaller than at the last snapshot, when it had `saved_store_bytes`.
+
+        The size of the file cannot tell, because it includes sessions and history, which a new one would have too.
+        """
+        return saved_store_bytes - store_bytes >= max(store_bytes, min(MIN_LOG_BYTES, self.bytes))
 
     def cooldown_ms(self, took_ms: int, snapshot_bytes: int, free_bytes: int) -> int:
         """Return the cooldown after a snapshot that took `took_ms` to write or load, or 0 if none applies."""

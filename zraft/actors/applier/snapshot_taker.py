@@ -6,7 +6,7 @@ import json
 import logging
 from collections import deque
 
-from zraft.actors.applier.snapshot_policy import SnapshotPolicy
+from zraft.actors.applier.snapshot_policy import SHRUNK_WAIT_MS, SnapshotPolicy
 from zraft.actors.applier.state_transfer import SnapshotWriteJob
 from zraft.bus.actor import Context, earliest
 from zraft.errors import impossible
@@ -57,11 +57,13 @@ class SnapshotTaker:
         self.requests: list[tuple[int, int]] = []  # (token, minimum revision)
         self.trimmable = 0
         # The newest snapshot and the log growth since. Commands are counted from the state machine's creation.
-        self.snapshot_index = self.snapshot_bytes = self.snapshot_commands = 0
+        self.snapshot_index = self.snapshot_bytes = self.snapshot_commands = self.snapshot_store_bytes = 0
         self.log_bytes = 0
         self.applied_counts: deque[tuple[int, int]] = deque(maxlen=APPLIED_COUNTS)  # (index, cumulative commands)
         self.jitter = 1.0  # see SnapshotPolicy
         self.cooldown_until_ms = 0  # 0 unless a cooldown is active; see SnapshotPolicy
+        # None unless the store has shrunk. Then the end of the wait for a snapshot, or 0 once that has passed.
+        self.shrunk_until_ms: int | None = None
         # After a failure, the next attempt waits until one of these thresholds is reached.
         self.retry_index = self.retry_commands = self.retry_log_bytes = 0
         self.has_failed = False  # whether the last attempt failed
@@ -75,14 +77,13 @@ class SnapshotTaker:
 
     @property
     def next_ms(self) -> int | None:
-        """When to call `on_wakeup`. At the end of a cooldown a snapshot may be due, even if nothing is applied."""
+        """When to call `on_wakeup`. At the end of a wait a snapshot may be due, even if nothing is applied."""
         taking = self.taking
-        if taking is not None and taking.has_room:
-            return earliest(taking.next_slice_ms, self.cooldown_until_ms or None)
-        return self.cooldown_until_ms or None
+        slice_ms = taking.next_slice_ms if taking is not None and taking.has_room else None
+        return earliest(slice_ms, self.cooldown_until_ms or None, self.shrunk_until_ms or None)
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Serialize the next slice if it is due, and clear an expired cooldown."""
+        """Serialize the next slice if it is due, and clear the waits that have ended."""
         taking = self.taking
         if taking is not None and taking.has_room and now_ms >= taking.next_slice_ms:
             chunk = taking.next_slice()
@@ -91,6 +92,8 @@ class SnapshotTaker:
             taking.next_slice_ms = self.context.now_ms() + SLICE_PAUSE_MS
         if now_ms >= self.cooldown_until_ms:
             self.cooldown_until_ms = 0
+        if self.shrunk_until_ms and now_ms >= self.shrunk_until_ms:
+            self.shrunk_until_ms = 0
 
     # --- scheduling
 
@@ -99,6 +102,14 @@ class SnapshotTaker:
         counts = self.applied_counts
         if not counts or machine.commands - counts[-1][1] > self.policy.keep // (APPLIED_COUNTS // 2):
             counts.append((machine.last_applied, machine.commands))
+        self.check_shrinkage(machine)
+
+    def check_shrinkage(self, machine: StateMachine) -> None:
+        """Start the wait if the store has shrunk since the newest snapshot, and cancel it if it has grown again."""
+        if not self.policy.has_shrunk(machine.store_bytes, self.snapshot_store_bytes):
+            self.shrunk_until_ms = None
+        elif self.shrunk_until_ms is None:
+            self.shrunk_until_ms = self.context.now_ms() + round(self.jitter * SHRUNK_WAIT_MS)
 
     def on_volume_measured(self, message: VolumeMeasured, machine: StateMachine) -> None:
         """Fit the policy to the volume, and retry a failed snapshot once there is room, even if nothing is written."""
@@ -111,6 +122,7 @@ class SnapshotTaker:
         """Reset the counters after loading a snapshot. The cooldown keeps a new snapshot from slowing log replay."""
         self.snapshot_index, self.snapshot_bytes, self.log_bytes = machine.last_applied, size, 0
         self.snapshot_commands = self.retry_commands = machine.commands
+        self.snapshot_store_bytes = machine.store_bytes
         self.applied_counts.clear()
         self.begin_cooldown(began_ms, free_bytes)
 
@@ -133,6 +145,8 @@ class SnapshotTaker:
             return False
         entries = max(machine.last_applied - self.snapshot_index, machine.commands - self.snapshot_commands)
         is_cooling_down = self.cooldown_until_ms > 0
+        if self.shrunk_until_ms == 0 and not is_cooling_down:
+            return True
         return self.policy.is_due(entries, self.log_bytes, self.snapshot_bytes, self.jitter, is_cooling_down)
 
     # --- writing
@@ -154,14 +168,7 @@ class SnapshotTaker:
             (index for index, commands in self.applied_counts if commands <= kept_from), default=self.trimmable
         )
         now_ms = self.context.now_ms()
-        self.taking = SnapshotWriteJob(
-            machine.freeze(self.volume.history_bytes),
-            header,
-            machine.revision,
-            machine.commands,
-            self.log_bytes,
-            now_ms,
-        )
+        self.taking = SnapshotWriteJob(machine, header, self.volume.history_bytes, self.log_bytes, now_ms)
 
     def stop(self, reason: str) -> None:
         """Release the snapshot in progress, if any, and log `reason` as the cause of the abort.
@@ -183,7 +190,7 @@ class SnapshotTaker:
             raise impossible("a snapshot was not accepted", index=message.index, offset=message.offset)
         taking.written = message.offset
 
-    def on_saved(self, message: SnapshotSaved) -> None:
+    def on_saved(self, message: SnapshotSaved, machine: StateMachine) -> None:
         """Handle a snapshot that has become durable, whether it was taken locally or received from the leader."""
         if message.index >= self.snapshot_index:
             self.snapshot_index, self.snapshot_bytes = message.index, message.size
@@ -196,6 +203,9 @@ class SnapshotTaker:
         self.stop("" if taking.index == message.index else f"superseded by the snapshot at index {message.index}")
         self.log_bytes -= taking.log_bytes
         self.snapshot_commands = taking.commands
+        self.snapshot_store_bytes = taking.store_bytes
+        self.shrunk_until_ms = None
+        self.check_shrinkage(machine)  # it may have shrunk while the snapshot was written
         self.complete_requests(taking.revision)  # a newer snapshot serves them as well
 
     def on_failed(self, message: SnapshotFailed, machine: StateMachine) -> None:

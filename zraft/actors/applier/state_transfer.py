@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from zraft.messages import ReadSnapshot, WriteSnapshot
+from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.statemachine.snapshot_encoder import StateEncoder
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
@@ -23,16 +24,18 @@ class SnapshotWriteJob:
     Attributes:
         revision: The revision of the snapshot's state.
         commands: The number of commands applied to that state.
+        store_bytes: The usage of that state.
         log_bytes: The size of the entries applied since the previous snapshot.
         next_slice_ms: The earliest time to serialize the next slice.
     """
 
     def __init__(
-        self, frozen: StateEncoder, header: SnapshotHeader, revision: int, commands: int, log_bytes: int, began_ms: int
+        self, machine: StateMachine, header: SnapshotHeader, history_bytes: int, log_bytes: int, began_ms: int
     ) -> None:
-        self.frozen: StateEncoder | None = frozen  # None once serialization is complete
-        self.revision = revision
-        self.commands = commands
+        self.frozen: StateEncoder | None = machine.freeze(history_bytes)  # None once serialization is complete
+        self.revision = machine.revision
+        self.commands = machine.commands
+        self.store_bytes = machine.store_bytes
         self.log_bytes = log_bytes
         self.began_ms = began_ms
         self.index, self.term = header.index, header.term
