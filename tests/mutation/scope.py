@@ -58,6 +58,18 @@ SCOPE = {
     "client/namespace.py": "client/test_namespaces.py client/test_client_txn.py client/test_client_watches.py",
     # the etcd gateway
     "etcd/auth/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
+    "etcd/batches.py etcd/watches.py": """
+        etcd/test_batches.py etcd/test_shared_streams.py etcd/test_watches.py etcd/test_concurrency.py""",
+    # locks
+    "recipes/locks/acquisition.py": """
+        recipes/test_grants_with_writes.py recipes/locks/test_fallbacks.py recipes/locks/test_final_loss.py
+        recipes/locks/test_holders.py recipes/test_resign.py recipes/locks/test_in_virtual_time.py
+        recipes/test_failure_handling.py recipes/test_interrupted_recipes.py""",
+    # the store
+    "statemachine/store.py": """
+        statemachine/test_quiet_keys.py statemachine/test_history.py statemachine/test_machine.py
+        statemachine/test_leases.py statemachine/test_level_3.py statemachine/test_quota.py statemachine/test_bulk.py
+        statemachine/test_queue_index.py statemachine/test_naive_model.py""",
     # queues
     "recipes/queue/claimer.py recipes/queue/search.py recipes/queue/fallbacks/*.py": """
         recipes/queue/test_search.py recipes/queue/test_idle_workers.py recipes/queue/test_fallbacks.py
