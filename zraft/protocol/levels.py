@@ -5,8 +5,8 @@ level. The leader appends one only when all members support that level. The leve
 not support it can neither open the data nor take part. A new cluster starts at the highest level that all its initial
 members support.
 
-A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 4 are released, so
-the next change to any of those belongs in level 5 (see docs/contributing/releasing.md).
+A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 5 are released, so
+the next change to any of those must open level 6 (see docs/contributing/releasing.md).
 """
 
 LEVEL_1 = 1
@@ -25,8 +25,8 @@ owners, the processes of leases, and a default quota that follows the volume. Li
 it only by `zraft-cli finalize-upgrade`."""
 
 LEVEL_5 = 5
-"""Not released, so it may still change: the cluster chooses the item that a queue's worker claims, and a put can
-grant its lease. An upgraded cluster reaches it only by `zraft-cli finalize-upgrade`."""
+"""zraft 0.6: the cluster chooses the item that a queue's worker claims, and a put can grant its lease. An upgraded
+cluster reaches it only by `zraft-cli finalize-upgrade`."""
 
 HIGHEST_LEVEL = LEVEL_5
 """The highest level that this version supports."""
