@@ -75,6 +75,7 @@ recover-the-longest-log: {profile: elections, invariant: a history holds its own
 removed-campaigns: {profile: members, invariant: a non-voter starts no election}
 removed-leader-counts-itself: {profile: members, invariant: committed is on a quorum}
 removed-leader-leads-on: {profile: members, invariant: a removed leader steps down}
+renewal-undoes-a-loss: {profile: recipes, invariant: a loss is final}
 renewal-without-effect: {profile: leases, invariant: applied once}
 repairs-after-a-safety-stop: {profile: slow-links, invariant: a committed entry stays}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}

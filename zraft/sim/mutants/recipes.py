@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from typing import Any
 
 from zraft import txn
 from zraft.client.aio import AsyncClient
+from zraft.client.core.validity import Validity
 from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS, ITEMS
-from zraft.protocol.txn_schema import Field
+from zraft.protocol.txn_schema import Field, Operator
 from zraft.recipes.locks.base import LockBase
 from zraft.recipes.queue import api
 from zraft.recipes.queue.claimer import Claimer
@@ -19,8 +21,23 @@ from zraft.sim.mutants.mutant import mutant
 
 @mutant("fence-of-anybody", "fence-in-the-write")
 def _fence_of_anybody(patch: Any) -> None:
-    """Allows a fenced write while any client holds the lock."""
-    patch(LockBase, "held", property(lambda self: txn.prefix(self._name + b"/").count > 0))
+    """Allows a fenced write while any client holds the lock, unless its holder knows of a loss."""
+
+    def held(self: LockBase) -> txn.Comparison:
+        keys = txn.prefix(self._name + b"/")
+        return keys.count > 0 if self.acquisition.held.condition.operator == Operator.EQUAL else keys.count < 0
+
+    patch(LockBase, "held", property(held))
+
+
+@mutant("renewal-undoes-a-loss", "a-loss-is-final")
+def _renewal_undoes_a_loss(patch: Any) -> None:
+    """Tells a holder that its lease has timed out without recording that, so that a late renewal extends it."""
+
+    def check(self: Validity, now: float) -> float:
+        return self.valid_until if self.loss is None and now < self.valid_until else -inf
+
+    patch(Validity, "check", check)
 
 
 @mutant("claims-what-is-taken", "one-worker-an-item")

@@ -137,8 +137,8 @@ class Coordination:
         try:
             await program.client.set(key, b"%d" % holder.token, fence=holder)
         except LockLost:
-            if (was_lost or isinstance(holder, AsyncLock)) and not holder.lost:
-                what = f"{program.name} holds token {holder.token} again after seeing it lost"
+            if not holder.lost:
+                what = f"{program.name} still holds token {holder.token} after its fence has rejected a write"
                 program.fail(Violation(LOSS_IS_FINAL, what))
             raise
         if was_lost:
