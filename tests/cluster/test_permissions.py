@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import msgpack
 import pytest
@@ -29,12 +30,16 @@ from tests.permitted_requests import (
 from zraft import AsyncClient, Client, PermissionDenied, txn
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
+from zraft.client.waiting import finish
 from zraft.local.cluster import eventually
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.kinds import Role
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
+from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.hints import wait_for_items, waited_queues
+from zraft.recipes.waiting import Deadline
 from zraft.testing import Cluster
 
 
@@ -211,6 +216,32 @@ def test_withdrawing_a_prefix_ends_only_its_watches(cluster):
         assert kept.next(15).value == b"v"
         with pytest.raises(PermissionDenied):
             ended.next(15)
+
+
+def test_withdrawing_a_prefix_ends_only_its_waits_for_items(cluster, app):
+    def wait(queue):
+        while not finish(wait_for_items(awaited(worker), queue, False, deadline)):
+            pass
+
+    def listed(client):
+        return [name for name, _ in finish(waited_queues(awaited(client), b"", None))]
+
+    directory.add(cluster.folder / "keys", "worker", Role.WRITE, [b"app/", b"retired/"])
+    wait_for_reload(cluster)
+    deadline = Deadline()
+    with ThreadPoolExecutor() as pool, client_of(cluster, "worker") as worker, cluster.client(15) as admin:
+        ended, kept = pool.submit(wait, b"retired/q"), pool.submit(wait, b"app/q")
+        eventually("both wait", lambda: listed(admin) == [b"app/q", b"retired/q"], 15)
+        assert listed(app) == [b"app/q"]
+        path = cluster.folder / "keys" / "clients"
+        path.with_suffix(".new").write_text(path.read_text().replace("retired", "another"))
+        path.with_suffix(".new").replace(path)
+        wait_for_reload(cluster)
+        admin.set_many({"retired/q/items/a": "", "app/q/items/a": ""})
+        kept.result(15)
+        with pytest.raises(PermissionDenied):
+            ended.result(15)
+        admin.delete("app/q/items/a")
 
 
 def test_audit_log(cluster, app):

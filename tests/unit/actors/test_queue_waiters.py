@@ -136,6 +136,12 @@ def test_a_client_is_not_woken_for_the_items_that_it_is_claiming(leader, items):
     assert leader.put() == {2: 1}
 
 
+def test_a_large_share_stays_hinted_while_nobody_waits(leader):
+    leader.poll()
+    assert leader.put(97) == {1: 97}
+    assert leader.claim() == leader.poll() == {}
+
+
 def test_the_rest_of_a_share_is_soon_offered_to_others(leader):
     leader.poll(2)
     assert leader.put(12) == {2: 6, 1: 6}

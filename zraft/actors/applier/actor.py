@@ -84,8 +84,8 @@ class Applier(Actor):
         self.term = 0  # of the last applied entry
         self.config = b""  # the data of the last applied CONFIG entry
         self.responses: list[ResponseRow] = []  # shared with `reads` and `taker`
-        self.reads = Reads(context, self.responses, self.step_keys)
         self.watches = Watches()
+        self.reads = Reads(context, self.responses, self.step_keys, self.watches.queues.counts)
         self.watches_deferred = False  # for lack of credit
         self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses
         self.loader = SnapshotLoader(context, history_bytes)

@@ -123,20 +123,18 @@ class _Queue:
         if not self.polls or not (overdue or unhinted):
             return {}
         self.hints = [hint for hint in self.hints if hint.due_ms > now_ms]
-        wanted = sorted(overdue, key=lambda hint: -hint.next_round) + [_Hint(now_ms, now_ms, 0)] * unhinted
+        wanted = overdue + [_Hint(now_ms, now_ms, 0)] * unhinted
         tokens: list[int] = []
-        first_items: list[_Hint] = []
+        renewed: list[_Hint] = []
         for hint in wanted:
             if not self.polls:
                 break
             clients, patience_ms = ROUNDS[hint.next_round]
-            tokens += [self._take_second(hint)] if hint.next_round == 1 else self._take(clients)
-            first_items.append(_Hint(now_ms, now_ms + patience_ms, min(hint.next_round + 1, len(ROUNDS) - 1)))
-        each, rest = divmod(min(max(len(wanted), len(tokens)), MAX_AVAILABLE * len(tokens)), len(tokens))
-        others = wanted[len(first_items) :][: max(0, MAX_AVAILABLE - len(self.hints))]
-        self.hints += [_Hint(now_ms, now_ms + SHARE_MS, hint.next_round) for hint in others] + first_items
+            tokens += [self._take_older(hint)] if hint.next_round == 1 else self._take(clients)
+            renewed.append(_Hint(now_ms, now_ms + patience_ms, min(hint.next_round + 1, len(ROUNDS) - 1)))
+        self.hints += [_Hint(now_ms, now_ms + SHARE_MS, 0)] * (len(wanted) - len(renewed)) + renewed
         del self.hints[MAX_HINTS:]
-        return {token: each + (position < rest) for position, token in enumerate(tokens)}
+        return _split(len(wanted), tokens)
 
     def discard(self, token: int) -> None:
         self.with_lease.pop(token, None)
@@ -146,7 +144,7 @@ class _Queue:
         """Remove the best polls. A client with a lease claims sooner, and a recent poll is least likely abandoned."""
         return [(self.with_lease or self.without_lease).popitem()[0] for _ in range(min(count, self.polls))]
 
-    def _take_second(self, hint: _Hint) -> int:
+    def _take_older(self, hint: _Hint) -> int:
         """Remove the best poll from before the hint. A later one may be from the client whose claim is just slow."""
         for polls in (self.with_lease, self.without_lease):
             for token in islice(reversed(polls), MAX_AVAILABLE):
@@ -154,6 +152,12 @@ class _Queue:
                     del polls[token]
                     return token
         return self._take(1)[0]
+
+
+def _split(items: int, tokens: list[int]) -> dict[int, int]:
+    """Return the share of each poll, which is at least one item."""
+    each, rest = divmod(max(items, len(tokens)), len(tokens))
+    return {token: min(each + (position < rest), MAX_AVAILABLE) for position, token in enumerate(tokens)}
 
 
 def _keys_of(queue: bytes) -> Range:
@@ -213,20 +217,9 @@ class QueueWaiters:
         for name in self._queues:
             self._on_changed(name)
 
-    def observe(self, machine: StateMachine) -> None:
-        """Take note of applied entries before the history can evict them. `respond` includes this."""
-        seen, self._seen = self._seen, machine.revision
-        if seen == self._seen or len(self._changed) == len(self._queues):
-            return
-        if not machine.history.lists_keys_since(seen):
-            return self.recheck_all()
-        for names in self._index.pop_affected(machine.history.keys_since(seen)):
-            for name in names:
-                self._on_changed(name)
-
     def respond(self, machine: StateMachine, now_ms: int) -> list[ResponseRow]:
         """Return responses for the polls that get a hint or have timed out."""
-        self.observe(machine)
+        self._find_changed(machine)
         self._admit(now_ms)
         for due_ms, name in islice(self._timers, MAX_UNITS):
             if due_ms > now_ms:
@@ -266,6 +259,16 @@ class QueueWaiters:
             self._deadlines.add((poll.due_ms, token))
             self._unchecked[name] = None
         self._new.clear()
+
+    def _find_changed(self, machine: StateMachine) -> None:
+        seen, self._seen = self._seen, machine.revision
+        if seen == self._seen or len(self._changed) == len(self._queues):
+            return
+        if not machine.history.lists_keys_since(seen):
+            return self.recheck_all()
+        for names in self._index.pop_affected(machine.history.keys_since(seen)):
+            for name in names:
+                self._on_changed(name)
 
     def _on_changed(self, name: bytes) -> None:
         self._changed.add(name)

@@ -144,8 +144,6 @@ class Watches:
     def observe(self, machine: StateMachine) -> None:
         """Take note of applied entries before the history can evict them. `respond` includes this."""
         self._find_changed(machine)
-        if self.queues:
-            self.queues.observe(machine)
         if self._compacted != machine.compacted_revision:
             # Idle watchers need a newer revision now: after a leader change they could not resume from their old one.
             self._compacted = machine.compacted_revision

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from zraft.actors.applier import queue_waiters
 from zraft.actors.applier.watches import Watches
 from zraft.client.core.position import WatchPosition
 from zraft.client.core.streams import Streams
+from zraft.protocol.key_layout import ITEMS
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.history import ChangeBatch, History
 
@@ -45,3 +47,9 @@ def _forgets_snapshots(original: Any, self: History, runs: Any) -> None:
 def _sleeps(original: Any, self: Watches, machine: Any) -> None:
     """Never wakes the watches that a change affects."""
     self._seen = machine.revision
+
+
+@instead_of(queue_waiters, "_keys_of")
+def _hints_ignore_claims(original: Any, queue: bytes) -> Any:
+    """Wakes an idle worker for a new item, but not for one whose claim or delay has ended."""
+    return queue + ITEMS, original(queue)[1]

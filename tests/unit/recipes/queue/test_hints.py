@@ -112,6 +112,19 @@ def test_another_thread_ends_a_blocking_wait(node, client, how):
     assert node.polls.waiters._polls or node.polls.waiters._new, "it has not waited for the poll's timeout"
 
 
+def test_a_keyboard_interrupt_withdraws_a_blocking_poll(node, client):
+    def interrupted(wake):
+        node.wait_for(RequestKind.WATCH, 1)
+        raise KeyboardInterrupt
+
+    deadline = Deadline()
+    deadline.interruptible = interrupted
+    with pytest.raises(KeyboardInterrupt):
+        finish(wait_for_items(awaited(client), b"jobs", True, deadline))
+    client.ping()
+    assert "wait for items" not in [call.request.name for call in list(client._serving()._core._calls.live)]
+
+
 def test_another_thread_ends_the_wait_of_a_task(node):
     deadline = Deadline()
     ending = threading.Thread(target=lambda: (node.wait_for(RequestKind.WATCH, 1), deadline.interrupt()))
