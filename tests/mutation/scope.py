@@ -71,6 +71,8 @@ SCOPE = {
         statemachine/test_leases.py statemachine/test_level_3.py statemachine/test_quota.py statemachine/test_bulk.py
         statemachine/test_queue_index.py statemachine/test_naive_model.py""",
     # queues
+    "actors/applier/queue_waiters.py": "actors/test_queue_waiters.py actors/test_queue_waiters_under_faults.py",
+    "recipes/queue/hints.py client/long_poll.py": "recipes/queue/test_hints.py",
     "recipes/queue/claimer.py recipes/queue/search.py recipes/queue/fallbacks/*.py": """
         recipes/queue/test_search.py recipes/queue/test_idle_workers.py recipes/queue/test_fallbacks.py
         recipes/queue/test_work.py recipes/test_failure_handling.py""",

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+import msgpack
 import pytest
 
 from tests.unit.actors import simulated
@@ -9,7 +10,7 @@ from tests.unit.actors.frontend_scene import BUSY, NOT_LEADER, OK
 from tests.unit.actors.snapshot_scene import Scene, command, entries
 from zraft.errors import Unavailable
 from zraft.messages import Apply, CancelReads, ReadAt, RestoreSnapshot, TakeSnapshot, Watch
-from zraft.protocol.codec import Query, decode_result, encode_query, encode_result
+from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query, encode_result
 from zraft.protocol.wire.clients import WATCH_MS
 from zraft.protocol.wire.peers import pack_entries
 from zraft.recipes.adapters import awaited
@@ -49,11 +50,29 @@ def test_the_applier_hints_lists_and_becomes_idle_again(scene):
     assert (bool(scene.applier.watches), scene.applier.wakeup_ms) == (False, None)
 
 
+@pytest.mark.parametrize(
+    ("fields", "word"),
+    [
+        ((Query.AVAILABLE, b"q", 9), "3 arguments"),
+        ((Query.AVAILABLE, "q", 9, True), "key"),
+        ((Query.AVAILABLE, b"q", -1, True), "wait_ms"),
+        ((Query.AVAILABLE, b"q", 9, 1), "has_lease"),
+        ((Query.WAITERS, b"", None, 1_001), "limit"),
+        ((Query.WAITERS, b"", None, 9), "can wait"),
+    ],
+)
+def test_a_malformed_poll_is_rejected(scene, fields, word):
+    scene.say(Watch(((3, msgpack.packb(fields)),)))
+    ((_, _, body),) = scene.responses()
+    code, text = decode_result(body)
+    assert code == ResultCode.BAD_COMMAND and word in text
+
+
 def test_a_deposed_leader_redirects_the_polls(scene):
     scene.context.has_credit = lambda to: False  # so that the third is not even looked at
     scene.say(polls(3), Watch((), "tcp://next:1"))
     assert scene.responses() == [(token, NOT_LEADER, b"tcp://next:1") for token in (1, 2, 3)]
-    assert not scene.applier.watches
+    assert not scene.applier.watches and scene.applier.watches.queues.next_ms is None
 
 
 def test_the_poll_of_a_closed_connection_is_dropped(scene):

@@ -176,6 +176,7 @@ class QueueWaiters:
         self._index: WatchIndex[bytes] = WatchIndex()
         self._changed: set[bytes] = set()  # the queues whose `items` are outdated; all others are in the index
         self._unchecked: dict[bytes, None] = {}
+        self._due_ms: int | None = None  # the earliest deadline or timer, which every applied entry asks for
         self._seen = 0
 
     def __bool__(self) -> bool:
@@ -184,9 +185,7 @@ class QueueWaiters:
     @property
     def next_ms(self) -> int | None:
         """When `respond` is next due: 0 if it has unfinished work, or None if there is no timer."""
-        if self._unchecked or self._new:
-            return 0
-        return min((times[0][0] for times in (self._deadlines, self._timers) if times), default=None)
+        return 0 if self._unchecked or self._new else self._due_ms
 
     def counts(self) -> Iterator[tuple[bytes, int]]:
         """Yield the name of each queue, with the number of clients that wait for it."""
@@ -209,6 +208,7 @@ class QueueWaiters:
             each.clear()
         self._unchecked.clear()
         self._index = WatchIndex()
+        self._due_ms = None
         return tokens
 
     def recheck_all(self) -> None:
@@ -220,6 +220,9 @@ class QueueWaiters:
     def respond(self, machine: StateMachine, now_ms: int) -> list[ResponseRow]:
         """Return responses for the polls that get a hint or have timed out."""
         self._find_changed(machine)
+        next_ms = self.next_ms
+        if next_ms is None or now_ms < next_ms:
+            return []
         self._admit(now_ms)
         for due_ms, name in islice(self._timers, MAX_UNITS):
             if due_ms > now_ms:
@@ -244,6 +247,7 @@ class QueueWaiters:
             if self._queues[name].timer_ms is None:
                 self._schedule(name, now_ms)
             units += 4
+        self._due_ms = min((times[0][0] for times in (self._deadlines, self._timers) if times), default=None)
         return responses
 
     def _admit(self, now_ms: int) -> None:
