@@ -38,6 +38,7 @@ forgets-the-safety-stop: {profile: slow-links, invariant: a committed entry stay
 former-life-acks: {profile: rejoins, invariant: a leader counts what is durable}
 founds-beside-a-cluster: {profile: elections, invariant: no cluster is founded beside a running one}
 hands-over-to-equals: {profile: slow-clusters, invariant: only a slow leader hands over}
+hints-ignore-claims: {profile: recipes, invariant: no wake-up of an idle worker is lost}
 ignores-the-level: {profile: old-level, invariant: applied once}
 index-outlives-state: {profile: actor-kills, invariant: no unexpected actor crash}
 item-goes-with-its-worker: {profile: recipes, invariant: no queue item is lost}

@@ -15,6 +15,7 @@ from zraft.messages import ActorDied
 from zraft.raft import Membership
 from zraft.sim.checks.availability import Availability, leader_of, raft_of
 from zraft.sim.checks.durable import WatchedLog, WatchedSnapshots, terms_of
+from zraft.sim.checks.queue_hints import check_hints
 from zraft.sim.faults.schedule import SimFaults
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
@@ -217,6 +218,7 @@ class SimCluster:
         name, now_us = process.machine.name, self.scheduler.now_us
         if isinstance(actor, Applier):
             self.invariants.after_applier(name, actor.machine, now_us)
+            check_hints(name, actor)
         elif actor.raft is not None:
             self.invariants.after_consensus(name, actor.raft, now_us)
             self.availability.after_consensus(process.machine, actor.raft)

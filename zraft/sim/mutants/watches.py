@@ -49,6 +49,7 @@ def _sleeps(original: Any, self: Watches, machine: Any) -> None:
     self._seen = machine.revision
 
 
+@mutant("hints-ignore-claims", "no-lost-wake-up")
 @instead_of(queue_waiters, "_keys_of")
 def _hints_ignore_claims(original: Any, queue: bytes) -> Any:
     """Wakes an idle worker for a new item, but not for one whose claim or delay has ended."""
