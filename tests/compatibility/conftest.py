@@ -2,8 +2,8 @@
 
 - test_interface: every name, argument, command and option is still there (data/interface-*.jsonl);
 - test_old_programs, test_old_commands, test_old_setups: programs, scripts and configuration files do what they did;
-- test_old_data, test_old_coordination_data, test_old_shop_data, test_old_warehouse_data, test_old_bank_data: data
-  directories and backups load completely, with the features of 0.1.0 to 0.5.0 respectively;
+- test_old_data, test_old_coordination_data, test_old_shop_data, test_old_warehouse_data, test_old_bank_data,
+  test_old_mailroom_data: data directories and backups load completely, with the features of 0.1.0 to 0.6.0;
 - test_old_credentials: credential files of 0.2.0 still authenticate;
 - test_shared_recipes: released and current clients share locks and queues, on nodes of either version;
 - test_shared_objects: released and current replicas share replicated objects;

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.released import Cluster, run_python
+from tests.compatibility.released import Cluster, releases_since, run_python
 from zraft import Compacted
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.recipes import Mirror
@@ -23,7 +23,7 @@ with zraft.Client(sys.argv[1], timeout=20) as client:
 
 @pytest.mark.parametrize(
     ("version", "prefix_watch"),
-    [("0.1.0", "1"), ("0.2.0", "1"), ("0.3.0", "bulk/0000"), ("0.4.0", "bulk/0000"), ("0.5.0", "bulk/0000")],
+    [("0.1.0", "1"), ("0.2.0", "1"), *((version, "bulk/0000") for version in releases_since("0.3.0"))],
 )
 def test_clients_of_all_versions_follow_a_bulk_delete(cluster, releases, version, prefix_watch):
     """Clients before 0.3.0 cannot receive a revision in fragments, so their watch reports the revision it missed."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.released import Cluster
+from tests.compatibility.released import Cluster, releases_since
 from tests.web.console import Console
 from zraft.local.cluster import eventually
 
@@ -12,9 +12,7 @@ from zraft.local.cluster import eventually
     [
         ("0.1.0", False, "unknown"),
         ("0.2.0", False, "unknown"),
-        ("0.3.0", True, "up"),
-        ("0.4.0", True, "up"),
-        ("0.5.0", True, "up"),
+        *((version, True, "up") for version in releases_since("0.3.0")),
     ],
 )
 def test_the_cluster_view_shows_released_nodes(releases, version, has_terms, link_state):

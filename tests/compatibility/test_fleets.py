@@ -14,7 +14,7 @@ from zraft.local.cluster import eventually
 from zraft.recipes import Counter, Lock, Queue
 
 LEVEL_4_VERSIONS = (*releases_since("0.4.0"), "current")
-PAIRS = [("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("current", "0.3.0"), ("0.4.0", "0.4.0"), ("0.5.0", "0.5.0")]
+PAIRS = [*((version, version) for version in releases_since("0.2.0")), ("current", "0.3.0")]
 """The version of the node, and that of the released client."""
 
 

@@ -28,7 +28,8 @@ from zraft import InvalidRequest
 from zraft.auth import directory
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3, LEVEL_4
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5
+from zraft.recipes import Queue
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))
 LONGEST_CALL_SECONDS = 2.0
@@ -207,6 +208,31 @@ def test_verification_and_queue_states_survive_an_upgrade_and_a_rollback(
                     assert reader(f"bank.balance(client, '{name}/account', bank.InvertedAccount)") == "Diverged"
                     assert reader(f"bank.balance(client, '{name}/account', bank.RefactoredAccount)") == 100 * count
                     assert reader(f"bank.counts(client, '{name}/queue')") == bank_data.COUNTS
+        assert cluster.complaints() == []
+
+
+@pytest.mark.parametrize("version", releases_since("0.6.0"))
+def test_workers_share_a_queue_through_an_upgrade_and_a_rollback(releases: dict[str, Path], version: str) -> None:
+    """Workers of both versions run throughout, at level 5. Each job succeeds once, whichever version leads."""
+    released_code = releases[version]
+    expected = []
+    with Cluster(released_code) as cluster, cluster.client(15.0) as client:
+        cluster.start()
+        with interpreter(released_code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+            programs = {"old": old, "new": new}
+            for program in programs.values():
+                program("(worker := import_module('mailroom').Worker(client, 'jobs')), (jobs := Queue(client, 'jobs'))")
+            steps = itertools.product((CURRENT_CODE, released_code), cluster.nodes)
+            for step, (code, name) in enumerate(steps):
+                for producer, kind in itertools.product(programs, ("plain", "retried", "delayed")):
+                    job = f"{kind} {producer} {step}"
+                    programs[producer](f"jobs.put({job!r}, delay={1.3 if kind == 'delayed' else 0})")
+                    expected.append([job, 2 if kind == "retried" else 1])
+                replace(cluster, cluster.nodes[name], code)
+                cluster.lead(name)
+                eventually("the workers have finished", lambda: Queue(client, "jobs").size() == 0, 60)
+            assert sorted(old("worker.stop()") + new("worker.stop()")) == sorted(expected)
+        assert {status["feature_level"] for status in cluster.wait_converged().values()} == {LEVEL_5}
         assert cluster.complaints() == []
 
 

@@ -15,7 +15,15 @@ LOCKS = {
 
 
 @pytest.fixture(
-    scope="module", params=["0.2.0 on its nodes", "0.2.0 on new nodes", "0.4.0 on new nodes", "0.5.0 on new nodes"]
+    scope="module",
+    params=[
+        "0.2.0 on its nodes",
+        "0.2.0 on new nodes",
+        "0.4.0 on new nodes",
+        "0.5.0 on new nodes",
+        "0.6.0 on its nodes",
+        "0.6.0 on new nodes",
+    ],
 )
 def programs(releases, request):
     released_code = releases[request.param.split()[0]]
