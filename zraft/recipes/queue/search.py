@@ -26,7 +26,7 @@ from zraft.client.aio import AsyncClient
 from zraft.client.cluster_level import RECHECK_SECONDS
 from zraft.client.contention import Turn
 from zraft.client.sync import Client
-from zraft.errors import Unsupported
+from zraft.errors import Closed, Unavailable, Unsupported
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue import hints
 from zraft.recipes.queue.claimer import Claim, Claimer
@@ -82,8 +82,18 @@ class Search:
             with deadline.interruptible(waiting.interrupt):
                 if not await waiting.wait(("wait", self._name), self._client.waiting.now() + deadline.remaining):
                     return None
-            wait = partial(hints.wait_for_items, self._client, self._name, claimer.has_spare_lease, deadline)
+            wait = partial(self._wait_for_hint, claimer.has_spare_lease, deadline)
             return await self._ask_and_claim(wait, partial(self._fallback.wait_for_items, deadline), claimer, turn)
+
+    async def _wait_for_hint(self, has_lease: bool, deadline: Deadline) -> int:
+        try:
+            return await hints.wait_for_items(self._client, self._name, has_lease, deadline)
+        except Unavailable as error:
+            # A poll gives up sooner than other requests, so its error would let a mere election end a loop of short
+            # waits. This call has already found the queue empty, and the next one reports an outage that lasts.
+            if isinstance(error, Closed) or not deadline.expired:
+                raise
+            return 0
 
     async def _ask_and_claim(
         self, ask: Question, fallback: Question, claimer: Claimer, turn: ExitStack
