@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 MAX_CONNECTIONS = 16_384
 MAX_PROBE_CONNECTIONS = 256
 MAX_STREAMS = 65_536
-"""Open calls of any kind, including watches and lock waiters."""
+"""Open calls of any kind, including watches and lock waiters. Calls that end by themselves may exceed it by
+`MAX_REQUESTS`, or waiters could block the call that releases their lock.
+"""
 
 MAX_REQUESTS = 5_000
 """Unary requests that wait for the cluster. etcd sheds load at the same backlog."""
@@ -124,8 +126,8 @@ class Load:
         self._abandoned = 0
         self._overloaded_until = 0.0
 
-    def admits_stream(self) -> bool:
-        return self.streams < MAX_STREAMS
+    def admits_stream(self, is_long: bool) -> bool:
+        return self.streams < MAX_STREAMS + (0 if is_long else MAX_REQUESTS)
 
     def admits_request(self) -> bool:
         return self.requests < MAX_REQUESTS

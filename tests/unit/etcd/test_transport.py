@@ -15,7 +15,15 @@ from tests.unit.etcd.raw_client import PUT, RANGE, WATCH, RawClient, framed, unt
 from zraft.etcd import load
 from zraft.etcd.errors import Code
 from zraft.etcd.gateway import Gateway
-from zraft.etcd.rpc_pb2 import PutRequest, PutResponse, RangeRequest, WatchRequest
+from zraft.etcd.rpc_pb2 import (
+    LockRequest,
+    LockResponse,
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    UnlockRequest,
+    WatchRequest,
+)
 from zraft.etcd.transport import front, http2, rpc, web
 
 pytestmark = pytest.mark.slow
@@ -24,6 +32,7 @@ OK = 0
 SMALL, LARGE = PutRequest(key=b"a"), PutRequest(key=b"a", value=bytes(500_000))
 GET, CREATE = RangeRequest(key=b"a"), WatchRequest(create_request={"key": b"a"})
 HEALTH = "/grpc.health.v1.Health/Check"
+LOCK, UNLOCK = "/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock"
 
 
 class Rig:
@@ -250,10 +259,40 @@ async def test_expired_requests_count_as_load_and_shed_only_short_timeouts(rig, 
 @scenario
 async def test_excess_streams_are_refused(rig, monkeypatch):
     monkeypatch.setattr(load, "MAX_STREAMS", 1)
-    rig.client.start(WATCH, CREATE)
-    second = rig.client.start(WATCH, CREATE)
+    first, second = rig.client.start(WATCH, CREATE), rig.client.start(WATCH, CREATE)
     await until(lambda: rig.client.resets)
     assert rig.client.resets == {second: ngh2.ErrorCode.REFUSED_STREAM}
+    rig.client.session.reset_stream(first)
+    third = rig.client.start(WATCH, CREATE)
+    await until(lambda: rig.client.bodies[third])
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "json"])
+@scenario
+async def test_lock_waiters_that_use_all_streams_do_not_block_the_unlock(rig, monkeypatch, protocol):
+    monkeypatch.setattr(load, "MAX_STREAMS", 1)
+    holder = rig.client.start(LOCK, LockRequest(name=b"l"))
+    assert await rig.client.status(holder) == OK
+    key = LockResponse.FromString(bytes(rig.client.bodies[holder][5:])).key
+    waiter, refused = (rig.client.start(LOCK, LockRequest(name=b"l")) for _ in range(2))
+    await until(lambda: refused in rig.client.resets)
+    if protocol == "grpc":
+        assert await rig.client.call(UNLOCK, UnlockRequest(key=key)) == OK
+    else:
+        response = await rig.send(post(b"lock/unlock", b'{"key":"%b"}' % base64.b64encode(key)))
+        assert b" 200 " in await response.readline()
+    assert await rig.client.status(waiter) == OK
+
+
+@scenario
+async def test_short_calls_beyond_their_reserve_of_streams_are_refused(rig, monkeypatch):
+    monkeypatch.setattr(load, "MAX_STREAMS", 1)
+    monkeypatch.setattr(load, "MAX_REQUESTS", 2)
+    *incomplete, refused = (rig.client.start(PUT, b"", end=False) for _ in range(4))
+    await until(lambda: rig.client.resets)
+    assert rig.client.resets == {refused: ngh2.ErrorCode.REFUSED_STREAM}
+    rig.client.session.reset_stream(incomplete[0])
+    assert await rig.client.call(PUT, SMALL) == OK
 
 
 @scenario
@@ -261,6 +300,8 @@ async def test_full_request_buffers_reject_only_large_requests(rig, monkeypatch)
     monkeypatch.setattr(load, "MAX_RECEIVED_BYTES", 0)
     assert (await rig.client.call(PUT, LARGE), await rig.http_put(10_000)) == (Code.RESOURCE_EXHAUSTED, 429)
     assert (await rig.client.call(PUT, SMALL), await rig.http_put()) == (OK, 200)
+    monkeypatch.setattr(load, "MAX_RECEIVED_BYTES", 500_117)  # for one request, unless the rejected ones still count
+    assert (await rig.client.call(PUT, LARGE), await rig.http_put(10_000)) == (OK, 200)
 
 
 @scenario
@@ -281,10 +322,14 @@ async def test_full_response_buffers_drop_large_responses(rig, monkeypatch):
     monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
     monkeypatch.setattr(http2, "SLOW_READER_SECONDS", 600)
     assert await rig.client.call(PUT, LARGE) == OK
-    (await rig.connect(consumes=False)).start(RANGE, GET)
+    slow = await rig.connect(consumes=False)
+    slow.start(RANGE, GET)
     await until(lambda: rig.load.unsent_bytes)
     assert await rig.client.call(RANGE, GET) == Code.UNAVAILABLE
-    assert await rig.client.call(PUT, SMALL) == OK
+    assert await rig.client.call(RANGE, RangeRequest(key=b"absent")) == OK
+    slow.transport.abort()
+    await until(lambda: not rig.load.unsent_bytes)
+    assert await rig.client.call(RANGE, GET) == OK
 
 
 @scenario
@@ -304,6 +349,7 @@ async def test_incomplete_requests_time_out(rig, monkeypatch):
     assert b" 504 " in await (await rig.send(post(b"kv/put", b"{}")[:-1])).readline()
     monkeypatch.setattr(front, "RECEIVE_TIMEOUT_SECONDS", 0.01)
     assert await (await rig.send(b"")).read() == b""
+    assert await rig.client.call(PUT, SMALL) == OK
 
 
 @scenario

@@ -117,6 +117,7 @@ class Authentication:
 
     def __init__(self, api: Api) -> None:
         self.paths: Collection[str] = api.methods.keys()
+        self.long_paths = {path for path, method in api.methods.items() if method.is_stream or method.waits}
         self._own_api = api
 
     def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> Method:

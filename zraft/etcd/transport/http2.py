@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from typing import Protocol, cast
 
 import ngh2
 
-from zraft.etcd.load import MAX_STREAMS, SLOW_READER_SECONDS, SMALL_BYTES, Load
+from zraft.etcd.load import MAX_REQUESTS, MAX_STREAMS, SLOW_READER_SECONDS, SMALL_BYTES, Load
 from zraft.etcd.transport.authority import AuthorityRepair, MalformedInput
 
 STREAM_WINDOW_BYTES = 1024 * 1024
@@ -32,7 +32,10 @@ _NO_RATE_LIMIT = (2**32, 2**32)
 _CONFIGURATION = ngh2.Configuration(
     auto_window_update=False, stream_reset_rate_limit=_NO_RATE_LIMIT, glitch_rate_limit=_NO_RATE_LIMIT
 )
-_SETTINGS = {ngh2.Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS, ngh2.Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
+_SETTINGS = {
+    ngh2.Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS + MAX_REQUESTS,
+    ngh2.Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
+}
 
 Headers = Sequence[tuple[bytes, bytes]]
 
@@ -48,17 +51,22 @@ class Stream(Protocol):
 
 
 class Http2Connection(asyncio.Protocol):
-    """The server side of an HTTP/2 connection. It is a member of `registry` while it is open."""
+    """The server side of an HTTP/2 connection. It is a member of `registry` while it is open.
+
+    `long_paths` has the methods whose calls may never end.
+    """
 
     def __init__(
         self,
         accept: Callable[[Http2Connection, int, dict[bytes, bytes]], Stream],
         load: Load,
         registry: set[Http2Connection],
+        long_paths: Container[str],
     ) -> None:
         self._accept = accept
         self._load = load
         self._registry = registry
+        self._long_paths = long_paths
         self._loop = asyncio.get_running_loop()
         self._session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._repair = AuthorityRepair()
@@ -169,10 +177,11 @@ class Http2Connection(asyncio.Protocol):
                 self._receive(event.stream_id, b"", True)
 
     def _open(self, event: ngh2.RequestReceived) -> None:
-        if not self._load.admits_stream():
+        headers = dict(event.headers)
+        if not self._load.admits_stream(headers.get(b":path", b"").decode("latin-1") in self._long_paths):
             self._session.reset_stream(event.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
             return
-        self._streams[event.stream_id] = self._accept(self, event.stream_id, dict(event.headers))
+        self._streams[event.stream_id] = self._accept(self, event.stream_id, headers)
         self._load.streams += 1
         self._load.connections.mark_busy(self.transport)
         if event.end_stream:

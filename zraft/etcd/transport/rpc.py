@@ -62,7 +62,7 @@ class RpcServer:
 
     def connection(self) -> Http2Connection:
         """Return the protocol for a new connection."""
-        return Http2Connection(partial(RpcCall, self), self.load, self._connections)
+        return Http2Connection(partial(RpcCall, self), self.load, self._connections, self.authentication.long_paths)
 
     async def shut_down(self, timeout_seconds: float) -> None:
         """Send clients elsewhere, end the long calls, and wait for the others to complete."""

@@ -115,10 +115,10 @@ class Web:
         try:
             method = self._authentication.method(transport, path, _token(request))
             if is_websocket(request):
-                with self._admitted(method):
+                with self._admitted(path, method):
                     return await call.websocket(method)
             text = await call.receive(MAX_PUBLIC_BYTES if path in PUBLIC_PATHS else MAX_BODY_BYTES)
-            with self._admitted(method):
+            with self._admitted(path, method):
                 return await (call.stream(method, text) if method.is_stream else call.unary(method, text))
         except EtcdError as error:
             call.code = error.code
@@ -128,11 +128,12 @@ class Web:
             self._load.handled[path, call.code] += 1
 
     @contextmanager
-    def _admitted(self, method: Method) -> Iterator[None]:
+    def _admitted(self, path: str, method: Method) -> Iterator[None]:
         load, task = self._load, asyncio.current_task()
         assert task is not None
         is_long = method.is_stream or method.waits
-        if not load.admits_stream() or not (is_long or load.admits_request()):
+        has_stream = load.admits_stream(path in self._authentication.long_paths)
+        if not has_stream or not (is_long or load.admits_request()):
             raise too_many_requests()
         load.streams += 1
         if is_long:
