@@ -46,6 +46,7 @@ join-running-round: {profile: slow-links, invariant: a read sees what was commit
 joiner-votes: {profile: wiped-disks, invariant: a wiped node does not participate}
 joint-by-new-voters: {profile: interrupted-changes, invariant: elected by a majority}
 joint-by-old-voters: {profile: interrupted-changes, invariant: committed is on a quorum}
+keeps-a-rejected-number: {profile: limits, invariant: liveness}
 keeps-conflicting-log: {profile: conflicting-tail, invariant: committed entries never change}
 last-answer-only: {profile: retries, invariant: applied once}
 leader-counts-unsynced: {profile: lossy, invariant: committed is on a quorum}
@@ -78,6 +79,7 @@ removed-leader-counts-itself: {profile: members, invariant: committed is on a qu
 removed-leader-leads-on: {profile: members, invariant: a removed leader steps down}
 renewal-undoes-a-loss: {profile: recipes, invariant: a loss is final}
 renewal-without-effect: {profile: leases, invariant: applied once}
+renumbers-without-placeholder: {profile: large-results, invariant: a call is applied once}
 repairs-after-a-safety-stop: {profile: slow-links, invariant: a committed entry stays}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}
 salvages-across-gaps: {profile: corrupt-logs, invariant: salvage leaves no gaps}

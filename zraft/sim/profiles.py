@@ -1,7 +1,7 @@
 """Profiles: fixed options that each stress one part of the system, so that most seeds expose a bug there.
 
 An ordinary run draws its options from the seed, and only a few seeds in a thousand combine what a rare bug needs. With
-a profile, the seed determines only the schedule, except that `limits` also draws its limits and load.
+a profile, the seed determines only the schedule, except that those with small limits also draw these and the load.
 """
 
 from __future__ import annotations
@@ -88,6 +88,10 @@ PROFILES = {
     "limits": _LIGHT._replace(
         faults=(*("burst",) * 12, *_BACKLOGS), fault_interval_ms=100, has_small_limits=True, burst=6, think_ms=100,
         read_ratios=(0.2,), client_timeout_ms=(1_000, 3_000), spares=0, has_large_results=True,
+    ),
+    "large-results": _LIGHT._replace(
+        faults=("transfer",), fault_interval_ms=2_000, has_small_limits=True, has_large_results=True, clients=1,
+        burst=6, think_ms=50, read_ratios=(0.2,), spares=0,
     ),
     # snapshots
     "snapshots": _SNAPSHOTS._replace(faults=("crash-in-snapshot", "crash-power"), fault_interval_ms=500, watchers=1),

@@ -47,8 +47,15 @@ class LargeResultsClient(SimClient):
         is_batch = sum(call.session is not None for call in outgoing.calls) > 1
         if is_batch and self._scheduler.now_us < self._options.faults_ms * 1000 and self._rng.random() < LATE_SHARE:
             self._late.append((node, outgoing, outgoing.calls[-1].request_id))
+            if self._rng.random() < 0.8:  # waiting for the client's own timer would leave time for few batches
+                self._scheduler.at(self._scheduler.now_us + 1, self._retry_all, outgoing.endpoint)
             return True
         return super()._send(node, outgoing)
+
+    def _retry_all(self, endpoint: str) -> None:
+        if endpoint in self._core._route.links:
+            self._core._reroute(self._core._route.links[endpoint])
+            self._wake()
 
     def take(self, node: str, frame: bytes) -> None:
         """Also deliver the batches that have been retried, as a proxy might that has kept a former connection."""
