@@ -204,6 +204,9 @@ def test_too_many_queued_requests_close_the_connection(scene, monkeypatch, limit
     assert scene.tcp.finished == [1]
     scene.serve()
     assert scene.responses() == [], "no response follows the final error"
+    scene.line(2, op="get", key="absent")
+    scene.serve()
+    assert scene.responses(2)[0]["ok"]
 
 
 def test_a_half_closed_connection_still_gets_its_responses(scene):
@@ -322,6 +325,9 @@ def test_the_largest_sender_is_closed_when_all_buffers_together_are_full(scene, 
     scene.bytes_in((1, b"x" * 30), (2, b"x" * 60), (3, b"x" * 30))
     assert scene.tcp.finished == [2]
     assert scene.responses(2)[0]["error"].startswith("busy: ")
+    scene.line(4, op="get", key="absent")
+    scene.serve()
+    assert scene.responses(4)[0]["ok"]
 
 
 def test_a_full_port_is_retried_despite_steady_traffic(scene):

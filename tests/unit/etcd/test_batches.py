@@ -131,6 +131,10 @@ async def test_requests_stay_in_the_transport_if_the_client_does_not_read(client
     for _ in range(5):
         await settle()
     assert 0 < 200 - stream.requests.qsize() <= most
+    created = 0
+    while created < 200:
+        created += (await stream.next()).created
+    assert stream.requests.empty()
     await stream.responses.aclose()
 
 

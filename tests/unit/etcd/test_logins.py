@@ -104,6 +104,7 @@ async def test_one_host_cannot_crowd_out_the_others(hashing, monkeypatch):
     assert sorted(hashing.started) == [b"guess", b"right"]
     hashing.permits.release(6)
     assert await asyncio.gather(*admitted) == [False] * 5 + [True]
+    assert await hashing.login("a", b"right")
 
 
 @scenario

@@ -195,6 +195,20 @@ def test_unauthenticated_connections_do_not_displace_a_client(pki, to_metrics):
         assert post(established) == before
 
 
+def test_a_new_connection_to_a_full_metrics_port_replaces_the_oldest(monkeypatch):
+    monkeypatch.setattr("zraft.etcd.gateway.MAX_PROBE_CONNECTIONS", 2)
+    with closing(PortReservation()) as ports:
+        metrics = ("127.0.0.1", ports.take())
+    with serving(metrics=metrics), ExitStack() as stack:
+        responses = []
+        for _ in range(3):
+            connection = stack.enter_context(socket.create_connection(metrics, 30))
+            connection.sendall(b"GET /livez HTTP/1.1\r\nHost: gateway\r\n\r\n")
+            responses.append(stack.enter_context(connection.makefile("rb")))
+            assert b" 200 " in responses[-1].readline()
+        assert responses[0].read().endswith(b"ok\n")
+
+
 def livez(gateway, context, session=None):
     """Return whether the gateway responded, and the TLS session."""
     plain = socket.create_connection(("127.0.0.1", gateway.port), 30)

@@ -87,7 +87,7 @@ def test_handshakes_have_a_limit_of_their_own(scene, monkeypatch, accept_queues)
     clients = [scene.client() for _ in range(4)]
     crowd = [scene.raw() for _ in range(5)]
     eventually(lambda: list(map(is_closed, crowd)) == [True, True, True, False, False])
-    assert all(map(scene.is_served, clients))
+    assert all(map(scene.is_served, [*clients, scene.client()]))
 
 
 def test_clients_that_never_send_give_way(scene, accept_queues):

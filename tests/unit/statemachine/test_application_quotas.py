@@ -153,6 +153,7 @@ def test_the_number_of_quotas_is_limited_and_all_fit_into_a_snapshot():
     assert [admin.limit(b"%04d" % number, 9)[0] == 0 for number in range(1001)] == [True] * 1000 + [False]
     admin.reload()
     assert (len(admin.used()), len(admin.machine.usage["prefix_quotas"])) == (1000, 32)
+    assert [admin.limit(*change)[0] for change in [(b"0007", 11), (b"0007", None), (b"1000", 9)]] == [0, 0, 0]
 
 
 @pytest.mark.parametrize("body", [b"", b"\x92\xc4\x00\x01", b"\x92\xc4\x01a\x00", b"\x92\xa1a\x01", b"\x01"])
@@ -184,6 +185,9 @@ def test_a_prefix_above_its_quota_can_shrink_lock_and_drain_within_its_reserve()
     assert count_until_rejected(app.lock) == PREFIX_RESERVE // (ONE_LOCK - 768)
     admin.limit(b"a/", 1000)
     assert not app.lock()
+    admin.time_ms += 60_000
+    admin.skip()
+    assert app.lock(), "the expired locks have freed the reserve"
 
 
 def test_delays_leave_half_of_the_reserve_of_a_prefix_to_claims():

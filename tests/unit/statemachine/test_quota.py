@@ -78,6 +78,9 @@ def test_locks_get_a_bounded_reserve_even_in_an_overfull_store(size):
     assert [lock(user) for _ in range(9)] == [True] * 7 + [False] * 2
     user.do(Op.SET, b"a", bytes(QUOTA - 257))
     assert sum(lock(user) for _ in range(50)) <= 7
+    user.time_ms += 60_000
+    user.skip()
+    assert lock(user), "the expired locks have freed the reserve"
 
 
 @pytest.mark.parametrize("key", [b"new", b"existing"])
@@ -100,6 +103,9 @@ def test_the_lease_limit_has_a_reserve_for_locks(monkeypatch, options):
     assert results[-1][1] == "quota exceeded: the store is limited to 10 leases: let keys share a lease"
     assert [lock(user) for _ in range(5)] == [True] * 4 + [False]
     assert user.transact([], (Put(b"no lease", b""),))[0] == 0
+    user.time_ms += 60_000
+    user.skip()
+    assert set_with_ttl(user, b"later", *options)[0] == 0 and lock(user)
 
 
 def test_a_full_result_cache_evicts_the_oldest_large_sessions(monkeypatch):

@@ -1,0 +1,31 @@
+"""Each limit in the manual that a program must recover from is reached by the simulator or a test."""
+
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from zraft.sim.limits.probes import PROBED
+
+ROOT = Path(__file__).parents[3]
+SECTIONS = yaml.safe_load(Path(__file__).with_name("limit_tests.yaml").read_text())
+
+
+def resources_in(section):
+    """Return the first cell of each row, without links."""
+    page = (ROOT / "docs/reference/limits.md").read_text()
+    text = page.split(f"\n## {section}\n")[1].split("\n## ")[0]
+    _heading, _rule, *cells = re.findall(r"^\| (.+?) \|", text, re.MULTILINE)
+    return [re.sub(r"\[(.+?)\]\(.+?\)", r"\1", cell) for cell in cells]
+
+
+@pytest.mark.parametrize("section", SECTIONS)
+def test_each_limit_is_listed_with_what_reaches_it(section):
+    resources, listed = resources_in(section), SECTIONS[section]
+    assert len(resources) == len(listed), "add the limit to limit_tests.yaml"
+    for resource, (start, evidence) in zip(resources, listed.items(), strict=True):
+        assert resource.startswith(start)
+        if evidence not in ("permanent", *PROBED):
+            file, test = evidence.split("::")
+            assert f"def {test}(" in (ROOT / "tests/unit" / file).read_text()
