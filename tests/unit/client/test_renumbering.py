@@ -219,7 +219,7 @@ def test_the_placeholder_has_no_effect_and_takes_its_number_despite_a_full_cache
 
 
 @pytest.mark.parametrize("level", range(LEVEL_2, HIGHEST_LEVEL + 1))
-def test_a_batch_over_its_budget_completes_although_later_results_fill_the_cache(level):
+def test_a_quorum_serves__a_batch_over_its_budget_completes_although_later_results_fill_the_cache(level):
     store = Store(level)
     outcomes = [store.fetch(f"batched{reads}", reads) for reads in (2, 3)]
     outcomes += [store.fetch(f"alone{reads}", reads, padding=140_003) for reads in (2, 3)]
