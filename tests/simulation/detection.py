@@ -25,8 +25,8 @@ def plan_for(name, seed):
 def run_mutant(plan):
     result = run(plan, time.monotonic)
     # A mutant that no longer fits the code that it patches crashes its actor, which would pass for a detection.
-    if any(error in result.what for error in ("AttributeError", "NameError", "TypeError")):
-        raise RuntimeError(f"the mutant {plan.mutant} is out of date: {result.what}")
+    if any(error in result.explanation for error in ("AttributeError", "NameError", "TypeError")):
+        raise RuntimeError(f"the mutant {plan.mutant} is out of date: {result.explanation}")
     return result
 
 

@@ -41,5 +41,5 @@ def test_reads_that_run_again_violate_no_invariant(monkeypatch, plans):
     monkeypatch.setattr(UnsentLimit, "has_room", lambda *_: rng.random() < 0.3)
     for plan in plans:
         result = run(plan, time.monotonic)
-        assert not result.invariant, result.what
+        assert not result.invariant, result.explanation
     assert kinds >= {RequestKind.READ, RequestKind.WATCH}

@@ -52,7 +52,7 @@ def test_mutant_is_found_in_a_run_that_is_clean_without_it(name):
         mutant="", faults_ms=faults_ms, histories=scenario == "histories", replicated=scenario == "replicated"
     )
     result = run_once(plan)
-    assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"
+    assert not result.invariant, f"{result.explanation}\nreplay: {plan.command()}"
 
 
 def test_mutants_leave_nothing_behind():

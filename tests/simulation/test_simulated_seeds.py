@@ -21,7 +21,7 @@ BATCH = 5
 def run_or_fail(plan: SimPlan) -> SimResult:
     result = run(plan, time.monotonic)
     if result.invariant:
-        pytest.fail(f"{result.line()}\n{result.what}\nreplay: {plan.command()}")
+        pytest.fail(f"{result.line()}\n{result.explanation}\nreplay: {plan.command()}")
     return result
 
 

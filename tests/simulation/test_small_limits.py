@@ -41,7 +41,7 @@ def test_each_probed_limit_is_reached_and_progress_resumes():
     unreached = set(PROBED)
     for seed in range(600):  # a change to the code reshuffles the runs, but a few dozen usually suffice
         result = run(SimPlan(seed, faults_ms=3_000, profile="limits"), time.monotonic)
-        assert not result.invariant, f"{result.what}\nreplay: {result.plan.command()}"
+        assert not result.invariant, f"{result.explanation}\nreplay: {result.plan.command()}"
         unreached -= result.counts.keys()
         if not unreached:
             break

@@ -128,7 +128,7 @@ def _run_one(plan: SimPlan, lines: int, transcript: bool) -> None:
     click.echo(f"{time.monotonic() - started:.1f} s of wall time", err=True)
     click.echo(result.line())
     if result.invariant:
-        raise Failure(f"{result.what}\nreplay: {plan.command()}", ExitStatus.FAILED)
+        raise Failure(f"{result.explanation}\nreplay: {plan.command()}", ExitStatus.FAILED)
 
 
 def _run_many(plan: SimPlan, seeds: range) -> None:
@@ -142,7 +142,7 @@ def _run_many(plan: SimPlan, seeds: range) -> None:
             else:
                 counts.update(result.counts)
                 virtual_us += result.virtual_us
-                problem = result.invariant and f"{result.line()}\n  {result.what.splitlines()[0]}"
+                problem = result.invariant and f"{result.line()}\n  {result.explanation.splitlines()[0]}"
             if problem:
                 failed += 1
                 click.echo(f"\r{problem}\n  replay: {result.plan.command()}")

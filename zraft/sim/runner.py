@@ -85,13 +85,13 @@ class SimPlan(NamedTuple):
 class SimResult(NamedTuple):
     """The result of a simulation.
 
-    `invariant` names the violated invariant, or is empty, and `what` explains it. `sha256` is a digest of all events.
+    `invariant` names the violated invariant, or is empty. `sha256` is a digest of all events.
     """
 
     plan: SimPlan
     nodes: int
     invariant: str
-    what: str
+    explanation: str
     sha256: str
     virtual_us: int
     events: int
@@ -118,7 +118,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
         return _run_histories(plan, options.nodes, trace)
     if plan.replicated or scenario == "replicated":
         options = with_replicas(options, plan.seed)
-    invariant = what = ""
+    invariant = explanation = ""
     reached: set[str] = set()
     with (
         small_limits(plan.seed) if options.has_small_limits else nullcontext(),
@@ -138,42 +138,52 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
                 cluster.take_clients(former)
             cluster.run()
         except Violation as violation:
-            invariant, what = violation.invariant, str(violation)
+            invariant, explanation = violation.invariant, str(violation)
     cluster.counts.update(sorted(reached))
     history = [operation for client in cluster.clients.values() for operation in client.whole_history()]
     if not invariant:
-        invariant, what = judge(history, clock)
-    if what:
-        trace.event(cluster.scheduler.now_us, f"VIOLATION: {what.splitlines()[0]}")
+        invariant, explanation = judge(history, clock)
+    if explanation:
+        trace.event(cluster.scheduler.now_us, f"VIOLATION: {explanation.splitlines()[0]}")
     return SimResult(
-        plan,
-        options.nodes,
-        invariant,
-        what,
-        trace.digest(),
-        cluster.scheduler.now_us,
-        cluster.scheduler.events,
-        len(history),
-        sum(client.acknowledged for client in cluster.clients.values()),
-        len(cluster.invariants.committed),
-        cluster.counts,
+        plan=plan,
+        nodes=options.nodes,
+        invariant=invariant,
+        explanation=explanation,
+        sha256=trace.digest(),
+        virtual_us=cluster.scheduler.now_us,
+        events=cluster.scheduler.events,
+        operations=len(history),
+        acknowledged=sum(client.acknowledged for client in cluster.clients.values()),
+        committed=len(cluster.invariants.committed),
+        counts=cluster.counts,
     )
 
 
 def _run_histories(plan: SimPlan, nodes: int, trace: Trace) -> SimResult:
-    invariant = what = ""
+    invariant = explanation = ""
     with mutated(plan.mutant), _quiet_log(trace, lambda: scheduler.now_us):
         histories = Histories(plan.seed, nodes, trace)
         scheduler, counts = histories.site.scheduler, histories.site.shared.counts
         try:
             histories.run()
         except Violation as violation:
-            invariant, what = violation.invariant, str(violation)
+            invariant, explanation = violation.invariant, str(violation)
         except ZraftError as error:
-            invariant, what = "every client is served", str(error)
-    writes = len(histories.locks)
+            invariant, explanation = "every client is served", str(error)
+    writes = len(histories.locks)  # this scenario counts only its acknowledged writes
     return SimResult(
-        plan, nodes, invariant, what, trace.digest(), scheduler.now_us, scheduler.events, writes, writes, writes, counts
+        plan=plan,
+        nodes=nodes,
+        invariant=invariant,
+        explanation=explanation,
+        sha256=trace.digest(),
+        virtual_us=scheduler.now_us,
+        events=scheduler.events,
+        operations=writes,
+        acknowledged=writes,
+        committed=writes,
+        counts=counts,
     )
 
 

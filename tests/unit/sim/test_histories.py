@@ -315,4 +315,4 @@ def test_an_advanced_revision_is_replicated_and_survives_restarts_and_restores(s
 def test_new_history_new_numbers__in_a_random_series_of_histories(seed):
     plan = SimPlan(seed, histories=True)
     result = run(plan, time.monotonic)
-    assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"
+    assert not result.invariant, f"{result.explanation}\nreplay: {plan.command()}"

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 def run_or_fail(seed: int, profile: str = "", faults_ms: int = 5_000) -> SimResult:
     result = run(SimPlan(seed, faults_ms=faults_ms, replicated=True, profile=profile), time.monotonic)
-    assert not result.invariant, f"{result.what}\nreplay: {result.plan.command()}"
+    assert not result.invariant, f"{result.explanation}\nreplay: {result.plan.command()}"
     return result
 
 
