@@ -50,32 +50,32 @@ class ClusterLevel:
         `current` is skipped if the level was recently rejected. It must let such a rejection propagate, and leave
         nothing behind that `fallback` would repeat.
         """
-        if self.may_have(level):
+        if self._may_have(level):
             try:
                 return await current()
             except ZraftError as error:
                 if not shows_below(error, level):
                     raise
-                self.note_below(level)
+                self._note_below(level)
         return await fallback()
 
     def choose_steps(
         self, level: int, current: Callable[[], Generator[S, Any, T]], fallback: Callable[[], Generator[S, Any, T]]
     ) -> Generator[S, Any, T]:
         """`choose` for the client's own operations, which are generators of requests."""
-        if self.may_have(level):
+        if self._may_have(level):
             try:
                 return (yield from current())
             except ZraftError as error:
                 if not shows_below(error, level):
                     raise
-                self.note_below(level)
+                self._note_below(level)
         return (yield from fallback())
 
-    def may_have(self, level: int) -> bool:
+    def _may_have(self, level: int) -> bool:
         """Whether a request that needs `level` is worth trying."""
         return level not in self._recheck_at or self._clock() >= self._recheck_at[level]
 
-    def note_below(self, level: int) -> None:
+    def _note_below(self, level: int) -> None:
         """Record that the cluster has rejected a request because it needs `level`."""
         self._recheck_at.update(dict.fromkeys(range(level, HIGHEST_LEVEL + 1), self._clock() + RECHECK_SECONDS))

@@ -20,7 +20,7 @@ def one_command_per_request(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def level_is_known(monkeypatch):
-    monkeypatch.setattr("zraft.client.cluster_level.ClusterLevel.may_have", lambda self, level: level <= 3)
+    monkeypatch.setattr("zraft.client.cluster_level.ClusterLevel._may_have", lambda self, level: level <= 3)
 
 
 def intercept(node, op, respond):

@@ -37,7 +37,7 @@ def other(node):
 @pytest.fixture
 def separate_grants(monkeypatch):
     """Clients know the level, so a lock's first transaction is the one that creates its key."""
-    monkeypatch.setattr("zraft.client.cluster_level.ClusterLevel.may_have", lambda self, level: level < 5)
+    monkeypatch.setattr("zraft.client.cluster_level.ClusterLevel._may_have", lambda self, level: level < 5)
 
 
 def is_transaction(item):

@@ -99,7 +99,6 @@ def test_a_client_notices_that_the_level_was_raised():
     steps.throw(with_reason(zraft.InvalidRequest("rejected"), Reason.NO_PROCESS))
     now = 9
     assert len(next(processes.grant_to_process(10, level)).arguments) == 2
-    assert level.may_have(3) and not level.may_have(5)
     now = 10
     assert len(next(processes.grant_to_process(10, level)).arguments) == 4
 
