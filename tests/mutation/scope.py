@@ -16,6 +16,8 @@ SCOPE = {
         statemachine/test_application_quotas.py""",
     "statemachine/prefix_quotas.py statemachine/usage.py": "statemachine/test_application_quotas.py",
     "actors/consensus/quotas.py": "actors/test_quotas.py actors/test_consensus_members.py actors/test_small_volumes.py",
+    # the log clock
+    "raft/log_clock.py": "raft/test_log_clock.py",
     # sessions
     "statemachine/sessions.py": """
         statemachine/test_session_table.py statemachine/test_sessions.py statemachine/test_set_groups.py

@@ -40,6 +40,13 @@ def test_how_much_of_an_interval_counts(passed_ms, left_ms, counted_ms):
     assert clock.now_ms == 4_321 + counted_ms
 
 
+def test_a_stale_reading_does_not_make_an_interval_count_twice():
+    clock = LogClock(4_321, TICK_MS)
+    for read_ms in (90_017, 90_054, 90_023, 90_061):
+        clock.advance(read_ms, 0)
+    assert clock.now_ms == 4_321 + 90_061 - 90_017
+
+
 class Scene:
     """A single node, and a state machine with one session."""
 
