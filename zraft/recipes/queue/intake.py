@@ -29,9 +29,10 @@ class Intake:
     async def take(self, deadline: Deadline) -> Delivery | None:
         """Wait for a job, through any outage. Return None at the deadline, or raise `Closed` if it is interrupted."""
         delivery = await retrying(self.client, deadline, partial(self._take, deadline))
-        if delivery is not None and deadline.is_interrupted:
-            await delivery.put_back()
-        deadline.raise_if_interrupted()
+        if deadline.is_interrupted:
+            if delivery is not None:
+                await delivery.put_back()
+            deadline.raise_if_interrupted()
         return delivery
 
     async def _take(self, deadline: Deadline) -> Delivery | None:
