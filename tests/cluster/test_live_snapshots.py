@@ -53,9 +53,15 @@ def test_log_compaction_bounds_disk_usage(make_cluster):
     """Write 64 MiB to a 2 MiB state. Segments older than a snapshot are deleted."""
     cluster = make_cluster(snapshot={"entries": 8, "bytes": 4 * 1024 * 1024, "keep": 4})
     value = bytes(512 * 1024)
+
+    def is_idle():
+        return not any(report["taking_snapshot"] for report in cluster.wait_converged().values())
+
     with Client(cluster.endpoints, timeout=30.0) as client:
         for number in range(128):
             client.set(f"k{number % 4}", value)
+            if number % 4 == 3:  # writes do not wait for a slow snapshot, and would leave a longer log
+                eventually("no node is taking a snapshot", is_idle)
     cluster.wait_converged()
     for node in cluster.nodes.values():
         names = sorted(path.name for path in Path(node.config["data_dir"]).glob("*.wal"))
