@@ -11,6 +11,9 @@ from zraft.protocol import limits as replicated_limits
 from zraft.sim.limits.probes import PROBED
 from zraft.sim.limits.shrinking import MODULE_RANGES, WORKLOAD_SIZES, draw_limits, small_limits
 from zraft.sim.runner import SimPlan, run
+from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.sessions import Sessions
+from zraft.statemachine.store import Store
 
 ROOT = Path(__file__).parents[2]
 
@@ -32,6 +35,13 @@ def test_drawn_limits_are_smaller_keep_their_relations_and_are_restored():
         with small_limits(seed):
             assert all(getattr(limits, name) == value <= before[name] for name, value in draw_limits(seed).items())
     assert vars(limits) == before
+
+
+def test_a_new_state_machine_has_the_same_result_cache_as_one_from_a_snapshot():
+    with small_limits(7):
+        new = StateMachine()
+        restored = StateMachine.restored(Store(None), Sessions(), 0, 0)
+    assert new._sessions.max_cached_bytes == restored._sessions.max_cached_bytes > 0
 
 
 @pytest.mark.slow

@@ -120,9 +120,19 @@ def small_limits(seed: int) -> Iterator[None]:
 
 def _draw_module_limits(seed: int) -> list[tuple[Any, str, Any]]:
     rng = Random(f"module limits {seed}")
-    drawn = [(module, name, rng.randint(low, high)) for name, (module, low, high) in MODULE_RANGES.items()]
+    drawn: list[tuple[Any, str, Any]] = [
+        (module, name, rng.randint(low, high)) for name, (module, low, high) in MODULE_RANGES.items()
+    ]
     cache_bytes = rng.randint(*RESULT_CACHE_RANGE)
-    return [*drawn, (machine, "result_cache_bytes", lambda quota_bytes: cache_bytes)]
+
+    def new_sessions() -> sessions.Sessions:
+        """A new state machine must have the same limit as one from a snapshot, even without a quota."""
+        created = sessions.Sessions()
+        created.max_cached_bytes = cache_bytes
+        return created
+
+    drawn += [(machine, "result_cache_bytes", lambda quota_bytes: cache_bytes), (machine, "Sessions", new_sessions)]
+    return drawn
 
 
 def _derived_values() -> list[tuple[Any, str, Any]]:
