@@ -18,6 +18,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is down: the cluster tolerates fewer failures."
+      - alert: ZraftNodeRestarting
+        # An upgrade, its rollback and a second attempt are three restarts.
+        expr: changes(process_start_time_seconds{job="zraft"}[1h]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted more than 3 times in an hour: read its log."
+      # Either the leader misses more members than ZraftNodeDown explains, or a node misses the leader. The excluded
+      # roles are problems of their own.
+      - alert: ZraftMemberCutOff
+        expr: |
+          max by (job, peer) (
+            zraft_peer_active == 0
+              and on (job) count by (job) (zraft_peer_active == 0) > sum by (job) (1 - up{job="zraft"})
+            or label_replace(zraft_info, "peer", "$1", "node", "(.*)")
+              and on (job, instance) zraft_has_leader == 0 and on (job) zraft_is_leader == 1
+          ) unless on (job, peer)
+            label_replace(zraft_info{role=~"recovering|damaged|joining|removed"}, "peer", "$1", "node", "(.*)")
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.peer }} has no working connection to the leader: the cluster tolerates fewer failures."
       - alert: ZraftMemberBehind
         expr: |
           max without (problem) (zraft_problem{problem="behind"}) == 1
@@ -83,6 +104,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.actor }} actor of {{ $labels.instance }} makes no progress."
+      - alert: ZraftActorRestarted
+        # The first line finds a restart that precedes the first scrape.
+        expr: |
+          (zraft_actor_restarts_total > 0 unless zraft_actor_restarts_total offset 1h > 0)
+            or increase(zraft_actor_restarts_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.actor }} actor of {{ $labels.instance }} restarted in the last hour: read its log."
+      - alert: ZraftAccessListsDiffer
+        expr: count by (job) (count by (job, fingerprint) (zraft_access_list_info)) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} have different access lists: one may still accept a revoked key."
+      - alert: ZraftSeveralClusters
+        # A node that has not joined a cluster yet has no id, or one of zeros.
+        expr: count by (job) (count by (job, cluster_id) (zraft_state_index{cluster_id!~"0*"})) > 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} belong to {{ $value }} clusters: run `zraft-cli health`."
       # The index determines the hash, so there are more distinct hashes than distinct indexes only after divergence.
       # The offset excludes scrapes that are still being stored.
       - alert: ZraftDiverged

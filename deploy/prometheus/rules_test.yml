@@ -325,6 +325,145 @@ tests:
           - exp_labels: {severity: warning, job: zraft, instance: n1, peer: n2}
             exp_annotations:
               summary: "A member has been far behind for 5 minutes: n1 n2"
+  - name: n1 crashes every other minute for a while, and n2 is upgraded, rolled back and upgraded
+    interval: 1m
+    input_series:
+      - series: 'process_start_time_seconds{job="zraft", instance="n1"}'
+        values: '7 stale 113 stale 229 stale 347 stale 461x60'
+      - series: 'process_start_time_seconds{job="zraft", instance="n2"}'
+        values: '7 53 113 173x65'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: ZraftNodeRestarting
+        exp_alerts: []
+      - eval_time: 9m
+        alertname: ZraftNodeRestarting
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1}
+            exp_annotations:
+              summary: "n1 has restarted more than 3 times in an hour: read its log."
+      - eval_time: 62m
+        alertname: ZraftNodeRestarting
+        exp_alerts: []
+  - name: the leader does not hear from a member, which is running, then down, then loading its data, then back
+    interval: 1m
+    input_series:
+      - series: 'up{job="zraft", instance="a1"}'
+        values: '1x20'
+      - series: 'up{job="zraft", instance="a2"}'
+        values: '1x4 0x4 1x10'
+      - series: 'zraft_peer_active{job="zraft", instance="a1", peer="n2"}'
+        values: '0x14 1x5'
+      - series: 'zraft_info{job="zraft", instance="a2", node="n2", role="recovering"}'
+        values: '_x10 1x4 stale'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: ZraftMemberCutOff
+        exp_alerts: []
+      - eval_time: 4m
+        alertname: ZraftMemberCutOff
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, peer: n2}
+            exp_annotations:
+              summary: "n2 has no working connection to the leader: the cluster tolerates fewer failures."
+      - eval_time: 9m
+        alertname: ZraftMemberCutOff
+        exp_alerts: []
+      - eval_time: 14m
+        alertname: ZraftMemberCutOff
+        exp_alerts: []
+      - eval_time: 19m
+        alertname: ZraftMemberCutOff
+        exp_alerts: []
+  - name: a node that the leader does not list has no leader, and then no node has one
+    interval: 1m
+    input_series:
+      - series: 'zraft_is_leader{job="zraft", instance="a1"}'
+        values: '1x4 0x4'
+      - series: 'zraft_has_leader{job="zraft", instance="a1"}'
+        values: '1x4 0x4'
+      - series: 'zraft_info{job="zraft", instance="a1", node="n1", role="leader"}'
+        values: '1x9'
+      - series: 'zraft_has_leader{job="zraft", instance="a4"}'
+        values: '0x9'
+      - series: 'zraft_info{job="zraft", instance="a4", node="n4", role="pre-candidate"}'
+        values: '1x9'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: ZraftMemberCutOff
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, peer: n4}
+            exp_annotations:
+              summary: "n4 has no working connection to the leader: the cluster tolerates fewer failures."
+      - eval_time: 9m
+        alertname: ZraftMemberCutOff
+        exp_alerts: []
+  - name: one actor restarts before the first scrape and again much later, and another never does
+    interval: 1m
+    input_series:
+      - series: 'zraft_actor_restarts_total{job="zraft", instance="n1", actor="applier"}'
+        values: '1x62 2x3'
+      - series: 'zraft_actor_restarts_total{job="zraft", instance="n1", actor="frontend"}'
+        values: '0x66'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: ZraftActorRestarted
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1, actor: applier}
+            exp_annotations:
+              summary: "The applier actor of n1 restarted in the last hour: read its log."
+      - eval_time: 62m
+        alertname: ZraftActorRestarted
+        exp_alerts: []
+      - eval_time: 64m
+        alertname: ZraftActorRestarted
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1, actor: applier}
+            exp_annotations:
+              summary: "The applier actor of n1 restarted in the last hour: read its log."
+  - name: a new access list reaches one node after 8 minutes
+    interval: 1m
+    input_series:
+      - series: 'zraft_access_list_info{job="zraft", instance="n1", fingerprint="5be1"}'
+        values: '1x10'
+      - series: 'zraft_access_list_info{job="zraft", instance="n2", fingerprint="07c3"}'
+        values: '1x7 stale'
+      - series: 'zraft_access_list_info{job="zraft", instance="n2", fingerprint="5be1"}'
+        values: '_x8 1x2'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: ZraftAccessListsDiffer
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: ZraftAccessListsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft}
+            exp_annotations:
+              summary: "Nodes of zraft have different access lists: one may still accept a revoked key."
+      - eval_time: 9m
+        alertname: ZraftAccessListsDiffer
+        exp_alerts: []
+  - name: n2 has the data of another cluster until it is set aside, and n3 waits to be added
+    interval: 1m
+    input_series:
+      - series: 'zraft_state_index{job="zraft", instance="n1", cluster_id="70c1", at="applied"}'
+        values: '83x10'
+      - series: 'zraft_state_index{job="zraft", instance="n2", cluster_id="0e59", at="applied"}'
+        values: '41x7 stale'
+      - series: 'zraft_state_index{job="zraft", instance="n3", cluster_id="0000", at="applied"}'
+        values: '0x10'
+      - series: 'zraft_state_index{job="zraft", instance="n4", at="applied"}'
+        values: '0x10'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ZraftSeveralClusters
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zraft}
+            exp_annotations:
+              summary: "The nodes of zraft belong to 2 clusters: run `zraft-cli health`."
+      - eval_time: 9m
+        alertname: ZraftSeveralClusters
+        exp_alerts: []
   - name: one gateway cannot reload a file, and another sees a renewal in progress
     interval: 1m
     input_series:

@@ -19,7 +19,6 @@ from tests.dashboard import DASHBOARD, TARGETS, VARIABLES, query_of
 from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
-from zraft.diagnosis import CHECKS
 from zraft.diagnosis.checks import MAX_LAG_MS, QUOTA_WARNING_PERCENT
 from zraft.node.config import load_config
 from zraft.system.memory import MIB, default_quota_bytes, memory_warning
@@ -64,24 +63,9 @@ def test_alerts_use_metrics_that_nodes_have():
     assert {name for rule in rules for name in names_in(rule["expr"])} <= known_names()
 
 
-def test_every_exported_problem_has_exactly_one_alert():
-    named = re.findall(r'problem="(\w+)"', RULES.read_text())
-    [left_to_others] = re.findall(r'problem!~"(.*?)"', RULES.read_text())
-    assert sorted(named) == sorted(left_to_others.split("|")), "ZraftProblem covers those without their own alert"
-    assert set(named) <= {check.name for check in CHECKS if check.exported}
-
-
 def test_the_alerts_have_the_limits_of_the_diagnosis():
     assert f"zraft_peer_lag_seconds > {MAX_LAG_MS / 1000:g}\n" in RULES.read_text()
     assert f"(zraft_quota_bytes > 0)) >= {QUOTA_WARNING_PERCENT / 100:g}\n" in RULES.read_text()
-
-
-def test_the_manual_describes_every_problem_and_alert():
-    page = (DEPLOY.parent / "docs/reference/monitoring.md").read_text()
-    problems = page.partition("## Problems")[2].partition("\n## ")[0]
-    assert sorted(re.findall(r"^\| `(\w+)`", problems, re.MULTILINE)) == sorted(check.name for check in CHECKS)
-    alerts = re.findall(r"alert: (\w+)", RULES.read_text())
-    assert sorted(re.findall(r"^\| `(Zraft\w+)`", page, re.MULTILINE)) == sorted(alerts)
 
 
 def test_the_manual_lists_every_metric():

@@ -114,6 +114,8 @@ METRICS = (
            single(lambda status: status["client_pending"])),
     Metric("zraft_refusals_total", "counter",
            "Rejected requests, by reason. The reasons no_key and unknown_key count connection attempts.", refusals),
+    Metric("zraft_access_list_info", "gauge", "Always 1. The label is a short hash of the access list in use.",
+           lambda status: [({"fingerprint": status["access"]["fingerprint"]}, 1)]),
     Metric("zraft_surplus_connections", "gauge", "Client connections beyond the open file limit.",
            single(lambda status: status["client_surplus"])),
     Metric("zraft_forwarded_requests_total", "counter", "Client requests that this node forwarded to the leader.",
