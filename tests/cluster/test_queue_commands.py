@@ -71,7 +71,7 @@ def test_counts_and_items_with_their_holders(client, run, monkeypatch):
         assert delayed["state"] == "delayed" and 0 < delayed["left"] <= 600
         text = run("show", "app/jobs", "--limit", "2")
         assert f"\t{lease} app\t" in text and "100 bytes" in text and "more items follow" in text
-        assert text.splitlines()[1].endswith(f"\t{socket.gethostname()}:{os.getpid()}")
+        assert text.splitlines()[1].endswith(f"\t{socket.gethostname()}:{os.getpid()}\t-\t-")
         assert (held["host"], held["pid"], delayed["pid"]) == (socket.gethostname(), os.getpid(), None)
         assert " s\t" in run("show", "app/jobs", "--state", "delayed")
         monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)

@@ -306,10 +306,11 @@ class AsyncClient(BaseClient):
 
         async def call() -> tuple[Attempt, T]:
             attempt = AsyncTransaction(self, deadline)
-            result = function(attempt)
-            if not inspect.isawaitable(result):
-                raise TypeError("transact: an AsyncClient requires an async function")
-            return attempt, await result
+            with attempt._running():
+                result = function(attempt)
+                if not inspect.isawaitable(result):
+                    raise TypeError("transact: an AsyncClient requires an async function")
+                return attempt, await result
 
         return await until_committed(call, self._run, self._turns, self._level, fence, deadline)
 

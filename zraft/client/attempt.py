@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from zraft.client import txn
@@ -16,7 +17,7 @@ from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.txn import Comparison, Keys, Operation
 from zraft.client.values import KeyValue, encode_json
 from zraft.client.writes import Fence, commit
-from zraft.errors import RevisionCompacted, Unavailable
+from zraft.errors import InvalidRequest, RevisionCompacted, Unavailable
 from zraft.protocol.rejections import reason_of, with_reason
 
 T = TypeVar("T")
@@ -39,6 +40,7 @@ class Attempt:
         self._comparisons: dict[Bounds, Sequence[Comparison]] = {}
         self._written: dict[bytes, bytes | None] = {}
         self._operations: dict[bytes, Operation] = {}
+        self._has_ended = False
 
     def set(self, key: Data, value: Data, *, lease: LeaseId = 0, ttl: Duration | None = None) -> None:
         """Set `key` to `value` when the transaction commits.
@@ -52,6 +54,7 @@ class Attempt:
         Raises:
             InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
         """
+        self._check_running()
         name, data = checked_key(key), checked_value(value)
         self._operations[name] = txn.put(name, data, lease=lease, ttl=ttl)
         self._written[name] = data
@@ -73,9 +76,22 @@ class Attempt:
         Raises:
             InvalidRequest: The key is too long.
         """
+        self._check_running()
         name = checked_key(key)
         self._written[name] = None
         self._operations[name] = txn.delete(name)
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        """Wrap the call of the function."""
+        try:
+            yield
+        finally:
+            self._has_ended = True
+
+    def _check_running(self) -> None:
+        if self._has_ended:
+            raise InvalidRequest("transact: the function has returned, so this write would be lost; write inside it")
 
     def _get(self, key: Data) -> Steps[bytes | None]:
         keys = txn.key(key)

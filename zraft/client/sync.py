@@ -310,7 +310,8 @@ class Client(BaseClient):
 
         async def call() -> tuple[Attempt, T]:
             attempt = Transaction(self, deadline)
-            result = function(attempt)
+            with attempt._running():
+                result = function(attempt)
             if inspect.iscoroutine(result):
                 result.close()
                 raise TypeError("transact: an async function requires an AsyncClient")

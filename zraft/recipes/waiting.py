@@ -85,3 +85,10 @@ async def retrying(client: RecipeClient, deadline: Deadline, attempt: Callable[[
                 raise PermissionDenied(f"permission denied: {REVOKED}") from error
         deadline.raise_if_interrupted()
         await client.waiting.sleep(min(RETRY_SECONDS, deadline.remaining))
+
+
+async def pause(client: RecipeClient, seconds: float, deadline: Deadline) -> None:
+    """Sleep, but not beyond the deadline. Raises `Closed` if that is interrupted."""
+    interrupted = client.waiting.signal()
+    with deadline.interruptible(interrupted.set):
+        await interrupted.wait(min(seconds, deadline.remaining))

@@ -19,6 +19,7 @@ from zraft.errors import Unavailable
 from zraft.protocol.key_layout import ITEMS, claim_of
 from zraft.recipes.locks.holders import Line
 from zraft.recipes.queue import admin as queue_admin
+from zraft.recipes.queue import requeue as queue_requeue
 from zraft.recipes.queue.layout import DEAD, is_id
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
@@ -197,7 +198,7 @@ async def requeue(request: web.Request) -> web.Response:
     """Requeue the dead letter `id`, or every one with `all`."""
     body = await json_body(request)
     ids = None if body.get("all") is True else [_bytes(body, "id")]
-    moved, skipped = await queue_admin.requeue(AsyncAdapter(request.app[CLIENT]), _bytes(body, "name"), ids)
+    moved, skipped = await queue_requeue.requeue(AsyncAdapter(request.app[CLIENT]), _bytes(body, "name"), ids)
     return web.json_response({"requeued": len(moved), "skipped": len(skipped)})
 
 
@@ -256,7 +257,7 @@ def _queue_item(item: queue_admin.ListedItem, lease: LeaseDetails | None) -> dic
         "process": _encode(lease.process.encode()) or None,
     }
     fields = {"id": _encode(item.id), "state": item.state, "attempts": item.attempts, "claim": claim}
-    return {**_metadata(item.entry), **fields}
+    return {**_metadata(item.entry), **fields, "error": item.error, "failed_at": item.failed_at}
 
 
 def _version(version: Version) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from dataclasses import asdict, astuple
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,6 @@ from zraft.cli.shared.files import progress_bar
 from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, note
 from zraft.cli.shared.session import CliSession, SessionGroup
 from zraft.errors import ZraftError
-from zraft.protocol.key_layout import ITEMS
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -67,7 +67,8 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
     """List the items of the queue NAME in order. Exit with status 1 if it has neither items nor dead letters.
 
     HOLDER is the worker's lease and, if it has restricted credentials, their name. LEFT is the time until a delay ends,
-    or until a claim expires unless it is renewed. PROCESS is the worker's HOST:PID. JSON has the whole values.
+    or until a claim expires unless it is renewed. PROCESS is the worker's HOST:PID. ERROR is the job's last one,
+    from the time FAILED. JSON has the whole values.
     """
     from zraft.client.processes import parse_process
     from zraft.client.waiting import finish
@@ -97,17 +98,20 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
                 data.append(
                     {"id": output.json_bytes(item.id), "state": item.state, "attempts": item.attempts,
                      "lease": item.lease or None, "owner": owner or None, "left": left, "host": host, "pid": pid,
-                     "value": output.json_bytes(value) if session.as_json else None}
+                     "value": output.json_bytes(value) if session.as_json else None,
+                     "key": output.json_bytes(item.entry.key), "error": item.error, "failed_at": item.failed_at}
                 )  # fmt: skip
                 holder = f"{item.lease} {owner}".strip() if item.lease and item.state != "delayed" else "-"
                 rows.append(
                     (output.printable(item.id), item.state, output.shown(item.attempts), holder,
                      _time_left(left), output.truncate(value, VALUE_COLUMNS),
-                     output.printable(process.encode()) or "-")
+                     output.printable(process.encode()) or "-", _local_time(item.failed_at),
+                     "-" if item.error is None else output.printable(item.error.encode()))
                 )  # fmt: skip
             if not start:
                 break
-    session.print_table(data, ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE", "PROCESS"), rows)
+    headings = ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE", "PROCESS", "FAILED", "ERROR")
+    session.print_table(data, headings, rows)
     if start:
         note("note: more items follow: raise --limit" + ("" if state else ", or select a --state"))
     if counts.dead and state is None and not session.as_json:
@@ -128,12 +132,13 @@ def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str,
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
     from zraft.recipes.queue import admin as queue_admin
+    from zraft.recipes.queue.requeue import requeue
 
     if every == bool(ids):
         raise click.UsageError("pass either the ids of dead letters or --all")
     chosen = list(dict.fromkeys(map(os.fsencode, ids)))
     with session.connect() as client:
-        moved, skipped = finish(queue_admin.requeue(awaited(client), os.fsencode(name), None if every else chosen))
+        moved, skipped = finish(requeue(awaited(client), os.fsencode(name), None if every else chosen))
         if every and not (moved or skipped):  # not an error, because repeating the command must stay safe
             counts = finish(queue_admin.count_items(awaited(client), os.fsencode(name)))
             if name.endswith("/dead"):
@@ -186,18 +191,21 @@ def cancel_command(session: CliSession, name: str, ids: tuple[str, ...]) -> None
     reasons = {
         "claimed": "held by a worker",
         "dead": f"among the dead letters, so name the queue {name + '/dead'!r}",
-        "missing": f"not in the queue {name!r} (finished, canceled, or retried with a new id)",
+        "missing": f"not in the queue {name!r} (finished, canceled, or retried by an older worker)",
     }
     if problems := [f"{_some(each)}: {reasons[why]}" for why, each in kept.items() if each]:
         raise Failure("; ".join(problems), ExitStatus.FAILED)
 
 
 def _why_kept(client: Client, queue: bytes, job: bytes) -> str:
-    from zraft.recipes.queue.layout import DEAD
+    from zraft.client.waiting import finish
+    from zraft.recipes.adapters import awaited
+    from zraft.recipes.queue.cancellation import has_job
+    from zraft.recipes.queue.layout import Layout
 
-    if client.get(queue + ITEMS + job) is not None:
+    if finish(has_job(awaited(client), Layout(queue), job)):
         return "claimed"
-    return "missing" if client.get(queue + DEAD + ITEMS + job) is None else "dead"
+    return "dead" if finish(has_job(awaited(client), Layout(queue).dead(), job)) else "missing"
 
 
 @queues_group.command("purge", short_help="Remove all jobs that have not started.")
@@ -234,6 +242,7 @@ def purge_command(session: CliSession, state: str | None, yes: bool, name: str) 
             with progress_bar(output.counted(total, noun)) as show:
                 while total and finish(purge.remove_page()):
                     show(min(purge.removed, total), total)
+            finish(purge.sweep())
             after = asdict(finish(count_items(client, queue)))
         except (ZraftError, KeyboardInterrupt):
             _note_progress("purged", purge.removed, noun)
@@ -252,6 +261,10 @@ def _time_left(seconds: float | None) -> str:
     if seconds is None:
         return "-"
     return output.duration(seconds) if sys.stdout.isatty() else f"{seconds:.0f} s"  # scripts rely on one unit
+
+
+def _local_time(seconds: int | None) -> str:
+    return "-" if seconds is None else time.strftime("%Y-%m-%dT%H:%M:%S%z", time.localtime(seconds))
 
 
 def _can_ask() -> bool:

@@ -20,8 +20,10 @@ from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.pickling import Unpicklable
-from zraft.recipes.queue.admin import QueueCounts, cancellation, count_items
-from zraft.recipes.queue.delivery import Delivery
+from zraft.recipes.queue.admin import QueueCounts, count_items
+from zraft.recipes.queue.cancellation import cancel_job
+from zraft.recipes.queue.delays import Delays
+from zraft.recipes.queue.delivery import Delivery, Source
 from zraft.recipes.queue.intake import Intake
 from zraft.recipes.queue.item import AsyncItem, Item
 from zraft.recipes.queue.layout import DEAD, MAX_DELAY, MAX_NAME_BYTES, Layout, Write, id_text
@@ -61,7 +63,8 @@ class _Queue(Generic[ClientT, ItemT]):
         self._ttl = checked_ttl(ttl, "queue")
         self._given_client = client
         self._layout = Layout(self._name)
-        self._new_intake = partial(Intake, self._client, self._layout, policy, Search.of(client, self._name), self._ttl)
+        source = Source(self._client, self._layout, policy, Delays(self._client))
+        self._new_intake = partial(Intake, source, Search.of(client, self._name), self._ttl)
         self._intake = self._new_intake()
         self._takes: list[Deadline] = []
         self._works: list[Work] = []
@@ -134,7 +137,8 @@ class _Queue(Generic[ClientT, ItemT]):
 
         Raises:
             TypeError: `transaction` does not come from `transact`.
-            InvalidRequest: An argument is invalid, or the transaction cannot reach the queue, as for `put_operation`.
+            InvalidRequest: An argument is invalid, the attempt has ended, or the transaction cannot reach the queue, as
+                for `put_operation`.
         """
         if not isinstance(transaction, Transaction | AsyncTransaction):
             raise TypeError(f"put_in: expected the transaction that transact passes, not {type(transaction).__name__}")
@@ -146,10 +150,10 @@ class _Queue(Generic[ClientT, ItemT]):
         return id_text(name)
 
     async def _cancel(self, id: str) -> bool:
-        """Remove a job that is waiting or delayed. That includes one that waits for a retry, if it still has this id.
+        """Remove a job that is waiting or delayed. That includes one that waits for a retry.
 
         Args:
-            id: The job's id, from `put` or `item.id`.
+            id: The job's id, from `put` or `item.id`, or the name of its current key.
 
         Returns:
             Whether the job was removed. False if a worker holds it, or if no job has this id.
@@ -160,8 +164,7 @@ class _Queue(Generic[ClientT, ItemT]):
         """
         if not isinstance(id, str):
             raise TypeError(f"cancel: expected the str that put returned, not {type(id).__name__}")
-        result = await self._client.txn([], [cancellation(self._name, checked_key(id))])
-        return bool(result.results[0])
+        return await cancel_job(self._client, self._layout, checked_key(id))
 
     async def _size(self) -> int:
         """Count the items.
@@ -205,6 +208,8 @@ class _Queue(Generic[ClientT, ItemT]):
         self._takes.append(deadline)
         try:
             delivery = await self._intake.take(deadline)
+            if delivery is not None:
+                await self._intake.start(delivery, deadline)
         except Closed:
             if deadline.is_interrupted:
                 raise Closed("take: the queue was closed during the wait") from None
@@ -221,12 +226,16 @@ class _Queue(Generic[ClientT, ItemT]):
         until_empty: bool,
         grace: Duration,
         handle_signals: bool,
+        timeout: Duration | None,
     ) -> None:
         check_handler(handler, runner)
         if type(concurrency) is not int or concurrency < 1:
             raise InvalidRequest(f"concurrency must be a positive integer, not {concurrency!r}")
+        limit = timeout_seconds(timeout)
+        if limit is not None and limit <= 0:
+            raise InvalidRequest(f"timeout must be positive or None, not {timeout!r}")
         # Not the queue's intake, whose leases `close` revokes: that would use up the attempts of running jobs.
-        work = Work(self._new_intake(), runner, handler, to_seconds(grace, "grace"))
+        work = Work(self._new_intake(), runner, handler, concurrency, to_seconds(grace, "grace"), limit)
         self._works.append(work)  # before the check, so that a concurrent `stop` is not missed
         try:
             if self._is_stopped:
@@ -234,7 +243,7 @@ class _Queue(Generic[ClientT, ItemT]):
                 await self._client.waiting.sleep(0)  # tasks that were created with this one must see the stop too
             else:
                 with listening(work.on_signal) if handle_signals else nullcontext():
-                    await work.run(concurrency, until_empty)
+                    await work.run(until_empty)
         finally:
             self._works.remove(work)
             if not self._works:
@@ -314,11 +323,12 @@ class Queue(_Queue[Client, Item]):
         until_empty: bool = False,
         grace: Duration = 5.0,
         handle_signals: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
         """Call `handler(item)` for each job until `stop` is called, through any outage.
 
-        A return acknowledges the job. An `Exception` is logged, and the job is retried. Any other `BaseException` stops
-        the work, and is raised here.
+        A return acknowledges the job. An `Exception` or a `CancelledError` is logged, and the job is retried. Any other
+        `BaseException` also stops the work, and is raised here. Each job gets its own copy of the current context.
 
         Args:
             handler: The function that does a job. It runs in a worker thread, or with `AsyncQueue` in a task.
@@ -327,13 +337,16 @@ class Queue(_Queue[Client, Item]):
             grace: How long running jobs may continue after a stop. Then their items become `lost` and return to the
                 queue without using up an attempt. Asynchronous handlers are canceled; blocking ones may run on.
             handle_signals: Stop on SIGTERM and SIGINT during this call. This requires the main thread.
+            timeout: The time limit for an attempt. Then it fails, its item becomes `lost`, and another job starts. An
+                asynchronous handler is canceled; a blocking one may run on. None means no limit.
 
         Raises:
             TypeError: `handler` does not take an item, or is of the wrong kind, blocking or asynchronous.
             InvalidRequest: Another argument is invalid, or the credentials do not allow taking items.
+            RuntimeError: Too many handlers have not returned after their `timeout`; restart the process.
             Closed: The client was closed.
         """
-        finish(self._work(Threads(), handler, concurrency, until_empty, grace, handle_signals))
+        finish(self._work(Threads(), handler, concurrency, until_empty, grace, handle_signals, timeout))
 
 
 class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
@@ -369,6 +382,7 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
         until_empty: bool = False,
         grace: Duration = 5.0,
         handle_signals: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
         """See `Queue.work`. Canceling this call stops it without a grace period."""
-        await self._work(Tasks(), handler, concurrency, until_empty, grace, handle_signals)
+        await self._work(Tasks(), handler, concurrency, until_empty, grace, handle_signals, timeout)

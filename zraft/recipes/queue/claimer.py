@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from zraft.client import txn
@@ -32,9 +32,10 @@ class Claim(NamedTuple):
 
 
 class Release(NamedTuple):
-    """Whether a claim still existed, and the claim that its lease holds now, if any."""
+    """Whether a claim still existed, the results of the operations, and the claim that its lease holds now, if any."""
 
     was_held: bool
+    results: Sequence[Any] = ()
     following: Claim | None = None
 
 
@@ -94,7 +95,7 @@ class Claimer:
         result = await self._end(claim, operations)
         if result.succeeded:
             self._add_spare(claim.lease)
-        return Release(result.succeeded)
+        return Release(result.succeeded, result.results)
 
     async def release_and_claim(self, claim: Claim, operations: list[txn.Operation]) -> Release:
         """Like `release`, and claim the oldest item with the same lease if that takes no further request.
@@ -104,16 +105,18 @@ class Claimer:
 
         async def in_one_request() -> Release:
             result = await self._end(claim, operations, txn.claim(self._name, claim.lease.id))
-            return Release(True, self._outcome(claim.lease, result)) if result.succeeded else Release(False)
+            following = self._outcome(claim.lease, result) if result.succeeded else None
+            return Release(result.succeeded, result.results, following)
 
         return await self._client.level.choose(LEVEL_5, in_one_request, partial(self.release, claim, operations))
 
     async def _end(self, claim: Claim, operations: list[txn.Operation], *last: txn.Operation) -> txn.TxnResult:
         unguard(claim.lease)  # deleting the claim must not cost the lease, which the next item reuses
-        stored = txn.key(claim.key)
-        # Not `Item.held`: after an outage the claim may have survived although its lease counts as lost here.
-        is_ours = [stored.create_revision == claim.token, stored.lease == claim.lease.id]
-        return await self._client.txn(is_ours, [*operations, txn.delete(stored), *last])
+        return await self._client.txn(_exists(claim), [*operations, txn.delete(claim.key), *last])
+
+    async def write(self, claim: Claim, operations: list[txn.Operation]) -> bool:
+        """Execute these operations if the claim still exists, and return whether it does."""
+        return (await self._client.txn(_exists(claim), operations)).succeeded
 
     async def revoke(self, leases: Iterable[AnyLease]) -> None:
         deadline = Deadline(REVOKE_SECONDS)
@@ -144,3 +147,9 @@ class Claimer:
         abandon_when_dropped(lease)  # a garbage-collected item returns to the queue
         self._leases[lease] = None
         return lease
+
+
+def _exists(claim: Claim) -> list[txn.Comparison]:
+    """Not `Item.held`: after an outage the claim may have survived although its lease counts as lost here."""
+    stored = txn.key(claim.key)
+    return [stored.create_revision == claim.token, stored.lease == claim.lease.id]

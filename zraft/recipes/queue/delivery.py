@@ -11,19 +11,29 @@ from __future__ import annotations
 
 import logging
 import os
-import re
+import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from copy import copy
 from enum import Enum, auto
+from functools import partial
+from typing import NamedTuple
 
 from zraft.client.adapters import abandon, full_key, note_deleted
-from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
-from zraft.errors import OutcomeUnknown, QuotaExceeded, ZraftError
-from zraft.protocol.key_layout import ITEMS
+from zraft.client.txn import Comparison, Held, Operation, delete
+from zraft.errors import OutcomeUnknown, PermissionDenied, QuotaExceeded, ZraftError
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.queue import records
 from zraft.recipes.queue.claimer import Claim, Claimer, Release
-from zraft.recipes.queue.layout import DEAD, Layout, deliveries, id_text, with_deliveries
+from zraft.recipes.queue.delays import Delays
+from zraft.recipes.queue.layout import Layout, Mark, deliveries, id_text, is_id, mark_of, position_of
+from zraft.recipes.queue.moves import Moves, with_room_for
+from zraft.recipes.queue.records import Record
 from zraft.recipes.queue.retries import RetryPolicy
 
 log = logging.getLogger("zraft.recipes.queue")
+
+CRASHED = "the worker crashed, or lost its claim"
 
 
 class State(Enum):
@@ -33,26 +43,57 @@ class State(Enum):
     LOST = auto()  # its claim has ended, or may have expired
 
 
-class Delivery:
-    """The methods that end the claim return whether it still existed. If not, they have changed nothing."""
+class Source(NamedTuple):
+    """What the deliveries of one queue object have in common."""
 
-    def __init__(self, layout: Layout, policy: RetryPolicy, claimer: Claimer, claim: Claim) -> None:
-        self._layout = layout
-        self._policy = policy
+    client: RecipeClient
+    layout: Layout
+    policy: RetryPolicy
+    delays: Delays
+
+
+class Delivery:
+    """The methods that end the claim return whether it still existed. If not, they have changed nothing.
+
+    `id`, `attempts` and `error` are complete after `load`, which a job that has never failed does not need.
+    """
+
+    def __init__(self, source: Source, claimer: Claimer, claim: Claim) -> None:
+        self._source = source
         self._claimer = claimer
         self._claim: Claim | None = claim
         self._ends: list[State] = []  # a list, because appending is atomic
         self._fence = full_key(claim.lease, claim.key)
         self._pid = os.getpid()
-        self._name = claim.entry.key.removeprefix(layout.items)
         self._unknown: str | None = None  # the error of a request that may have ended the claim
+        self._stored: Record | None = None  # as far as this delivery has read or written it
+        self._record: Record | None = None  # the same, with what a quota has kept from being written
         self.entry = claim.entry
-        self.id = id_text(self._name)
+        self.name = claim.entry.key.removeprefix(source.layout.items)
+        # An item that no queue has written gets a valid position if it is renamed.
+        self._position = position_of(self.name) if is_id(self.name) else source.layout.new_name()
         self.attempts = deliveries(claim.entry) + 1
         self.token = claim.token
 
     def __str__(self) -> str:
-        return f"job {self.id} of queue {self._layout.name.decode(errors='replace')!r}"
+        return f"job {self.id} of queue {self._source.layout.name.decode(errors='replace')!r}"
+
+    @property
+    def id(self) -> str:
+        return id_text(position_of(self.name) if self._stored is None else self._stored.id)
+
+    @property
+    def error(self) -> str | None:
+        return None if self._record is None else self._record.error or None
+
+    @property
+    def was_abandoned(self) -> bool:
+        """Whether the job's last failure was a crash."""
+        return self._record is not None and self._record.is_abandoned
+
+    @property
+    def is_last_attempt(self) -> bool:
+        return self._source.policy.is_exhausted(self.attempts)
 
     @property
     def state(self) -> State:
@@ -85,47 +126,120 @@ class Delivery:
         if claim is not None:
             note_deleted(claim.lease, self.token)
 
+    # ---- before the job runs
+
+    async def load(self) -> None:
+        """Read the job's record, and add the crash if the previous worker has abandoned it. This is safe to repeat."""
+        source = self._source
+        found = await records.read_of(source.client, source.layout, [self.entry])
+        self._record = self._stored = found.get(self.entry.key)
+        claims = deliveries(self.entry)
+        earlier = self._record.attempts if self._record is not None and self._record.is_abandoned else claims
+        if self.entry.version > 1:
+            self._record = self._failure(CRASHED)._replace(attempts=earlier, is_abandoned=True)
+            if not await self._store(self._record):
+                earlier = claims
+        self.attempts = earlier + 1
+
+    async def start(self) -> None:
+        """Count this attempt of an abandoned job, which its claim has not done. This is safe to repeat."""
+        assert self._record is not None
+        self._record = self._record._replace(attempts=self.attempts)
+        await self._store(self._record)
+
+    async def _store(self, wanted: Record) -> bool:
+        """Write the record while the claim lasts, and return whether the cluster has accepted that."""
+
+        async def write(record: Record | None) -> bool:
+            claim = self._claim
+            if record is None or claim is None:
+                return False
+            if await self._claimer.write(claim, [record.put(self._source.layout)]):
+                self._stored = record
+            else:
+                self._abandon()
+            return True
+
+        return is_id(self.name) and await with_room_for(wanted, self._stored, write)
+
+    # ---- the ends of a claim
+
     def withdraw(self) -> Delivery | None:
-        """Take the claim from its holder, and return a new delivery that can end it, unless it has ended."""
+        """Take the claim from its holder, and return a copy of this delivery that can end it, unless it has ended."""
         self._ends.append(State.WITHDRAWN)
-        claim = self._claim
+        successor = copy(self)
         self._claim = None
-        return None if claim is None else Delivery(self._layout, self._policy, self._claimer, claim)
+        return successor if successor.has_claim else None
 
     async def acknowledge(self) -> bool:
-        return (await self._end(self._claimer.release, [delete(self.entry.key)])).was_held
+        return (await self._remove(self._claimer.release)).was_held
 
     async def acknowledge_and_claim(self) -> Release:
-        return await self._end(self._claimer.release_and_claim, [delete(self.entry.key)])
+        return await self._remove(self._claimer.release_and_claim)
 
-    async def fail(self, delay: float | None = None) -> bool:
-        """Schedule a retry, by default after the policy's delay, or move the job to the dead letters."""
-        if self._policy.is_exhausted(self.attempts):
-            dead_key = self._layout.name + DEAD + ITEMS + self._layout.new_name()
-            was_held = await self._replace([put(dead_key, self.entry.value)])
+    async def _remove(self, release: Callable[[Claim, list[Operation]], Awaitable[Release]]) -> Release:
+        if self._stored is not None:
+            with suppress(PermissionDenied):  # these credentials may only read it
+                return await self._end(release, [delete(self.entry.key), self._stored.delete(self._source.layout)])
+        return await self._end(release, [delete(self.entry.key)])
+
+    async def fail(self, error: str | None, delay: float | None = None) -> bool:
+        """Schedule a retry, by default after the policy's delay, or move the job to the dead letters.
+
+        Without an `error`, the job keeps its last one.
+        """
+        return await self._fail(self._failure(error)._replace(attempts=self.attempts, is_abandoned=False), delay)
+
+    async def fail_unstarted(self) -> bool:
+        """Like `fail`, on behalf of the previous worker."""
+        return await self._fail(self._failure(None)._replace(attempts=self.attempts - 1), None)
+
+    def _failure(self, error: str | None) -> Record:
+        record = self._record or Record(self._position, self._position)
+        return record if error is None else record._replace(failed_at=time.time_ns() // 10**9, error=error)
+
+    async def _fail(self, record: Record, delay: float | None) -> bool:
+        client, layout, policy, _ = self._source
+        if self._stored is not None and self._stored.error_bytes != record.error_bytes:  # see `moves`
+            await self._store(self._stored._replace(failed_at=record.failed_at, error=record.error))
+            record = record.cut_to(self._stored)
+        if policy.is_exhausted(record.attempts):
+            layout = layout.dead()
+            was_held = await self._moves().to_dead_letters(record)
             if was_held:
-                log.warning("moved a queue item to %r after %d attempts", dead_key, self.attempts)
-            return was_held
-        if delay is None:
-            delay = self._policy.delay_after(self.attempts)
-        if self.attempts == 1 and not delay:
-            return (await self._end(self._claimer.release, [])).was_held
-        try:
-            return await self._move_to_end(delay)
-        except QuotaExceeded:  # a delay needs space, and without one the queue can still drain
-            return await self._move_to_end(0.0)
+                log.warning("%s became a dead letter after %d attempts: %r", self, record.attempts, record.error)
+        else:
+            if delay is None:
+                delay = policy.delay_after(record.attempts)
+            if record.attempts == 1 and not delay:
+                is_needed = record.error or self._stored is not None
+                was_held = await self._moves().in_place(1, record if is_needed else None)
+            else:
+                was_held = await self._moves().to_end(record, delay)
+        # One in 16 new records pays for checking 64, so the records that older workers leave behind stay a minority.
+        if was_held and record.id.endswith(b"0") and (self._stored is None or layout is not self._source.layout):
+            with suppress(ZraftError):
+                await records.sweep_some(client, layout, layout.record_key(record.id))
+        return was_held
 
-    async def put_back(self) -> None:
-        """Undo this delivery. If the request fails, the claim expires."""
-        # A version cannot decrease, so the item needs a new key. The old due time keeps its position.
-        name = self._layout.new_name()
-        if due := re.match(rb"[0-9a-f]{16}-", self._name):
-            name = due[0] + name[due.end() :]
+    async def put_back(self, delay: float = 0.0) -> bool:
+        """Undo this delivery, and return whether the job got the delay. If the request fails, the claim expires."""
+        count = self.attempts - 1
+        stored = self._stored
+        record = stored._replace(attempts=count) if stored is not None and stored.is_abandoned else None
+        mark = mark_of(self.name)
+        if self.entry.version > 1:  # the record may not have been read
+            mark = max(mark, Mark.RECORDED)
         try:
-            await self._replace([put(self._layout.items + with_deliveries(name, self.attempts - 1), self.entry.value)])
+            if delay:
+                with suppress(QuotaExceeded, PermissionDenied):
+                    await self._moves().in_place(count, record, min(mark, Mark.RECORDED), delay)
+                    return True
+            await self._moves().in_place(count, record, mark)
         except ZraftError as error:
             self._abandon()
             log.warning("%s could not be put back, so this attempt may count: %s", self, error)
+        return False
 
     async def give_up(self) -> None:
         """Let other workers have the job if it still has its claim, because nobody is going to end that."""
@@ -144,15 +258,9 @@ class Delivery:
             self,
         )
 
-    async def _move_to_end(self, delay: float) -> bool:
-        name = with_deliveries(self._layout.new_name(delay), self.attempts)
-        writes = self._layout.insertion(name, self.entry.value, delay)
-        return await self._replace([put(each, value, ttl=ttl) for each, value, ttl in writes])
-
-    async def _replace(self, insert: list[Operation]) -> bool:
-        # The comparison keeps an item that an operator has deleted from coming back.
-        replacement = txn([key(self.entry.key).version > 0], then=[delete(self.entry.key), *insert])
-        return (await self._end(self._claimer.release, [replacement])).was_held
+    def _moves(self) -> Moves:
+        end = partial(self._end, self._claimer.release)
+        return Moves(self._source.layout, self._source.delays, self.entry, self._position, self._stored, end)
 
     async def _end(
         self, release: Callable[[Claim, list[Operation]], Awaitable[Release]], operations: list[Operation]

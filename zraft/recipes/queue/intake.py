@@ -1,33 +1,41 @@
-"""Turns claims into deliveries, for `take` and for `work`."""
+"""Turns claims into deliveries that may run, for `take` and for `work`."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
-from zraft.recipes.adapters import RecipeClient
+from zraft.errors import ZraftError
+from zraft.recipes.queue import records
 from zraft.recipes.queue.claimer import Claim, Claimer
-from zraft.recipes.queue.delivery import Delivery
-from zraft.recipes.queue.layout import Layout
-from zraft.recipes.queue.retries import RetryPolicy
+from zraft.recipes.queue.delivery import Delivery, Source
+from zraft.recipes.queue.layout import Mark, is_id, mark_of, seconds_until_due
 from zraft.recipes.queue.search import Search
-from zraft.recipes.waiting import Deadline, retrying
+from zraft.recipes.waiting import Deadline, pause, retrying
 
 MAX_DELIVERIES_IN_PLACE = 3
 """An item that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
+
+UNDELAYED_SECONDS = 2.0
+"""The pause after putting back an item that could not be delayed. It is the oldest, so the next claim gets it again."""
 
 
 class Intake:
     """Takes jobs with leases of its own, so that `close` ends only the claims of this object."""
 
-    def __init__(self, client: RecipeClient, layout: Layout, policy: RetryPolicy, search: Search, ttl: float) -> None:
-        self.client = client
-        self.layout = layout
-        self._policy = policy
+    def __init__(self, source: Source, search: Search, ttl: float) -> None:
+        self.client = source.client
+        self.layout = source.layout
+        self._source = source
         self._search = search
-        self._claimer = Claimer(client, layout, ttl)
+        self._claimer = Claimer(source.client, source.layout, ttl)
 
     async def take(self, deadline: Deadline) -> Delivery | None:
-        """Wait for a job, through any outage. Return None at the deadline, or raise `Closed` if it is interrupted."""
+        """Wait for a job, through any outage. Return None at the deadline, or raise `Closed` if it is interrupted.
+
+        The caller must `start` the delivery or put it back.
+        """
         delivery = await retrying(self.client, deadline, partial(self._take, deadline))
         if deadline.is_interrupted:
             if delivery is not None:
@@ -37,25 +45,58 @@ class Intake:
 
     async def _take(self, deadline: Deadline) -> Delivery | None:
         while claim := await self._search.take(self._claimer, deadline):
-            delivery = await self.accept(claim)
+            delivery = await self.accept(claim, deadline)
             if delivery is not None:
                 return delivery
+            if deadline.expired and self._owed_delay(claim):  # the items behind it are due even later
+                break
         return None
 
-    async def accept(self, claim: Claim) -> Delivery | None:
-        """Return the delivery of a claimed job, unless it has been abandoned too often to run now."""
-        delivery = Delivery(self.layout, self._policy, self._claimer, claim)
-        if not self._policy.is_exhausted(delivery.attempts - 1) and claim.entry.version <= MAX_DELIVERIES_IN_PLACE:
-            return delivery
-        delivery.attempts -= 1  # fail it on behalf of the worker that abandoned it
+    async def accept(self, claim: Claim, deadline: Deadline) -> Delivery | None:
+        """Return the delivery of a claimed job, unless that is not due, or has been abandoned too often to run now."""
+        delivery = Delivery(self._source, self._claimer, claim)
+        owed = self._owed_delay(claim)
+        if owed:
+            await self.postpone(delivery, owed, deadline)
+            return None
+        if claim.entry.version > 1 or records.may_have_record(self.layout, claim.entry):
+            await self._prepare(delivery, deadline, delivery.load)
+        if self._source.policy.is_exhausted(delivery.attempts - 1) or claim.entry.version > MAX_DELIVERIES_IN_PLACE:
+            await self._prepare(delivery, deadline, delivery.fail_unstarted)
+            return None
+        return delivery
+
+    async def start(self, delivery: Delivery, deadline: Deadline) -> None:
+        if delivery.was_abandoned:
+            await self._prepare(delivery, deadline, delivery.start)
+
+    async def postpone(self, delivery: Delivery, seconds: float, deadline: Deadline) -> None:
+        """Put a job back with a delay, without using up an attempt."""
+        if not await delivery.put_back(seconds):
+            await pause(self.client, min(seconds, UNDELAYED_SECONDS), deadline)
+
+    async def _prepare(self, delivery: Delivery, deadline: Deadline, step: Callable[[], Awaitable[object]]) -> None:
+        """Run a step before the job does. If that fails, the job must not stay claimed."""
         try:
-            await delivery.fail()
-        finally:
+            await retrying(self.client, deadline, step)
+        except ZraftError:
+            await delivery.put_back()
+            raise
+        except BaseException:
             await delivery.give_up()
-        return None
+            raise
+
+    def _owed_delay(self, claim: Claim) -> float:
+        name = claim.entry.key.removeprefix(self.layout.items)
+        return max(0.0, seconds_until_due(name)) if mark_of(name) is Mark.OWES_DELAY and is_id(name) else 0.0
 
     async def count_items(self) -> int:
         return (await self.client.range(self.layout.items, keys_only=True, limit=1)).total
+
+    async def sweep(self) -> None:
+        """Delete the records that older workers have left behind, if that is possible now."""
+        with suppress(ZraftError):
+            await records.sweep_some(self.client, self.layout, self.layout.records)
 
     async def close(self) -> None:
         await self._claimer.revoke_all()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 
 from zraft.client.durations import Duration, to_seconds
@@ -11,6 +12,7 @@ from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.recipes.adapters import sync_method
 from zraft.recipes.queue.delivery import Delivery
 from zraft.recipes.queue.layout import MAX_DELAY
+from zraft.recipes.queue.records import describe
 
 
 class _Item:
@@ -19,6 +21,7 @@ class _Item:
         self.id = delivery.id
         self.attempts = delivery.attempts
         self.token = delivery.token
+        self.error = delivery.error
         self.value = delivery.entry.value
 
     @property
@@ -28,7 +31,7 @@ class _Item:
 
     @property
     def lost(self) -> bool:
-        """Whether the claim expired, was deleted or outlasted a `stop`, so that another worker may have the item."""
+        """Whether the claim expired, was deleted, or outlasted a stop or a timeout. Once true, it stays true."""
         return self._delivery.is_lost
 
     async def _done(self) -> bool:
@@ -45,6 +48,8 @@ class _Item:
     async def _give_back(self, *, delay: Duration | None = None) -> bool:
         """End this attempt as failed: schedule a retry or, after `max_attempts`, move the item to `dead_letters`.
 
+        In an `except` block, that exception becomes the job's `error`.
+
         Args:
             delay: The time until the retry. Defaults to the queue's `retry_delay`.
 
@@ -55,31 +60,39 @@ class _Item:
             InvalidRequest: `delay` is not a valid duration.
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
-        return await self._delivery.fail(None if delay is None else to_seconds(delay, "delay", maximum=MAX_DELAY))
+        seconds = None if delay is None else to_seconds(delay, "delay", maximum=MAX_DELAY)
+        error = sys.exc_info()[1]
+        return await self._delivery.fail(None if error is None else describe(error), seconds)
 
-    async def _exit(self, error_type: type[BaseException] | None) -> None:
+    async def _exit(self, error: BaseException | None) -> None:
         delivery = self._delivery
-        if not delivery.has_claim or (error_type is not None and delivery.is_inherited):
+        if not delivery.has_claim or (error is not None and delivery.is_inherited):
             return  # a forked child may be unwinding, while its parent still works on the item
         try:
-            if error_type is None:
+            if error is None:
                 # The claim may have survived, but the job may have stopped early on `lost` or a failed fence.
                 if (self.lost and not delivery.is_inherited) or not await self._done():
                     delivery.warn_of_loss()
-            elif issubclass(error_type, Exception):
+            elif isinstance(error, Exception):
                 with suppress(Unavailable, OutcomeUnknown):  # the caller's exception matters more
-                    await delivery.fail()
+                    await delivery.fail(describe(error))
         finally:
             await delivery.give_up()
+
+
+def _raised(kind: type[BaseException] | None, error: BaseException | None) -> BaseException | None:
+    """A program that calls `__exit__` itself may pass only the type."""
+    return kind.__new__(kind) if error is None and kind is not None else error
 
 
 class Item(_Item):
     """A claimed job. As a context manager it calls `done` on success and `give_back` after an exception.
 
     Attributes:
-        id: The job's id, as returned by `Queue.put`. A retry or a requeue may change it.
+        id: The job's id, as returned by `Queue.put`. It stays the same through retries and requeues.
         value: The payload.
         attempts: How often the item has been delivered, including this time.
+        error: The type and message of the job's last failure, or None. A dead letter keeps it.
         token: A fencing token, which increases with each delivery.
     """
 
@@ -89,8 +102,8 @@ class Item(_Item):
     def __enter__(self) -> Item:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        finish(self._exit(kind))
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object) -> None:
+        finish(self._exit(_raised(kind, error)))
 
 
 class AsyncItem(_Item):
@@ -102,5 +115,5 @@ class AsyncItem(_Item):
     async def __aenter__(self) -> AsyncItem:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self._exit(kind)
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object) -> None:
+        await self._exit(_raised(kind, error))

@@ -1,12 +1,18 @@
 """The keys of a queue, and the ids of its jobs. All released workers share them, and take any item without a claim.
 
-- `NAME/items/TIME-RANDOM[+N]` holds the payload and nothing else. The part after the last slash is the item's *name*.
-  Each claim rewrites the key, so its version counts deliveries even if workers crash. N is the count from before the
-  item got this name.
+- `NAME/items/TIME-RANDOM[+N]` holds the payload and nothing else. The part after the last slash is the item's *name*,
+  and `TIME-RANDOM` is its *position*. A job's id is its first position.
 - `NAME/claims/...` has the same name, and belongs to the worker's lease. A delay is a claim whose lease nobody renews,
   so it runs on the cluster's clock and ends without the help of any client.
+- `NAME/.errors/RANDOM-TIME` is the record of a job that has failed (see `records`).
 - `NAME/dead` is the queue of the dead letters.
 - `NAME/.idle/...` is written only by idle workers of older versions.
+
+Each claim rewrites the item, so its version counts deliveries even if workers crash. A worker that gives an item back
+renames it, and N then has the count so far. So an item whose version is above 1 when it is claimed was abandoned.
+
+Older versions ignore leading zeros in N. Pairs of them encode a `Mark`, and a single further one makes a name differ
+from the previous one.
 """
 
 from __future__ import annotations
@@ -14,7 +20,9 @@ from __future__ import annotations
 import re
 import secrets
 import time
+from enum import IntEnum
 
+from zraft.client import txn
 from zraft.client.values import KeyValue
 from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
@@ -31,7 +39,19 @@ Write = tuple[bytes, bytes, float | None]
 """A key, its value and its TTL."""
 
 _ID = rb"[0-9a-f]{16}-[0-9a-f]{8}(?:\+[0-9]{1,15})?"
-_QUEUE_KEY = re.compile(rb"(.*)/(?:(?:items|claims)/%s|\.idle/[0-9a-f]{16}-[0-9a-f]+)" % _ID, re.DOTALL)
+_IS_ID = re.compile(_ID).fullmatch
+_COUNT = re.compile(rb"\+(?=\d{1,15}\Z)(0*)(\d+)")
+_QUEUE_KEY = re.compile(
+    rb"(.*)/(?:(?:items|claims)/%s|\.errors/[0-9a-f]{8}-[0-9a-f]{16}|\.idle/[0-9a-f]{16}-[0-9a-f]+)" % _ID, re.DOTALL
+)
+
+
+class Mark(IntEnum):
+    """What a worker must know of an item before it runs it."""
+
+    NONE = 0
+    RECORDED = 1  # the job has a record
+    OWES_DELAY = 2  # a quota has rejected its delay, so it must not run before the time in its name
 
 
 class Layout:
@@ -41,12 +61,24 @@ class Layout:
         self.name = name
         self.items = name + ITEMS
         self.claims = name + CLAIMS
+        self.records = name + b"/.errors/"
         self._last_ns = 0
 
+    def dead(self) -> Layout:
+        return Layout(self.name + DEAD)
+
     def new_name(self, delay: float = 0.0) -> bytes:
+        """Return a new job's id."""
+        return b"%s-%s" % (self._due_time(delay), secrets.token_hex(4).encode())
+
+    def later_position(self, job_id: bytes, delay: float = 0.0) -> bytes:
+        """Return a position at the end of the queue. It keeps the random half, which leads to the job's record."""
+        return b"%s-%s" % (self._due_time(delay), _random_half(job_id))
+
+    def _due_time(self, delay: float) -> bytes:
         """Names sort by due time, so that delayed items come last."""
         self._last_ns = max(self._last_ns + 1, time.time_ns())
-        return b"%016x-%s" % (self._last_ns + round(delay * 1e9), secrets.token_hex(4).encode())
+        return b"%016x" % (self._last_ns + round(delay * 1e9))
 
     def insertion(self, name: bytes, value: bytes, delay: float) -> list[Write]:
         writes: list[Write] = [(self.items + name, value, None)]
@@ -54,25 +86,66 @@ class Layout:
             writes.append((self.claims + name, DELAYED, max(delay, MIN_DELAY)))
         return writes
 
+    def record_key(self, job_id: bytes) -> bytes:
+        return self.records + _random_half(job_id) + b"-" + job_id[:16]
 
-def with_deliveries(name: bytes, count: int) -> bytes:
-    return name + b"+%d" % count if count else name
+    def id_in(self, record_key: bytes) -> bytes:
+        random, _, first_time = record_key.removeprefix(self.records).partition(b"-")
+        return first_time + b"-" + random
+
+    def records_near(self, name: bytes) -> txn.Keys:
+        """Select the record of the job with this id or name, and those of others with the same random half."""
+        return txn.prefix(self.records + _random_half(name) + b"-")
+
+
+def _random_half(name: bytes) -> bytes:
+    return name[17:25]
+
+
+def is_same_job(key: bytes, other: bytes) -> bool:
+    """Return whether two keys of items or claims probably belong to the same job."""
+    return _random_half(key.rpartition(b"/")[2]) == _random_half(other.rpartition(b"/")[2])
+
+
+def position_of(name: bytes) -> bytes:
+    return name[:25] if is_id(name) else name
+
+
+def names_at(prefix: bytes, position: bytes) -> txn.Keys:
+    """Select the item or the claim at a position, whatever its count."""
+    return txn.between(prefix + position, prefix + position + b",") if is_id(position) else txn.key(prefix + position)
+
+
+def name_at(position: bytes, count: int, mark: Mark, unlike: bytes = b"") -> bytes:
+    """Return the name for an item that has been delivered `count` times. It differs from the name `unlike`."""
+    name = b"%s+%s%d" % (position, b"00" * mark, count)
+    return name.replace(b"+", b"+0") if name == unlike else name
+
+
+def mark_of(name: bytes) -> Mark:
+    count = _COUNT.search(name)
+    return Mark.NONE if count is None else Mark(min(len(count[1]) // 2, max(Mark)))
 
 
 def deliveries(item: KeyValue) -> int:
     """Return how often an item has been claimed."""
-    earlier = re.search(rb"\+(\d{1,15})\Z", item.key)
-    return item.version - 1 + (int(earlier[1]) if earlier else 0)
+    count = _COUNT.search(item.key)
+    return item.version - 1 + (0 if count is None else int(count[2]))
+
+
+def seconds_until_due(name: bytes) -> float:
+    """Compare the time in a valid name with this machine's clock."""
+    return (int(name[:16], 16) - time.time_ns()) / 1e9
 
 
 def is_due(name: bytes) -> bool:
-    """Return whether the time in a name has passed on this machine's clock."""
+    """Like `seconds_until_due`, for any name."""
     return name[:16] <= b"%016x" % time.time_ns()
 
 
 def is_id(item_id: bytes) -> bool:
-    """Return whether a queue could have given an item this id."""
-    return re.fullmatch(_ID, item_id) is not None
+    """Return whether a queue could have given a job this id, or an item this name."""
+    return _IS_ID(item_id) is not None
 
 
 def id_text(item_id: bytes) -> str:

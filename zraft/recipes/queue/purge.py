@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from zraft.errors import InvalidRequest
+from contextlib import suppress
+
+from zraft.client.txn import Operation
+from zraft.errors import InvalidRequest, PermissionDenied
 from zraft.protocol.limits import MAX_LIST
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.queue.admin import cancellation, list_items
-from zraft.recipes.queue.layout import DEAD, is_id
+from zraft.recipes.queue import records
+from zraft.recipes.queue.admin import ListedItem, list_items
+from zraft.recipes.queue.cancellation import cancellation
+from zraft.recipes.queue.layout import DEAD, Layout, is_id, position_of
 
 PAGE_ITEMS = 8 * MAX_LIST
 
@@ -16,7 +21,7 @@ class Purge:
     """One pass over the items that existed at `revision`. `state` selects them as for `list_items`.
 
     Deleting the queue's prefix would take running jobs with it. Instead, each item is canceled: the cluster deletes it
-    together with its delay, unless a worker has claimed it by then. So a job is either removed or delivered, and no
+    with its delay and record, unless a worker has claimed it by then. So a job is either removed or delivered, and no
     claim outlives its item to distort the counts, wherever the pass stops.
 
     Attributes:
@@ -27,6 +32,7 @@ class Purge:
     def __init__(self, client: RecipeClient, name: bytes, state: str | None, revision: int) -> None:
         self._client = client
         self._name = name
+        self._layout = Layout(name + DEAD if state == "dead" else name)
         self._state = state
         self._revision = revision
         self._start = b""
@@ -37,21 +43,30 @@ class Purge:
         """Remove the next items, and return whether more follow."""
         items, following = await list_items(self._client, self._name, self._state, self._start, PAGE_ITEMS)
         jobs = [item for item in items if is_id(item.id)]
-        await self._cancel([job.id for job in jobs if job.entry.create_revision <= self._revision])
+        await self._cancel([job for job in jobs if job.entry.create_revision <= self._revision])
         self.foreign += len(items) - len(jobs)
         self._start = following
         return bool(following)
 
-    async def _cancel(self, ids: list[bytes]) -> None:
-        queue = self._name + DEAD if self._state == "dead" else self._name
+    async def sweep(self) -> None:
+        """Delete the records of the jobs that older workers and tools have removed."""
+        start = self._layout.records
+        with suppress(PermissionDenied):
+            while start:
+                _, start = await records.sweep(self._client, self._layout, start)
+
+    async def _cancel(self, jobs: list[ListedItem]) -> None:
         size = MAX_LIST
-        while batch := ids[:size]:
+        while batch := jobs[:size]:
             try:
-                outcome = await self._client.txn([], [cancellation(queue, each) for each in batch])
+                outcome = await self._client.txn([], [self._cancellation(job) for job in batch])
             except InvalidRequest as error:
                 if len(batch) == 1 or reason_of(error) is not Reason.TOO_MANY_CHANGES:
                     raise
                 size = len(batch) // 2  # below feature level 3, the limit counts the deleted payloads
             else:
                 self.removed += sum(outcome.results)
-                ids = ids[size:]
+                jobs = jobs[size:]
+
+    def _cancellation(self, job: ListedItem) -> Operation:
+        return cancellation(self._layout, position_of(job.entry.key.removeprefix(self._layout.items)), job.record)

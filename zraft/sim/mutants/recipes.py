@@ -10,12 +10,14 @@ from zraft import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.core.validity import Validity
 from zraft.client.values import key_value
-from zraft.protocol.key_layout import CLAIMS, ITEMS
+from zraft.protocol.key_layout import CLAIMS
 from zraft.protocol.txn_schema import Field, Operator
 from zraft.recipes.locks.base import LockBase
-from zraft.recipes.queue import api
+from zraft.recipes.queue import cancellation
 from zraft.recipes.queue.claimer import Claimer
 from zraft.recipes.queue.fallbacks import scan
+from zraft.recipes.queue.layout import Layout, names_at
+from zraft.recipes.queue.records import Record
 from zraft.sim.mutants.mutant import mutant
 
 
@@ -79,13 +81,13 @@ def _item_goes_with_its_worker(patch: Any) -> None:
 def _cancels_a_held_job(patch: Any) -> None:
     """Cancels a job without checking whether a worker holds it."""
 
-    def cancellation(name: bytes, item_id: bytes) -> txn.Operation:
-        deletes = [txn.delete(name + kind + item_id) for kind in (ITEMS, CLAIMS)]
-        return txn.txn([txn.key(name + ITEMS + item_id).version > 0], deletes)._replace(
-            convert=lambda result, revision: result[0]
-        )
+    def remove(layout: Layout, position: bytes, record: Record | None) -> txn.Operation:
+        item = names_at(layout.items, position)
+        deletes = [txn.delete(item), txn.delete(names_at(layout.claims, position))]
+        deletes += [] if record is None else [record.delete(layout)]
+        return txn.txn([item.count > 0], deletes)._replace(convert=lambda result, revision: result[0])
 
-    patch(api, "cancellation", cancellation)
+    patch(cancellation, "cancellation", remove)
 
 
 def _claim_by_name(patch: Any) -> None:

@@ -13,7 +13,7 @@ from typing import Any, cast
 from zraft.client import aio, contention, processes
 from zraft.recipes import waiting
 from zraft.recipes.locks import acquisition
-from zraft.recipes.queue import layout
+from zraft.recipes.queue import delays, delivery, layout
 from zraft.recipes.queue.fallbacks import scan
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
@@ -118,6 +118,7 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
         (layout, "time", clock), (layout, "secrets", drawn),
         (scan, "random", chosen), (waiting, "monotonic", clock.monotonic),
         (acquisition, "randbelow", lambda limit: _loop().rng.randrange(limit)),
+        (delivery, "time", clock), (delays, "suspended_seconds", lambda: 0.0),
         (aio, "suspended_seconds", lambda: 0.0), (contention, "random", chosen),
         (processes, "this_process", lambda: "simulated:1"),
     )  # fmt: skip

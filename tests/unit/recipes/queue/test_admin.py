@@ -12,7 +12,8 @@ from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue import admin as queue_admin
-from zraft.recipes.queue.admin import count_items, find_queues, list_items, read_leases, requeue
+from zraft.recipes.queue.admin import count_items, find_queues, list_items, read_leases
+from zraft.recipes.queue.requeue import _Requeuing, requeue
 
 JOBS = [b"%03d" % number for number in range(300)]
 
@@ -124,12 +125,12 @@ async def test_two_requeues_at_once_move_each_job_once(node):
     await add_dead(node.client, b"jobs")
     first, second = await asyncio.gather(*(requeue(awaited(node.client), b"jobs", None) for _ in range(2)))
     assert (len(first.moved + second.moved), first.skipped + second.skipped) == (len(JOBS), [])
-    assert sorted(await values_in(node.client, "jobs/")) == JOBS
+    assert sorted(await values_in(node.client, "jobs/items/") + await values_in(node.client, "jobs/dead/")) == JOBS
 
 
 @in_virtual_time
 async def test_requeuing_beside_workers_neither_loses_nor_duplicates_a_job(node, monkeypatch):
-    monkeypatch.setattr(queue_admin, "MAX_LIST", 2)
+    monkeypatch.setattr("zraft.recipes.queue.requeue.MAX_LETTERS", 2)
     client, queue, done = node.client, AsyncQueue(node.client, "jobs", max_attempts=1), []
     await add_dead(client, b"jobs", JOBS[:60])
 
@@ -153,22 +154,22 @@ async def test_an_interrupted_requeue_can_be_repeated(node, milliseconds):
     await add_dead(node.client, b"jobs")
     with suppress(asyncio.TimeoutError):
         await asyncio.wait_for(requeue(awaited(node.client), b"jobs", None), milliseconds / 1000 - 0.0005)
-    assert sorted(await values_in(node.client, "jobs/")) == JOBS
+    assert sorted(await values_in(node.client, "jobs/items/") + await values_in(node.client, "jobs/dead/")) == JOBS
     await requeue(awaited(node.client), b"jobs", None)
     assert sorted(await values_in(node.client, "jobs/items/")) == JOBS
 
 
 @in_virtual_time
 async def test_an_error_says_how_many_were_requeued_before_it(node, monkeypatch):
-    move = queue_admin._move
+    move = _Requeuing._move
 
     async def move_then_fail(*arguments):
         await move(*arguments)
         node.is_down = True
 
-    monkeypatch.setattr(queue_admin, "_move", move_then_fail)
+    monkeypatch.setattr(_Requeuing, "_move", move_then_fail)
     await add_dead(node.client, b"jobs")
-    with pytest.raises(Unavailable, match="requeued 128"):
+    with pytest.raises(Unavailable, match="requeued 64"):
         await requeue(awaited(node.client), b"jobs", None)
 
 

@@ -65,11 +65,10 @@ async def test_a_job_is_either_canceled_or_taken(node, level):
 
 @at_both_levels
 @in_virtual_time
-async def test_a_retry_is_canceled_by_its_new_id(node, level):
+async def test_a_retry_is_canceled_by_the_name_of_its_key(node, level):
     queue = AsyncQueue(node.client, "jobs", retry_delay=60)
-    first = await queue.put("a")
+    await queue.put("a")
     await (await queue.take()).give_back()
-    assert not await queue.cancel(first)
     assert await queue.cancel(*await stored_ids(node.client))
     assert await node.client.range("jobs/") == []
 
@@ -193,3 +192,22 @@ def test_invalid_arguments(client):
     with pytest.raises(InvalidRequest, match="stale"):
         client.txn([], [queue.put_operation("a")], stale=True)
     assert queue.size() == 0
+
+
+def test_a_transaction_that_has_ended_rejects_a_job(client):
+    queue = Queue(client, "jobs")
+    transaction = client.transact(lambda transaction: transaction)
+    for write in (lambda: queue.put_in(transaction, "a"), lambda: transaction.delete("a")):
+        with pytest.raises(InvalidRequest, match="the function has returned"):
+            write()
+
+
+@in_virtual_time
+async def test_a_transaction_that_has_raised_rejects_a_job(node):
+    async def fail(transaction):
+        raise KeyError(transaction)
+
+    with pytest.raises(KeyError) as raised:
+        await node.client.transact(fail)
+    with pytest.raises(InvalidRequest, match="the function has returned"):
+        AsyncQueue(node.client, "jobs").put_in(raised.value.args[0], "a")

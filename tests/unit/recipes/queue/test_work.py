@@ -34,6 +34,10 @@ async def remaining(queue):
     return found
 
 
+class Fatal(BaseException):
+    pass
+
+
 class Handler:
     def __init__(self, seconds=0):
         self.seconds = seconds
@@ -287,11 +291,13 @@ async def test_a_signal_stops_the_work_of_every_queue(node, level):
 @in_virtual_time
 async def test_a_fatal_error_is_logged_although_nobody_awaits_the_work(node, level, caplog):
     async def handle(item):
-        raise asyncio.CancelledError  # as from awaiting a canceled task
+        raise Fatal
 
     queue = await filled(node, 1)
-    await asyncio.wait([asyncio.create_task(queue.work(handle))])
-    assert "work has ended with CancelledError" in caplog.text
+    work = asyncio.create_task(queue.work(handle))
+    await asyncio.wait([work])
+    assert "work has ended with Fatal" in caplog.text
+    assert isinstance(work.exception(), Fatal)
 
 
 @at_both_levels

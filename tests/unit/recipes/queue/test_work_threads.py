@@ -1,10 +1,12 @@
 """What `work` and `close` do with threads and signals."""
 
 import asyncio
+import contextvars
 import multiprocessing
 import os
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -38,7 +40,8 @@ def test_jobs_run_concurrently(queue):
     assert sorted(arrivals) == [0, 1]
 
 
-def test_a_handler_that_outlasts_the_grace_period_is_never_acknowledged(queue, client):
+def test_a_handler_that_outlasts_the_grace_period_is_never_acknowledged(queue, client, monkeypatch):
+    monkeypatch.setattr("zraft.recipes.queue.runners.Threads.return_seconds", 0.1)
     may_end = threading.Event()
     started = []
 
@@ -93,7 +96,7 @@ def test_a_wrong_handler_costs_neither_a_job_nor_an_attempt(queue, handler):
     assert queue.take(0).attempts == 1
 
 
-@pytest.mark.parametrize("options", [{"concurrency": 0}, {"grace": -1}, {"handle_signals": True}])
+@pytest.mark.parametrize("options", [{"concurrency": 0}, {"grace": -1}, {"timeout": 0}, {"handle_signals": True}])
 def test_invalid_options_are_rejected(queue, options):
     with ThreadPoolExecutor() as pool, pytest.raises(zraft.InvalidRequest, match=next(iter(options))):
         pool.submit(queue.work, print, until_empty=True, **options).result()
@@ -182,3 +185,55 @@ def test_a_job_is_put_back_when_no_thread_can_start(queue, monkeypatch):
     queue.work(handle, grace=0)
     may_end.set()
     assert queue.take(0).attempts == 1
+
+
+def test_each_job_starts_with_the_context_of_the_call(queue):
+    tenant = contextvars.ContextVar("tenant")
+    tenant.set("default")
+    queue.put("second")
+    seen = []
+    queue.work(lambda item: (seen.append(tenant.get()), tenant.set(item.value)), until_empty=True)
+    assert seen == ["default", "default"]
+
+
+def test_a_timeout_replaces_the_thread_of_a_hung_job(client, caplog):
+    queue = Queue(client, "jobs", max_attempts=1)
+    for value in ("hangs", "good"):
+        queue.put(value)
+    has_done_the_next = threading.Event()
+    seen = []
+
+    def call_the_service(item):
+        if item.value == b"hangs":
+            has_done_the_next.wait(60)
+            seen.append(item.lost)
+        has_done_the_next.set()
+
+    queue.work(call_the_service, timeout=0.7, until_empty=True)
+    eventually(lambda: seen == [True])
+    assert queue.dead_letters.take(0).error.startswith("TimeoutError")
+    assert "timed out after 0.7 s" in caplog.text and "in call_the_service" in caplog.text
+
+
+def test_a_stop_lets_a_handler_see_that_its_item_is_lost(queue, monkeypatch):
+    monkeypatch.setattr("zraft.recipes.queue.runners.Threads.return_seconds", 60)
+    cleaned_up = []
+
+    def handle(item):
+        queue.stop()
+        eventually(lambda: item.lost)
+        time.sleep(0.3)
+        cleaned_up.append(item.id)
+
+    queue.work(handle, grace=0)
+    assert len(cleaned_up) == 1
+
+
+def test_a_cancellation_in_a_blocking_handler_fails_only_its_job(client):
+    def handle(item):
+        raise asyncio.CancelledError  # as from `asyncio.run`
+
+    queue = Queue(client, "jobs", max_attempts=2)
+    queue.put("")
+    queue.work(handle, until_empty=True)
+    assert queue.dead_letters.size() == 1

@@ -1,0 +1,148 @@
+"""The record of a job that has failed: its id, its current position and its last error.
+
+A retry moves a job to a later position, but its id must still find it, and it must still know its id. One key does
+both. It is named after the id, with the random half first, and its value has the position. Every position of a job has
+the same random half, so a short range read finds the record from there too.
+
+A record is written and deleted in the same transaction as its item. Older workers do not know records, and leave them
+behind when they finish or move a job. `sweep` deletes those.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from zraft.client import txn
+from zraft.client.values import KeyValue
+from zraft.errors import PermissionDenied
+from zraft.protocol.codec import prefix_end
+from zraft.protocol.limits import MAX_LIST
+from zraft.recipes.adapters import RecipeClient
+from zraft.recipes.queue.layout import Layout, Mark, is_id, mark_of, names_at, position_of
+
+MAX_ERROR_BYTES = 500
+SWEPT_RECORDS = 64
+
+_VALUE = re.compile(rb"([0-9a-f]{16}-[0-9a-f]{8}) (\d{1,15}) (\d{1,11}) (failure|crashed) (.*)", re.DOTALL)
+
+
+class Record(NamedTuple):
+    """`error` is empty if there is none. `failed_at` is in seconds since 1970, on the worker's clock.
+
+    A job `is_abandoned` if its last failure was a crash. Its `attempts` then count only those that have started, and
+    take precedence over the item's count of claims. Otherwise a job that waits for its turn, beside the one that kills
+    their process, would lose attempts without running.
+    """
+
+    id: bytes
+    position: bytes
+    attempts: int = 0
+    failed_at: int = 0
+    error: str = ""
+    is_abandoned: bool = False
+
+    @property
+    def error_bytes(self) -> int:
+        return len(self.error.encode())
+
+    def cut_to(self, other: Record | None) -> Record:
+        """Return this record with no more of its error than `other` has."""
+        size = 0 if other is None else other.error_bytes
+        return self._replace(error=self.error.encode()[:size].decode(errors="ignore"))
+
+    def put(self, layout: Layout) -> txn.Operation:
+        kind = b"crashed" if self.is_abandoned else b"failure"  # of equal length (see `moves`)
+        value = b"%s %d %010d %s %s" % (self.position, self.attempts, self.failed_at, kind, self.error.encode())
+        return txn.put(layout.record_key(self.id), value)
+
+    def delete(self, layout: Layout) -> txn.Operation:
+        return txn.delete(layout.record_key(self.id))
+
+
+def describe(error: BaseException) -> str:
+    """Return the type and the message of an exception, in at most `MAX_ERROR_BYTES`."""
+    kind = type(error)
+    text = (
+        kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
+    )
+    with suppress(Exception):  # `__str__` is the application's code
+        if message := str(error):
+            text += f": {message}"
+        if inner := getattr(error, "exceptions", None):  # the message of a group says nothing about its cause
+            text += f"; the first is {describe(inner[0])}"
+    encoded = text[: MAX_ERROR_BYTES + 1].encode(errors="backslashreplace")
+    if len(encoded) > MAX_ERROR_BYTES:
+        encoded = encoded[: MAX_ERROR_BYTES - 3] + b"..."
+    return encoded.decode(errors="ignore")
+
+
+def parse(layout: Layout, entry: KeyValue) -> Record | None:
+    """Return None for a key that no queue has written."""
+    job_id = layout.id_in(entry.key)
+    fields = _VALUE.fullmatch(entry.value)
+    if fields is None or not is_id(job_id) or layout.record_key(job_id) != entry.key:
+        return None
+    position, attempts, failed_at, kind, error = fields.groups()
+    return Record(job_id, position, int(attempts), int(failed_at), error.decode(errors="replace"), kind == b"crashed")
+
+
+def parse_all(layout: Layout, entries: Iterable[KeyValue]) -> list[Record]:
+    return list(filter(None, (parse(layout, entry) for entry in entries)))
+
+
+def may_have_record(layout: Layout, item: KeyValue) -> bool:
+    """The record of an abandoned job is written without renaming its item, so that has no mark."""
+    name = item.key.removeprefix(layout.items)
+    return (item.version > 1 or mark_of(name) is not Mark.NONE) and is_id(name)
+
+
+async def read_near(client: RecipeClient, layout: Layout, names: Sequence[bytes]) -> list[Record]:
+    """Return the records that may belong to these ids or names. Credentials that do not cover them see none."""
+    prefixes = list(dict.fromkeys(layout.records_near(name).start for name in names))
+    records = []
+    with suppress(PermissionDenied):
+        for start in range(0, len(prefixes), MAX_LIST):
+            reads = [txn.range(prefix) for prefix in prefixes[start : start + MAX_LIST]]
+            for entries in (await client.txn([], reads)).results:
+                records += parse_all(layout, entries)
+    return records
+
+
+async def read_of(client: RecipeClient, layout: Layout, items: Iterable[KeyValue]) -> dict[bytes, Record]:
+    """Return the records of these items by the item's key."""
+    names = {item.key: item.key.removeprefix(layout.items) for item in items if may_have_record(layout, item)}
+    by_position = {record.position: record for record in await read_near(client, layout, list(names.values()))}
+    return {key: by_position[position_of(name)] for key, name in names.items() if position_of(name) in by_position}
+
+
+async def sweep(client: RecipeClient, layout: Layout, start: bytes) -> tuple[int, bytes]:
+    """Delete the records without an item among a few from the key `start` on.
+
+    Return their number, and the key at which to continue, or b"" at the end.
+    """
+    page = await client.range(txn.between(start, prefix_end(layout.records)), limit=SWEPT_RECORDS)
+    checks = []
+    for entry in page:
+        record = parse(layout, entry)
+        if record is not None:
+            is_unchanged = txn.key(entry.key).mod_revision == entry.mod_revision
+            checks.append((record, [is_unchanged, names_at(layout.items, record.position).count == 0]))
+    deletes = []
+    if checks:  # a read first, so that nothing is written unless there are such records
+        outcomes = (await client.txn([], [txn.txn(check) for _, check in checks])).results
+        for (record, check), outcome in zip(checks, outcomes, strict=True):
+            if outcome.succeeded:
+                deletes.append(txn.txn(check, [record.delete(layout)]))
+    if deletes:
+        await client.txn([], deletes)
+    return len(deletes), page[-1].key + b"\0" if page.more else b""
+
+
+async def sweep_some(client: RecipeClient, layout: Layout, start: bytes) -> None:
+    """Sweep for as long as that finds something. Keys are in random order, so a few are a sample of all."""
+    deleted = 1
+    while deleted and start:
+        deleted, start = await sweep(client, layout, start)
