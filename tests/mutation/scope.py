@@ -8,7 +8,8 @@ from pathlib import Path
 SCOPE = {
     # permissions
     "auth/access.py protocol/kinds.py": """
-        auth/test_access.py actors/test_frontend_authorization.py auth/test_permitted_requests.py""",
+        auth/test_access.py actors/test_frontend_authorization.py actors/test_frontend_audit.py
+        auth/test_permitted_requests.py""",
     "statemachine/authorization.py protocol/permissions.py": """
         auth/test_permitted_requests.py statemachine/test_permissions.py""",
     # quota

@@ -6,10 +6,9 @@ Commands and reads of restricted credentials get a header with their prefixes, w
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from zraft.auth.audit import denials_in, log_administration, log_compaction
+from zraft.auth.audit import LOG_EVERY_MS, Attempt, AttemptLog, DenialLog, denials_in
 from zraft.auth.connection import address_of, key_of
 from zraft.messages import ClientRights
 from zraft.protocol.codec import CodecError, decode_query
@@ -20,8 +19,6 @@ from zraft.protocol.status import OldKeyUse
 from zraft.protocol.wire.clients import Response, ResponseStatus, WireRequest, WireResponse
 from zraft.statemachine.authorization import authorize_query
 
-LOG_EVERY_MS = 1_000
-
 _UNKNOWN = ClientRights("", 0)
 _UNKNOWN_KEY = "the client's credentials are not in this node's access list"
 FORGED_HEADER = "a request cannot carry its own permissions header"
@@ -30,7 +27,7 @@ _WITH_HEADER = (Effect.READ, Effect.WRITE)  # a watch is checked here, because i
 
 
 class RejectionLog:
-    """Logs denied clients with the reason, at most once per second."""
+    """Logs rejected connections with the reason, at most once per second. Anybody can cause them."""
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
@@ -56,8 +53,8 @@ class Access:
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
         # The time and address of each old key's latest request. Before the first, it is when the key became old.
         self._old_key_uses: dict[bytes, tuple[int, str | None]] = {}
-        # By name, so that one client in a retry loop cannot hide the denials of the others.
-        self._logs: defaultdict[str, RejectionLog] = defaultdict(lambda: RejectionLog(log))
+        self.attempts = AttemptLog()
+        self.denials = DenialLog(log)
 
     def set_clients(self, clients: Mapping[str, ClientRights], now_ms: int = 0) -> None:
         """Replace the access list. Call `withdraw` for each pending request afterwards."""
@@ -101,18 +98,15 @@ class Access:
                 denials.append((request_id, ResponseStatus.INVALID, FORGED_HEADER.encode()))
             elif permissions is None:
                 allowed.append((request_id, number, body))
-                if kind is not None and kind.audit:
-                    log_administration(client.name, address_of(connection), kind, body)
             elif kind is not None and kind.effect in _WITH_HEADER:
                 allowed.append((request_id, number, permissions.header + body))
             elif denial := _check_restricted(permissions, number, body):
                 denials.append((request_id, *denial))
             else:
                 allowed.append((request_id, number, body))
-        if denials:
-            _, _, text = denials[0]
-            name = client.name or "an unknown client"
-            self._logs[name].add(now_ms, address_of(connection), name, text.decode())
+        for _, _, text in denials:
+            name = client.name or f"an unknown client with the key {key.decode()}"
+            self.denials.add(now_ms, address_of(connection), name, text.decode())
         return tuple(allowed), denials
 
     def role_of(self, connection: bytes) -> str | None:
@@ -126,11 +120,15 @@ class Access:
             for key, (ms, address) in self._old_key_uses.items()
         ]
 
-    def audit_compaction(self, connection: bytes, revision: int) -> None:
-        """Log a history compaction, which affects every application although it needs only the role write."""
+    def audit_request(self, connection: bytes, kind: RequestKind, body: bytes) -> Sequence[Attempt]:
+        """Log an authorized request that is administrative, or a command that compacts the history.
+
+        A compaction affects every application, although it needs only the role write.
+        """
         key = key_of(connection)
-        if self._clients and key not in self.restricted:  # otherwise `audit_response` logs the denial
-            log_compaction(self._clients[key].name, address_of(connection), revision)
+        if not self._clients or key in self.restricted:  # `audit_response` logs the denial
+            return ()
+        return self.attempts.begin(self._clients[key].name, connection, kind, body)
 
     def audit_response(
         self, connection: bytes, kind: RequestKind, status: int, body: bytes, now_ms: int
@@ -141,7 +139,7 @@ class Access:
             return status, body
         denials, is_whole = denials_in(status, body, kind.is_write)
         for denial in denials:
-            self._logs[permissions.name].add(now_ms, address_of(connection), permissions.name, denial)
+            self.denials.add(now_ms, address_of(connection), permissions.name, denial)
         return (ResponseStatus.FORBIDDEN, denials[0].encode()) if is_whole else (status, body)
 
     def withdraw(self, connection: bytes, kind: RequestKind) -> Response | None:

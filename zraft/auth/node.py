@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+from zraft.auth.audit import log_access_changes
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.auth.environment import CLUSTER_KEY_VARIABLE, cluster_key_from_variable
 from zraft.auth.files import (
@@ -84,6 +85,7 @@ class NodeAuth:
         if self.clients == before:
             return False
         log.info("reloaded the access list %s: %d clients", self._path, len(self.clients.by_key))
+        log_access_changes(before, self.clients)
         return True
 
     def known(self) -> dict[str, AccessEntry]:

@@ -21,6 +21,10 @@ FIRST_PAUSE_SECONDS = 10.0
 MAX_PAUSE_SECONDS = 3600.0
 MAX_KINDS = 1000
 WRITE_TIMEOUT_MS = 20
+MAX_UNWRITTEN_BYTES = 4 * 1024 * 1024
+
+AUDIT = "zraft.auth.audit"
+"""The logger of the audit log. No level or rate limit applies to it, and its lines quote clients literally."""
 
 _NUMBER = re.compile(r"\d+")
 
@@ -29,7 +33,8 @@ class Formatter(logging.Formatter):
     """Writes times like 2026-03-01 14:05:09.250+01:00, and suggested commands so that they run on this machine."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return runnable(super().format(record))
+        text = super().format(record)
+        return text if record.name == AUDIT else runnable(text)
 
     def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:  # noqa: N802 (override)
         return datetime.fromtimestamp(record.created).astimezone().isoformat(" ", "milliseconds")
@@ -66,8 +71,8 @@ class RepeatState:
 
 
 class RepeatFilter(logging.Filter):
-    """Suppresses frequently repeated lines, and reports their count in the next similar line. Debug lines are
-    exempt.
+    """Suppresses frequently repeated lines, and reports their count in the next similar line. Debug lines and
+    the audit log are exempt.
     """
 
     def __init__(self) -> None:
@@ -75,7 +80,7 @@ class RepeatFilter(logging.Filter):
         self._kinds: dict[tuple[str, str], RepeatState] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if record.levelno <= logging.DEBUG:
+        if record.levelno <= logging.DEBUG or record.name == AUDIT:
             return True
         now_seconds = time.monotonic()
         if len(self._kinds) > MAX_KINDS:
@@ -107,11 +112,13 @@ else:
 class NonBlockingHandler(_StreamHandler):
     """Drops records while nobody reads the stream. A blocked write would stall every actor, and the supervisor too.
 
+    Audit records wait in memory instead, up to MAX_UNWRITTEN_BYTES, until the next record or the end of the process.
+
     O_NONBLOCK is not an option, because it would also affect the other processes that share the pipe or terminal.
     """
 
     _dropped = 0
-    _unwritten = b""  # the rest of a record that did not fit
+    _unwritten = b""  # the rest of a record that did not fit, and the audit records after it
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -120,16 +127,23 @@ class NonBlockingHandler(_StreamHandler):
             super().emit(record)
             return
         try:
-            if not self._write(descriptor, 0):
+            is_full = not self._write(descriptor, 0)
+            if is_full and (record.name != AUDIT or len(self._unwritten) >= MAX_UNWRITTEN_BYTES):
                 self._dropped += 1
                 return
             if self._dropped:
                 record.msg, record.args = f"{record.getMessage()} ({self._dropped} lines dropped: stderr was full)", ()
                 self._dropped = 0
-            self._unwritten = f"{self.format(record)}\n".encode(self.stream.encoding, "backslashreplace")
-            self._write(descriptor, WRITE_TIMEOUT_MS)
+            self._unwritten += f"{self.format(record)}\n".encode(self.stream.encoding, "backslashreplace")
+            self._write(descriptor, 0 if is_full else WRITE_TIMEOUT_MS)
         except Exception:
             self.handleError(record)
+
+    def flush(self) -> None:
+        """Write what is left. `logging` calls this at exit, with the handler's lock held."""
+        if self._unwritten:
+            self._write(self.stream.fileno(), WRITE_TIMEOUT_MS)
+        super().flush()
 
     def _write(self, descriptor: int, timeout_ms: int) -> bool:
         """Write as much as fits, and return whether that was everything."""
@@ -154,9 +168,14 @@ def handler_for(stream: TextIO) -> NonBlockingHandler:
 
 def configure_logging(node: str, level: str, as_json: bool = False, replace: bool = False) -> None:
     """Configure logging to stderr at `level` and above, as text or JSON. Later calls need `replace`."""
-    handler = handler_for(sys.stderr)
+    root = logging.getLogger()
+    logging.getLogger(AUDIT).setLevel(logging.INFO)
+    if root.handlers and not replace:
+        return
+    # The handler stays in place, because other threads would lose their records while there is none.
+    handler = next((each for each in root.handlers if isinstance(each, NonBlockingHandler)), handler_for(sys.stderr))
     text = Formatter(f"%(asctime)s %(levelname)-7s {node} %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter(node) if as_json else text)
-    if level != "debug":
-        handler.addFilter(RepeatFilter())
-    logging.basicConfig(level=level.upper(), handlers=[handler], force=replace)
+    handler.filters = [] if level == "debug" else [RepeatFilter()]
+    root.handlers = [handler]
+    root.setLevel(level.upper())

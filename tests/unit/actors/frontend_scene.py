@@ -6,6 +6,7 @@ from zraft.actors.frontend.actor import Frontend
 from zraft.flow.tunnel import TIMEOUT_MS
 from zraft.messages import Responses
 from zraft.node.faults.state import parse_fault
+from zraft.protocol.codec import ResultCode, encode_result
 from zraft.protocol.kinds import KINDS
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
@@ -25,6 +26,7 @@ REASONS = (
 )
 ACTORS = ("log_writer", "consensus", "frontend")
 A, B = b"client A", b"client B"
+DONE = encode_result(ResultCode.OK, (encode_result(ResultCode.OK),) * 3)  # for a command or a short batch
 KEPT = (
     "*_ms",
     "*.last_token",
@@ -97,7 +99,7 @@ class Scene:
             self.frames()  # abandoned requests are dropped only when frames arrive
             held = {*actor.writes.queued, *actor.deferred.waiting}
             tokens = [token for token, request in actor.pending.by_token.items() if request.kind is not STATUS]
-            self.say("applier", Responses(tuple((token, OK, b"") for token in tokens if token not in held)))
+            self.say("applier", Responses(tuple((token, OK, DONE) for token in tokens if token not in held)))
             if not actor.pending.by_token and actor.wakeup_ms is None:
                 return
         raise AssertionError("the frontend does not become idle")

@@ -6,7 +6,8 @@ import pytest
 
 from tests.unit.actors import frontend_scene
 from tests.unit.fake_bus import run_batch
-from zraft.auth.access import LOG_EVERY_MS, Access
+from zraft.auth.access import Access
+from zraft.auth.audit import LOG_EVERY_MS
 from zraft.auth.connection import connection_of
 from zraft.messages import AccessListUpdate, ClientRights, Propose, Read, Responses, StatusResponse, Watch
 from zraft.protocol.codec import Op, pack_batch, pack_command

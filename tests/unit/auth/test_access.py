@@ -140,7 +140,7 @@ def test_refusals_are_counted_from_the_last_message(access, caplog):
     for now_ms in (0, 1, 2, 3, 1007, 2006, 2007, 5000):
         access.authorize(connection(Role.READ), [(1, RequestKind.WRITE, b""), (2, RequestKind.MEMBERS, b"")], now_ms)
     assert all("role write" in message for message in caplog.messages)
-    assert [re.findall(r"(-?\d+) more", message) for message in caplog.messages] == [[], ["3"], ["1"], []]
+    assert [re.findall(r"(-?\d+) more", message) for message in caplog.messages] == [[], ["7"], ["3"], ["1"]]
 
 
 @pytest.mark.parametrize("kind", RequestKind)
@@ -161,13 +161,6 @@ def test_the_role_of_a_connection_is_known_only_from_the_access_list(access):
     assert [access.role_of(connection(role)) for role in Role] == ["read", "write", "admin"]
     access.set_clients({})
     assert access.role_of(connection(Role.READ)) is Access(LOG).role_of(connection(Role.READ)) is None
-
-
-@pytest.mark.parametrize("kind", RequestKind)
-def test_only_administrative_requests_are_audited(access, caplog, kind):
-    with caplog.at_level(logging.INFO, "zraft.auth.audit"):
-        access.authorize(connection(Role.ADMIN), [(1, kind, b"")], 0)
-    assert ["my admin at 10.1.2.3" in each for each in caplog.messages] == [True] * (kind.role == Role.ADMIN)
 
 
 @pytest.mark.parametrize("role", Role)

@@ -4,10 +4,12 @@ import json
 import logging
 import os
 import re
+import subprocess
 import sys
 
 import pytest
 
+from zraft.auth import audit
 from zraft.node import logs
 
 
@@ -86,3 +88,42 @@ def test_a_full_pipe_drops_whole_lines_instead_of_blocking():
         *lines, last = (text + reader.read(1 << 21)).decode().splitlines()
     assert set(lines) == {"x" * 10_000}
     assert last == f"next ({200 - len(lines)} lines dropped: stderr was full)"
+
+
+def test_audit_records_outlast_a_full_pipe_within_a_bound(monkeypatch):
+    monkeypatch.setattr(logs, "MAX_UNWRITTEN_BYTES", 23_000)
+    reading, writing = os.pipe()
+    with open(reading, "rb", buffering=0) as reader, open(writing, "w") as stream:
+        handler = logs.NonBlockingHandler(stream)
+        for _ in range(200):
+            handler.emit(record("x" * 10_000))
+        for number in range(9_000):
+            handler.emit(logging.LogRecord(audit.log.name, logging.INFO, "", 0, "audit: %d;", (number,), None))
+        text = reader.read(1 << 21)
+        handler.flush()
+        numbers = re.findall(rb"audit: (\d+);", text + reader.read(1 << 21))
+    assert list(map(int, numbers)) == list(range(len(numbers))) and 1_000 < len(numbers) < 3_000
+
+
+WHILE_RELOADING = """
+import sys, threading
+from zraft.auth.audit import log
+from zraft.node.logs import configure_logging
+
+sys.setswitchinterval(0.00001)
+as_json = sys.argv[1] == "json"
+configure_logging("n1", "error", as_json)
+writer = threading.Thread(target=lambda: [log.info("audit: %d `zraft-cli status`", number) for number in range(1300)])
+writer.start()
+while writer.is_alive():
+    configure_logging("n1", "error", as_json, replace=True)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["text", "json"])
+def test_no_level_repetition_or_reload_drops_or_rewrites_an_audit_record(tmp_path, form):
+    with open(tmp_path / "log", "w") as file:
+        subprocess.run([sys.executable, "-c", WHILE_RELOADING, form], stderr=file, env={"PATH": ""}, check=True)
+    numbers = re.findall(r"audit: (\d+) `zraft-cli status`", (tmp_path / "log").read_text())
+    assert list(map(int, numbers)) == list(range(1300))

@@ -22,6 +22,7 @@ from zraft.actors.frontend.forwarder import Forwarder
 from zraft.actors.frontend.handlers import GROUP_HANDLERS, HANDLERS, NodeInfo
 from zraft.actors.frontend.pending import PendingRequests, Request
 from zraft.actors.frontend.responses import ResponseBuffer
+from zraft.auth import audit
 from zraft.auth.access import FORGED_HEADER, Access
 from zraft.auth.connection import key_of
 from zraft.bus.actor import Actor, Context, earliest
@@ -70,6 +71,7 @@ SWEEP_INTERVAL_MS = 500
 _CLUSTER, _SNAPSHOT = RequestKind.CLUSTER, RequestKind.SNAPSHOT
 _OK, _PARTIAL = ResponseStatus.OK, ResponseStatus.PARTIAL
 _FORWARD = RequestKind.FORWARD
+_ADMINISTRATIVE = {kind for kind in RequestKind if kind.audit}
 _WRITES = [kind for kind in GROUP_HANDLERS if kind.is_write]
 _READS = [kind for kind in GROUP_HANDLERS if kind.effect in (Effect.READ, Effect.NONE)]
 
@@ -101,7 +103,7 @@ class Frontend(Actor):
         buffer_bytes: int = 0,
     ) -> None:
         super().__init__(context)
-        self.access = Access(log) if auth else None
+        self.access = Access(audit.log) if auth else None
         self.applications: Applications = {}
         self.node = NodeInfo(node, parse_fault, self.gather_status)
         self.process_status = process_status
@@ -160,7 +162,9 @@ class Frontend(Actor):
             for request_id, number, body in self.for_this_cluster(connection, requests):
                 kind = KINDS.get(number)
                 if kind is None or kind is _CLUSTER:  # clients detect older nodes by this text
-                    self.reject_invalid(connection, request_id, f"no request of kind {number} in this version")
+                    self.counts["client_refused"] += 1
+                    text = f"no request of kind {number} in this version".encode()
+                    self.reject(connection, request_id, ResponseStatus.INVALID, text)
                 else:
                     # A backup counts its response, so that a client cannot queue up many large ones.
                     size_bytes = limits.BACKUP_CHUNK_BYTES if kind is _SNAPSHOT else len(body)
@@ -179,29 +183,34 @@ class Frontend(Actor):
         if cluster == self.cluster:
             return requests[1:]
         status = ResponseStatus.OTHER_CLUSTER if self.cluster else ResponseStatus.NOT_LEADER
-        for request_id, _, _ in requests[1:]:
+        for request_id, number, body in requests[1:]:
+            if self.access is not None and number in _ADMINISTRATIVE:
+                attempts = self.access.audit_request(connection, KINDS[number], body)
+                self.access.attempts.finish(attempts, status, self.cluster)
             self.reject(connection, request_id, status, self.cluster)
         return ()
 
     def admit(self, request: Request) -> None:
         """Dispatch a request, or reject it if it is invalid or the node is overloaded."""
-        connection, request_id, kind, body = request.connection, request.id, request.kind, request.body
+        connection, kind, body = request.connection, request.kind, request.body
+        if kind.audit and self.access is not None:
+            request.attempts = self.access.audit_request(connection, kind, body)
         if not kind.receivers:
             self.call_handler(request)
         elif connection in self.port.surplus_connections:
-            self.reject(connection, request_id, ResponseStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
+            self.refuse(request, ResponseStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
         elif len(body) > limits.MAX_REQUEST_BYTES:
             text = f"too large: {len(body)} bytes (at most {limits.MAX_REQUEST_BYTES})"
-            self.reject_invalid(connection, request_id, text)
+            self.refuse(request, ResponseStatus.INVALID, text.encode())
         elif kind.receivers[0] in self.statuses.stalled:
-            self.reject(connection, request_id, ResponseStatus.BUSY, f"its {kind.receivers[0]} is stalled".encode())
+            self.refuse(request, ResponseStatus.BUSY, f"its {kind.receivers[0]} is stalled".encode())
         elif self.access is None and body[:2] == MARKER:  # otherwise `access` has checked it
-            self.reject_invalid(connection, request_id, FORGED_HEADER)
+            self.refuse(request, ResponseStatus.INVALID, FORGED_HEADER.encode())
         elif self.pending.limits[kind.limit].has_room(connection, request.size_bytes) or self.is_light_renewal(request):
             self.pending.add(request)
             self.dispatch(request)
         else:
-            self.reject(connection, request_id, ResponseStatus.BUSY, OVERLOADED, "overload")
+            self.refuse(request, ResponseStatus.BUSY, OVERLOADED, "overload")
 
     def is_light_renewal(self, request: Request) -> bool:
         """Even a full node admits a few renewals, or overload would end the leases of healthy clients."""
@@ -214,7 +223,7 @@ class Frontend(Actor):
         if request.kind.is_write:
             command = estimate(request.body)
             if command.compacts_to is not None and self.access is not None:
-                self.access.audit_compaction(request.connection, command.compacts_to)
+                request.attempts = self.access.audit_request(request.connection, request.kind, request.body)
             if self.writes.add(request.connection, request.token, command, request.arrived_ms):
                 self.gather(request)
         elif request.kind in GROUP_HANDLERS:
@@ -238,15 +247,19 @@ class Frontend(Actor):
             outcome = Response(ResponseStatus.INVALID, str(error).encode())
         if isinstance(outcome, Response):
             self.pending.take(request.token)
+            if request.attempts:
+                self.audit_outcome(request, outcome.status, outcome.body)
             respond = self.responses.add if outcome.status is ResponseStatus.OK else self.reject
             respond(request.connection, request.id, outcome.status, outcome.body)
         elif outcome is not None:
             self.context.send(request.kind.receivers[0], outcome)
 
-    def reject_invalid(self, connection: bytes, request_id: int, text: str) -> None:
-        """Reject a request that is invalid on every node."""
-        self.counts["client_refused"] += 1
-        self.reject(connection, request_id, ResponseStatus.INVALID, text.encode())
+    def refuse(self, request: Request, status: int, body: bytes, reason: str = "") -> None:
+        """Reject a request that `admit` does not let in."""
+        if status == ResponseStatus.INVALID:
+            self.counts["client_refused"] += 1
+        self.audit_outcome(request, status, body)
+        self.reject(request.connection, request.id, status, body, reason)
 
     def reject(self, connection: bytes, request_id: int, status: int, body: bytes, reason: str = "") -> None:
         """Reject a request without forwarding it, and count it under `reason`, which defaults to the status name."""
@@ -332,6 +345,25 @@ class Frontend(Actor):
 
     def on_wakeup(self, now_ms: int) -> None:
         self.statuses.on_wakeup(now_ms)
+        if self.access is not None:
+            self.access.denials.flush(now_ms)
+
+    # --- the audit log
+
+    def audit_outcome(self, request: Request, status: int, body: bytes) -> None:
+        if self.access is not None:
+            self.access.attempts.finish(request.attempts, status, body)
+
+    def on_stop(self) -> None:
+        """Complete the audit log, because the next incarnation knows nothing of this one's requests."""
+        if self.access is not None:
+            self.access.denials.flush_all()
+            for request in self.pending.by_token.values():
+                self.audit_outcome(request, ResponseStatus.UNKNOWN, b"")
+
+    def on_death(self) -> None:
+        self.on_stop()
+        super().on_death()
 
     # --- from other actors
 
@@ -371,6 +403,8 @@ class Frontend(Actor):
             self.responses.add(request.connection, request.id, status, body)
             if status != _PARTIAL:
                 pending.take(token)
+                if request.attempts:
+                    self.audit_outcome(request, status, body)
                 pending.times[request.kind, status].add(now_ms - request.arrived_ms)
 
     def respond(self, token: int, status: int, body: bytes = b"") -> None:
@@ -379,6 +413,7 @@ class Frontend(Actor):
         if request is not None:
             self.writes.remove(token)
             self.deferred.discard(token)
+            self.audit_outcome(request, status, body)
             self.responses.add(request.connection, request.id, status, body)
 
     # --- the end of a batch
@@ -386,6 +421,8 @@ class Frontend(Actor):
     def end_batch(self) -> None:
         """Send one message for each kind of request, and one frame to each client, or more if they are large."""
         self.wakeup_ms = self.statuses.next_wakeup() if self.statuses.queries else None
+        if self.access is not None and self.access.denials.due_ms is not None:
+            self.wakeup_ms = earliest(self.wakeup_ms, self.access.denials.due_ms)
         if self.writes.queued:
             for token in self.writes.take_due(self.context.now_ms()):
                 self.resume(token)

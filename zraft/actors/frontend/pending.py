@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from zraft.auth.audit import Attempt
 from zraft.bus.latencies import Latencies
 from zraft.flow import limits
 from zraft.flow.admission import PendingLimit
@@ -28,6 +29,7 @@ class Request:
     size_bytes: int  # what it counts for
     arrived_ms: int
     token: int = 0
+    attempts: Sequence[Attempt] = ()  # what the audit log has recorded, and needs the outcome of
 
 
 class PendingRequests:
