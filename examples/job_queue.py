@@ -30,7 +30,7 @@ def main() -> None:
             for name in arguments.names:
                 queue.put(name)
         else:
-            queue.work(greet, handle_signals=True)
+            queue.work(greet, timeout=60, handle_signals=True)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import json
 import os
 import socket
+import time
 
 import pytest
 from click.testing import CliRunner
@@ -76,6 +77,27 @@ def test_counts_and_items_with_their_holders(client, run, monkeypatch):
         assert " s\t" in run("show", "app/jobs", "--state", "delayed")
         monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
         assert " min " in run("show", "app/jobs", "--state", "delayed")
+
+
+def test_a_failed_job_is_shown_requeued_and_canceled_by_its_first_id(client, run):
+    def fail(item):
+        raise ValueError("no \x1b[2J\tluck\n")
+
+    queue = Queue(client, "app/jobs", max_attempts=3, retry_delay=0)
+    job = queue.put("twelve")
+    queue.work(fail, until_empty=True)
+    (letter,) = json.loads(run("show", "app/jobs", "--state", "dead", "-o", "json"))
+    assert (letter["id"], letter["attempts"], letter["error"]) == (job, 3, "ValueError: no \x1b[2J\tluck\n")
+    assert (client.get(letter["key"]), letter["failed_at"]) == (b"twelve", pytest.approx(time.time(), abs=600))
+    _, row = run("show", "app/jobs", "--state", "dead").splitlines()
+    assert row.startswith(job) and "ValueError: no \\x1b[2J" in row.split("\t")[-1]
+    assert "among the dead letters" in run("cancel", "app/jobs", job, status=1)
+    run("requeue", "app/jobs", job)
+    with queue.take() as item:
+        assert "held by a worker" in run("cancel", "app/jobs", job, status=1)
+        item.give_back(delay=600)
+    run("cancel", "app/jobs", job)
+    assert client.range("app/") == []
 
 
 def test_durations_have_readable_units():

@@ -29,6 +29,11 @@ Leases and locks:
   lock names: permanent
   keys per lease: statemachine/test_bulk.py::test_deletes_and_leases_are_limited_by_their_number_of_keys
   keys listed: permanent
+Queues:
+  a job's error: permanent
+  delayed retries per: recipes/queue/test_mass_failure.py::test_concurrent_workers_fill_one_lease_at_a_time
+  delayed retries: recipes/queue/test_mass_failure.py::test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay
+  handlers: recipes/queue/test_isolation.py::test_abandoned_handlers_are_bounded
 Sessions:
   sessions: MAX_SESSIONS
   unacknowledged results: MAX_CACHED_BYTES

@@ -111,6 +111,7 @@ def restore_command(
     if not session.as_json:
         if old:
             click.echo(f"the previous data is kept in {old}", err=True)
+        click.echo("delayed jobs and TTLs, if any, are postponed by the age of the backup", err=True)
         click.echo("this cluster ID is provisional; the nodes choose the final one once a quorum has started", err=True)
 
 
