@@ -695,6 +695,34 @@ class StatusResponse(NamedTuple):
     fields: dict[str, Any]
 
 
+class SurveyQueues(NamedTuple):
+    """monitor -> applier: measure the queues. Response: QueueReport. If either is lost, the next scrape asks again."""
+
+    unix_ns: int
+
+
+class QueueRow(NamedTuple):
+    """The measurements of one queue."""
+
+    name: bytes
+    waiting: int = 0
+    delayed: int = 0
+    claimed: int = 0
+    dead: int = 0
+    clients: int = 0
+    oldest_due_ms: int = 0  # by the name of the first waiting job
+    wait_ms: int = 0  # as observed by the surveys
+
+
+class QueueReport(NamedTuple):
+    """applier -> monitor: the result of a survey."""
+
+    rows: tuple[QueueRow, ...]
+    others: tuple[QueueRow, ...]  # if queues have no row, one with the sums of their counts and their longest times
+    queues: int
+    reuse_ms: int  # how long the monitor must not ask again
+
+
 class KillRequest(NamedTuple):
     """frontend -> supervisor: kill this actor. Requires `chaos: true`. Response: Responses."""
 
@@ -970,5 +998,6 @@ BusMessage = (
     | StallRequest | StallHost | Probe | ProbeResponse | HostBusy | Stalled | Credit | LinkedPeers | Timestamps
     | CancelReads | MeasureVolume | VolumeMeasured | CpuSample | Damaged | LogDamaged | NeedSnapshot | MarkDamaged
     | ReplaceStore | StoreChanged | ReloadRequest | Reconfigure | LeaderChanged | Tunneled | Claimed
+    | SurveyQueues | QueueReport
 )  # fmt: skip
 BUS_MESSAGES = get_args(BusMessage)

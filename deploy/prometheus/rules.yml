@@ -160,6 +160,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.problem }}: run `zraft-cli health`."
+  # Only the leader exports these metrics, so the ranges bridge a leader change.
+  - name: zraft-queues
+    rules:
+      - alert: ZraftQueueStuck
+        # A job that is retried in place is overdue without having waited. A new leader measures the wait from 0.
+        expr: |
+          max by (job, queue) (max_over_time(zraft_queue_oldest_due_seconds[2m])) > 5 * 60
+            and max by (job, queue) (max_over_time(zraft_queue_wait_seconds[10m])) > 5 * 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of the queue {{ $labels.queue }} wait for more than 5 minutes: check its workers."
+      - alert: ZraftQueueDeadLetters
+        expr: max by (job, queue) (max_over_time(zraft_queue_jobs{state="dead"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} has dead letters: read their errors with `zraft-cli queues show`."
   - name: zraft-etcd
     rules:
       # A certificate that is valid for only days or hours is reported in the last fifth of its lifetime.

@@ -14,10 +14,10 @@ CLASSES = [
     if inspect.isclass(value) and value.__module__ == messages.__name__ and hasattr(value, "_fields")
 ]
 ACTORS = "log_writer|snapshot_writer|applier|election_timer|transport|consensus|frontend|supervisor|every actor|host"
-ACTORS += "|authenticator"
+ACTORS += "|authenticator|monitor"
 NODES = "Candidate|Voter|Leader|Follower"
 PROGRAM = "the program"
-PARTS = "Entry LogPosition TermAndVote EncodedRun Peer Quota ClientRights Timestamp"
+PARTS = "Entry LogPosition TermAndVote EncodedRun Peer Quota ClientRights Timestamp QueueRow"
 """The records that travel only inside messages."""
 
 

@@ -7,6 +7,15 @@ CLAIMS = b"/claims/"
 
 ITEMS = b"/items/"
 
+ITEM_NAME = rb"[0-9a-f]{16}-[0-9a-f]{8}(?:\+[0-9]{1,15})?"
+"""The pattern of what follows `ITEMS`. It starts with the time when the job is due, in nanoseconds of Unix time."""
+
+DEAD = b"/dead"
+"""Follows the name of a queue in the name of the queue of its dead letters."""
+
+DELAYED = b"delayed"
+"""The value of a claim that delays its item."""
+
 
 def claim_of(queue: bytes, item: bytes) -> bytes:
     """Return the key that claims the item with this key."""

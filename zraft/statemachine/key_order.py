@@ -44,6 +44,13 @@ class KeyOrder(SortedList[bytes]):
                 break
         return keys
 
+    def count_between(self, start: bytes, end: bytes) -> int:
+        """Count the keys in [start, end). `bisect` would build the positional index, which writes must then update."""
+        blocks = self._lists[bisect_left(self._maxes, start) : bisect_left(self._maxes, end) + 1]
+        if not blocks:
+            return 0
+        return sum(map(len, blocks[:-1])) + bisect_left(blocks[-1], end) - bisect_left(blocks[0], start)
+
     def _add_run(self, keys: list[bytes]) -> bool:
         """Add sorted keys and return True, unless they are not a run."""
         number = min(bisect_left(self._maxes, keys[0]), len(self._maxes) - 1)

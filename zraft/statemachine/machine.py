@@ -37,6 +37,7 @@ from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.quotas import NEEDS_LEVEL_4, QUOTA_HEADER, UsageStatus, decode_quota_entry
 from zraft.statemachine.authorization import authorize_command
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
+from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import History, WatchResult
 from zraft.statemachine.query_handlers import CountWaiters, encode_changes, start_query
 from zraft.statemachine.quota import OverQuota, admit_set, result_cache_bytes
@@ -321,6 +322,11 @@ class StateMachine:
     def encode_changes(self, batch: WatchResult | None) -> bytes:
         """Encode the return value of `changes_since` as a watch result."""
         return encode_changes(self._store, batch)
+
+    @property
+    def contents(self) -> Contents:
+        """The keys and leases. The caller must not modify them."""
+        return self._store
 
     @property
     def history(self) -> History:

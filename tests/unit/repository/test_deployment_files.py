@@ -18,6 +18,7 @@ from tests.cluster.runbooks import manual
 from tests.dashboard import DASHBOARD, TARGETS, VARIABLES, query_of
 from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
+from zraft.actors.monitor.queue_metrics import QUEUE_METRICS
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
 from zraft.diagnosis.checks import MAX_LAG_MS, QUOTA_WARNING_PERCENT
 from zraft.node.config import load_config
@@ -43,7 +44,7 @@ def names_in(expression):
 
 
 def known_names():
-    return {metric.name for metric in METRICS} | {metric.name for metric, _ in process_metrics()}
+    return {metric.name for metric in (*METRICS, *QUEUE_METRICS)} | {metric.name for metric, _ in process_metrics()}
 
 
 def test_the_maintenance_pod_sees_what_a_node_sees():
@@ -71,7 +72,7 @@ def test_the_alerts_have_the_limits_of_the_diagnosis():
 def test_the_manual_lists_every_metric():
     page = (DEPLOY.parent / "docs/reference/monitoring.md").read_text()
     section = page.partition("## Metrics")[2].partition("\n## ")[0]
-    assert set(re.findall(r"`(zraft_\w+)`", section)) == {metric.name for metric in METRICS}
+    assert set(re.findall(r"`(zraft_\w+)`", section)) == {metric.name for metric in (*METRICS, *QUEUE_METRICS)}
 
 
 def test_the_dashboard_uses_metrics_that_nodes_have():
@@ -96,7 +97,7 @@ def test_the_queries_of_a_panel_have_distinct_legends(panel):
 
 
 @needs_promtool
-@pytest.mark.parametrize("file", ["rules_test.yml", "daily_rules_test.yml"])
+@pytest.mark.parametrize("file", ["rules_test.yml", "daily_rules_test.yml", "queue_rules_test.yml"])
 def test_each_alert_fires_for_its_fault_alone(file):
     run("promtool", "test", "rules", RULES.with_name(file))
 

@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from zraft.actors.applier.hash_samples import HashSamples
+from zraft.actors.applier.queue_survey import QueueSurvey
 from zraft.actors.applier.quota_log import QuotaLog, warn_if_below_usage
 from zraft.actors.applier.reads import PAUSE_MS, Reads
 from zraft.actors.applier.snapshot_loader import SnapshotLoader
@@ -37,6 +38,7 @@ from zraft.messages import (
     SnapshotRead,
     SnapshotSaved,
     SnapshotWritten,
+    SurveyQueues,
     TakeSnapshot,
     VolumeMeasured,
     Watch,
@@ -109,6 +111,7 @@ class Applier(Actor):
         self.handle(VolumeMeasured, lambda _, message: self.taker.on_volume_measured(message, self.machine))
         self.handle(NeedSnapshot, lambda _, message: self.taker.on_needed(message))
         self.handle(TakeSnapshot, lambda _, message: self.taker.request(message))
+        self.handle(SurveyQueues, lambda _, message: self.survey.begin(message, self.watches.queues.counts))
 
     def on_start(self) -> None:
         """Load the newest snapshot, if there is one."""
@@ -116,6 +119,7 @@ class Applier(Actor):
 
     def on_death(self) -> None:
         self.taker.stop("")  # an unfinished snapshot holds the sessions in a cycle
+        self.survey.stop()
         super().on_death()
 
     # --- replacing the state
@@ -123,6 +127,7 @@ class Applier(Actor):
     def use_machine(self, machine: StateMachine) -> None:
         self.machine = machine
         self.hashes = HashSamples()
+        self.survey = QueueSurvey(self.context, machine.contents)
         machine.on_progress = self.context.report_progress
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
@@ -153,6 +158,7 @@ class Applier(Actor):
         else:
             self.taker.stop("the leader's snapshot replaces this node's state")
             self.reads.restart()
+            self.survey.stop()
             self.loader.discarded.append(self.machine)
             self.use_machine(StateMachine(self.history_bytes))
             self.watches.recheck_all()
@@ -310,6 +316,8 @@ class Applier(Actor):
             self.context.send("frontend", Responses(responses))
         if is_complete and (self.unannounced_runs >= ANNOUNCED_RUNS or self.is_lease_time_outdated):
             self.announce(0)
+        if is_complete and self.survey.next_ms is not None:
+            self.survey.run_slice()
         if not self.context.has_credit("frontend"):
             self.reads.run_slice(machine, self.context.now_ms())  # batches postpone the wakeup, but reads hold memory
             self.wakeup_ms = self.context.now_ms() + CREDIT_RETRY_MS
@@ -318,7 +326,8 @@ class Applier(Actor):
         else:
             watches_ms = self.watches.next_ms if is_complete else None
             watches_ms = None if watches_ms is None else max(watches_ms, self.watches_resume_ms)
-            self.wakeup_ms = earliest(self.taker.next_ms, self.reads.next_ms, watches_ms)
+            survey_ms = self.survey.next_ms if is_complete else None
+            self.wakeup_ms = earliest(self.taker.next_ms, self.reads.next_ms, watches_ms, survey_ms)
 
     def status(self) -> ApplierStatus:
         machine, taking = self.machine, self.taker.taking

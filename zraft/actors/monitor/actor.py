@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from zraft.actors.monitor.metrics import expose
+from zraft.actors.monitor.queue_metrics import QueueScrapes, queue_metrics
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import DISK_OWNERS, StatusGatherer
 from zraft.diagnosis import diagnose_self
-from zraft.messages import Stalled, StatusResponse
+from zraft.messages import QueueReport, Stalled, StatusResponse
 from zraft.protocol.status import NodeStatus, ProcessStatus
 
 MAX_REQUEST_BYTES = 16 * 1024
@@ -67,6 +69,8 @@ class Monitor(Actor):
         self.asked: set[int] = set()  # the connections whose request is complete
         self.pending: list[HttpRequest] = []  # waiting for the next status query
         self.next_query_ms = 0
+        self.queues = QueueScrapes(context)
+        self.handle(QueueReport, self.queues.on_report)
         self.handle(StatusResponse, self.statuses.on_status_response)
         self.handle(Stalled, self.statuses.on_stalled)
 
@@ -84,6 +88,7 @@ class Monitor(Actor):
 
     def on_wakeup(self, now_ms: int) -> None:
         self.statuses.on_wakeup(now_ms)
+        self.queues.on_wakeup(now_ms)
         if self.tcp is not None:
             self.tcp.resume()
 
@@ -100,9 +105,8 @@ class Monitor(Actor):
         announce_ms = None if self.notify is None else self.announce_ms
         is_paused = self.tcp is not None and self.tcp.is_paused
         resume_ms = earliest(self.wakeup_ms, now_ms + QUERY_INTERVAL_MS) if is_paused else None
-        self.wakeup_ms = earliest(
-            self.statuses.next_wakeup(), self.next_query_ms if self.pending else None, announce_ms, resume_ms
-        )
+        query_ms = self.next_query_ms if self.pending else None
+        self.wakeup_ms = earliest(self.statuses.next_wakeup(), self.queues.next_ms, query_ms, announce_ms, resume_ms)
 
     def announce(self, fields: NodeStatus, missing: set[str]) -> None:
         """Notify the service manager if the node's state has changed.
@@ -150,15 +154,25 @@ class Monitor(Actor):
             self.pending.append(HttpRequest(connection, method, path, None, self.context.now_ms() + CATCH_UP_MS))
 
     def on_status(self, pending: Sequence[HttpRequest], fields: NodeStatus, missing: set[str]) -> None:
-        metrics = ""
+        scrapes = []
         for request in pending:
             if request.path == "/readyz":
                 self.report_readiness(request, fields, missing)
             elif request.path == "/livez":
                 self.report_health(request, why_not_alive(missing))
             else:
-                metrics = metrics or expose({**fields, "disk_busy": "log_writer" in missing})
-                self.respond(request.connection, request.method, "200 OK", metrics, METRICS_TYPE)
+                scrapes.append(request)
+        if scrapes:
+            report = partial(self.report_metrics, scrapes, {**fields, "disk_busy": "log_writer" in missing})
+            if fields.get("role") == "leader" and "applier" not in missing:
+                self.queues.ask(report)
+            else:
+                report(None)
+
+    def report_metrics(self, scrapes: Sequence[HttpRequest], fields: NodeStatus, queues: QueueReport | None) -> None:
+        metrics = expose(fields, () if queues is None else queue_metrics(queues))
+        for request in scrapes:
+            self.respond(request.connection, request.method, "200 OK", metrics, METRICS_TYPE)
 
     def report_readiness(self, request: HttpRequest, fields: NodeStatus, missing: set[str]) -> None:
         """Respond to `/readyz` once the node has caught up with the first reported commit index, or on timeout."""

@@ -222,7 +222,7 @@ def process_metrics() -> Iterator[tuple[Metric, Samples]]:
         yield Metric(name, kind, text, lambda _: ()), [({}, float(value))]
 
 
-def expose(status: NodeStatus) -> str:
+def expose(status: NodeStatus, more: Iterable[tuple[Metric, Samples]] = ()) -> str:
     """Return the body of `/metrics`. The metrics of actors that have not reported are omitted."""
     lines: list[str] = []
     for metric in METRICS:
@@ -231,7 +231,7 @@ def expose(status: NodeStatus) -> str:
         except KeyError:  # the actor that owns the field has not reported it
             continue
         lines += _lines(metric, samples)
-    for metric, values in process_metrics():
+    for metric, values in (*more, *process_metrics()):
         lines += _lines(metric, values)
     return "\n".join(lines) + "\n"
 
