@@ -1,8 +1,9 @@
 """The checks, in the order in which their problems are reported.
 
-To add one, write a function that returns a message and a remedy, or None, and decorate it. Describe it in the table of
-problems in docs/reference/monitoring.md. The alert `ZraftProblem` covers it, unless deploy/prometheus/rules.yml gives
-it its own. A check must cope with missing fields: an actor may be stalled, and the node may run an older version.
+To add one, write a function that returns a message and a remedy, or None, and decorate it. Describe it, and name its
+alert, in the table of problems in docs/reference/monitoring.md. `ZraftProblem` covers an exported check; any other
+needs a rule in deploy/prometheus/rules.yml. A check must cope with missing fields: an actor may be stalled, and the
+node may run an older version.
 """
 
 from __future__ import annotations
@@ -105,6 +106,10 @@ def no_leader(_: Report, cluster: ClusterView) -> Finding:
     if not started or cluster.leader_id:
         return None
     is_new = all(report.get("last_index") == 0 for report in started)  # a damaged or loading node reports none
+    not_queried = [voter for voter in cluster.voters if not cluster.covers([voter])]
+    if not is_new and 2 * len(not_queried) > len(cluster.voters):  # they may have a leader
+        names = ", ".join(report["node"] for report in started)
+        return f"no leader is reachable from {names}: either the network is partitioned, or no quorum is running", ""
     needed = "all members are up, which the first election requires" if is_new else "a quorum is available"
     return f"no leader: reads and writes fail until {needed}", ""
 

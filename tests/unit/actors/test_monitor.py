@@ -53,6 +53,23 @@ def test_an_unready_node_gives_the_reason_and_stays_live(scene, fields, reason):
     assert scene.answer(2) == (200, "ok\n"), "a restart would not help"
 
 
+@pytest.mark.parametrize(("voters", "is_outage"), [(2, True), (3, False), (4, False)])
+def test_a_node_without_a_leader_claims_an_outage_only_if_the_others_are_no_quorum(scene, voters, is_outage):
+    members = [{"id": f"n{number}", "role": "voter", "client": ""} for number in range(1, voters + 1)]
+    scene.get("/readyz")
+    scene.say(leader=None, members=members, term=7, last_index=9)
+    status, text = scene.answer()
+    assert status == 503 and text.startswith("no leader")
+    assert ("reads and writes fail" in text) == is_outage
+
+
+def test_the_metrics_identify_the_access_list_only_by_its_fingerprint():
+    access = {"clients": 3, "fingerprint": "07c35be1a9d4", "trouble": "line 4: billing has no key"}
+    text = expose({"node": "n1", "access": access})
+    assert 'zraft_access_list_info{fingerprint="07c35be1a9d4"} 1\n' in text and "billing" not in text
+    assert "zraft_access_list_info" not in expose({"node": "n1"})
+
+
 def test_readiness_waits_for_the_commit_index_at_request_time(scene):
     scene.get("/readyz", 1)
     scene.say(commit_index=20)

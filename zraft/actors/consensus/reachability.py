@@ -110,7 +110,7 @@ class Reachability:
             text = f"the first election needs all members, and {_subject(self.silent)} not reachable yet"
             text += self.how_to_start()
         elif not raft.membership.is_quorum(reachable):
-            text = f"no quorum: {_subject(self.silent)} unreachable; reads and writes fail until a majority is back"
+            text = f"no quorum: {_subject(self.silent)} unreachable; requests fail here until a majority is back"
             text += self.how_to_start()
         elif raft.now_ms - self.leaderless_since_ms >= 5 * self.silence_timeout_ms(raft):
             text = "no leader, although a quorum is reachable: run `zraft-cli health`"
