@@ -11,6 +11,12 @@ export function count(value) {
   return value == null ? MISSING : GROUPED.format(value);
 }
 
+/** Format a counter in at most `width` characters. Its last digits tell it from its neighbors: "…345". */
+export function lastDigits(value, width) {
+  const text = count(value);
+  return text.length <= width ? text : `…${text.slice(1 - width).replace(/^,/, "")}`;
+}
+
 /** Format a measurement in about four characters: "2.5", "340", "12K". */
 export function compact(value) {
   return value == null ? MISSING : COMPACT.format(value);

@@ -1,11 +1,12 @@
 // The logs side by side: an overview on the left, and entry by entry at the newest indexes on the right.
 
 import { h } from "../dom.js";
-import { count } from "../format.js";
+import { count, lastDigits } from "../format.js";
 import { roleOf } from "./model.js";
 import { panel, percent } from "./panel.js";
 
 const TAIL_LENGTH = 14;
+const CELL_CHARACTERS = 3; // after a restore, terms have up to nine digits
 const TERM_COLORS = 5;
 const BAR = { y: 3, height: 18, rx: 3 };
 const POSITIONS = ["snapshot", "applied", "commit", "last"];
@@ -80,6 +81,10 @@ function block({ first, last, term, state }, left, width, text) {
   );
 }
 
+function shortTerm({ term, state }) {
+  return state !== "compacted" && (term === undefined ? "?" : lastDigits(term, CELL_CHARACTERS));
+}
+
 function markers(log, first, length) {
   return Object.entries(MARKERS)
     .filter(([name]) => log[name] >= first)
@@ -94,7 +99,7 @@ function overview(log, oldest, newest) {
   const blocks = segments(log, oldest, log.last).map((segment) => {
     const width = (segment.last - segment.first + 1) / length;
     const label = segment.state === "compacted" ? "compacted" : `term ${segment.term ?? "unknown"}`;
-    const text = width > 0.055 * label.length ? label : width > 0.05 && segment.term;
+    const text = width > 0.055 * label.length ? label : width > 0.05 && shortTerm(segment);
     return block(segment, (segment.first - oldest) / length, width, text);
   });
   return [placeholder(""), blocks, markers(log, oldest, length)];
@@ -109,7 +114,7 @@ function tail(log, first, newest) {
     const [left, width] = [(offset + 0.06) / TAIL_LENGTH, 0.88 / TAIL_LENGTH];
     if (first + offset > log.last) return h("rect.vacant", { ...BAR, x: percent(left), width: percent(width) });
     const [entry] = segments(log, first + offset, first + offset);
-    return block(entry, left, width, entry.state !== "compacted" && (entry.term ?? "?"));
+    return block(entry, left, width, shortTerm(entry));
   });
   return [cells, markers(log, first, TAIL_LENGTH)];
 }

@@ -1,7 +1,7 @@
 // The summary. The verdict and the problems come from the server, which shares its diagnosis with `zraft-cli health`.
 
 import { h } from "../dom.js";
-import { bytes, clock, count } from "../format.js";
+import { bytes, clock, count, lastDigits } from "../format.js";
 import { healAll } from "./faults.js";
 import { capitalize } from "./model.js";
 
@@ -77,13 +77,15 @@ function figures(cluster) {
   const quota = cluster.quota_bytes ? ` of ${bytes(cluster.quota_bytes)}` : "";
   const figure = (name, value, rest = "") =>
     h("div", { key: name }, h("dt", name), h("dd", { title: value + rest }, value, rest && h("small", rest)));
+  const counter = (name, value, width) =>
+    h("div", { key: name }, h("dt", name), h("dd", { title: count(value) }, lastDigits(value, width)));
   return [
     figure("Leader", responding ? (leader?.shortName ?? cluster.leader ?? "none") : "–"),
-    figure("Term", count(cluster.term)),
+    counter("Term", cluster.term, 5),
     figure("Nodes", `${count(responding)} of ${cluster.nodes.length}`),
     figure("Keys", count(cluster.keys)),
     figure("Usage", bytes(cluster.store_bytes), quota),
-    figure("Revision", count(cluster.revision)),
+    counter("Revision", cluster.revision, 9),
   ];
 }
 
