@@ -1,7 +1,9 @@
 """The routes of the data view: pagination, search, previews, versions, guarded writes and invalid input."""
 
 import asyncio
+import os
 import random
+import socket
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -178,6 +180,28 @@ def test_a_ttl_is_kept_by_an_edit_and_leaves_no_lease_after_a_conflict(console, 
     assert 777 not in [each.ttl for each in client.leases()]
     put(edited, ttl="900")
     assert client.show_lease(client.get_entry("expiring").lease).ttl == 900
+
+
+def test_a_listed_lease_has_its_first_key_and_its_process(cluster, console):
+    with cluster.client(15) as client, client.lease(47) as held:
+        empty = client.grant_lease(53)
+        for name in ("web/b", "web/a", "web/c"):
+            client.set(name, "up", lease=held)
+        rows = {int(row["id"]): row for row in all_rows(console, "/api/leases?")}
+    assert (rows[held.id]["key"], rows[held.id]["keys"]) == (encode(b"web/a"), 3)
+    assert rows[held.id]["process"] == encode(f"{socket.gethostname()}:{os.getpid()}".encode())
+    assert (rows[empty.id]["key"], rows[empty.id]["keys"], rows[empty.id]["process"]) == (None, 0, None)
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_a_lease_that_ends_while_it_is_listed_has_no_contents(cluster, is_stale):
+    async def contents():
+        async with AsyncClient(cluster.endpoints, 15, cluster.credentials) as client:
+            states = [await client.grant_lease(ttl) for ttl in (59, 61)]
+            await client.revoke_lease(states[0])
+            return await DataReader(client, cluster.leader().endpoint if is_stale else None).lease_contents(states)
+
+    assert asyncio.run(contents()) == [None, ([], "")]
 
 
 def test_leases_and_locks_are_paged(cluster, console):

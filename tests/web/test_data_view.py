@@ -389,8 +389,9 @@ def test_locks_and_their_leases(page, console, client):
     expect(page.locator("#data .badge")).to_have_text(["Holder", "Holder", "Waiter 1", "Waiter 2"])
     page.get_by_role("link", name="Leases").click()
     expect(page.get_by_role("heading", name="Leases")).to_be_visible()
+    expect(page.get_by_role("row").filter(has=button(page, "901"))).to_contain_text(f"shared/{901:x}")
     button(page, "901").click()
-    button(page, f"shared/{901:x}").click()
+    button(page.locator("dialog"), f"shared/{901:x}").click()
     expect(field(page)).to_have_value("writer")
 
 

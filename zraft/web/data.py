@@ -13,7 +13,7 @@ from aiohttp import web
 
 from zraft.client import txn
 from zraft.client.adapters import AsyncAdapter
-from zraft.client.leases import LeaseDetails
+from zraft.client.leases import LeaseDetails, LeaseState
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
 from zraft.protocol.key_layout import ITEMS, claim_of
@@ -24,11 +24,13 @@ from zraft.recipes.queue.layout import DEAD, is_id
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
 from zraft.web.data_history import Version, read_versions
-from zraft.web.data_reader import PAGE_ROWS, DataReader
+from zraft.web.data_reader import PAGE_ROWS, DataReader, LeaseContents
 from zraft.web.sampler import SAMPLER
 
 PREVIEW_BYTES = 80
 VALUE_PREVIEW_BYTES = 200
+LEASED_KEYS_PER_MS = 2
+"""A node can only send all keys of a lease, so a page of large leases is refreshed less often."""
 QUEUED_JOB = (
     "A queued job is read-only, because an edit would use up an attempt. Remove it with zraft-cli queues cancel."
 )
@@ -146,10 +148,10 @@ async def delete_folder(request: web.Request) -> web.Response:
 async def get_leases(request: web.Request) -> web.Response:
     after = _integer(request.query, "cursor") if "cursor" in request.query else None
     (leases, more), stale = await _read(request, lambda reader: reader.leases(after))
-    rows = [
-        {"id": str(lease.id), "ttl": lease.ttl, "left": lease.left, "owner": lease.owner or None} for lease in leases
-    ]
-    return web.json_response({"rows": rows, "next": rows[-1]["id"] if more else None, "stale": stale})
+    rows = [_lease(state, contents) for state, contents in leases]
+    cursor = rows[-1]["id"] if more else None
+    pause_ms = sum(row["keys"] or 0 for row in rows) // LEASED_KEYS_PER_MS
+    return web.json_response({"rows": rows, "next": cursor, "stale": stale, "pauseMs": pause_ms})
 
 
 @routes.get("/api/lease")
@@ -234,6 +236,18 @@ async def _read(request: web.Request, action: Callable[[DataReader], Awaitable[T
         if endpoint is None:
             raise
         return await action(DataReader(request.app[CLIENT], endpoint)), True
+
+
+def _lease(state: LeaseState, contents: LeaseContents | None) -> dict[str, Any]:
+    return {
+        "id": str(state.id),
+        "ttl": state.ttl,
+        "left": state.left,
+        "owner": state.owner or None,
+        "key": _encode(contents.keys[0]) if contents and contents.keys else None,
+        "keys": len(contents.keys) if contents else None,
+        "process": _encode(contents.process.encode()) if contents and contents.process else None,
+    }
 
 
 def _lock(name: bytes, line: Line) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Reads keys, leases and locks for the data view. The cost of a page does not depend on the number of keys."""
+"""Reads keys, leases and locks for the data view. The cost of a page does not depend on the size of the store."""
 
 from __future__ import annotations
 
@@ -52,6 +52,24 @@ class Matches(NamedTuple):
     entries: list[KeyValue]
     next: bytes
     remaining: int
+
+
+class LeaseContents(NamedTuple):
+    """The keys of a lease, and the `HOST:PID` of its holder or ""."""
+
+    keys: list[bytes]
+    process: str
+
+
+def _contents_request(lease: int) -> Request:
+    """Look up a lease; the response is its `LeaseContents`, or the error."""
+    state = leases.show(lease)
+    details = leases.details(lease)
+
+    def convert(result: tuple[Any, ...]) -> LeaseContents:
+        return LeaseContents(state.convert(result).keys, details.convert(result).process)
+
+    return state._replace(convert=convert, cleans_up=True)
 
 
 def _folded(data: bytes) -> str:
@@ -154,10 +172,15 @@ class DataReader:
                 start, limit = rows[-1].key + b"\0", PAGE_ROWS + 1 - len(rows)
         return rows[: PAGE_ROWS + 1], whole.total
 
-    async def leases(self, after: int | None) -> tuple[list[LeaseState], bool]:
-        """Return a page of leases, and whether more follow."""
+    async def leases(self, after: int | None) -> tuple[list[tuple[LeaseState, LeaseContents | None]], bool]:
+        """Return a page of leases with their contents, and whether more follow."""
         [(states, more)] = await self._query([leases.page_of_leases(after, PAGE_ROWS)])
-        return states, more
+        return list(zip(states, await self.lease_contents(states), strict=True)), more
+
+    async def lease_contents(self, states: list[LeaseState]) -> list[LeaseContents | None]:
+        """Return None for a lease that has ended, is too large to list, or that the client may not inspect."""
+        outcomes = await self._query([_contents_request(state.id) for state in states]) if states else []
+        return [each if isinstance(each, LeaseContents) else None for each in outcomes]
 
     async def lease(self, lease: int) -> LeaseState:
         state: LeaseState = (await self._query([leases.show(lease)]))[0]

@@ -70,10 +70,16 @@ export function keyTable(rows, open, prefix, previews) {
   );
 }
 
-/** Render leases with their owner and remaining time. */
+/** Render leases with their first key, holder and remaining time. */
 export function leaseTable(rows, open) {
-  const cells = ({ id, ttl, left, owner }) => [
+  const cells = ({ id, ttl, left, owner, key, keys, process }) => [
     h("td", leaseButton(id, open)),
+    h(
+      "td",
+      key ? h("button.data-link", { onclick: () => open(key) }, nameOf(key)) : "–",
+      keys > 1 && [" ", h("span.badge", `${count(keys - 1)} more`)],
+    ),
+    h("td.optional", process ? nameOf(process) : "–"),
     h("td.optional", h("bdi", owner ?? "–")),
     h("td.optional", h("progress", { max: ttl, value: left, "aria-label": "Remaining time" })),
     h("td.number", seconds(left)),
@@ -82,6 +88,8 @@ export function leaseTable(rows, open) {
   return table(
     [
       h("th", "Lease"),
+      h("th", "Key"),
+      h("th.optional", "Process"),
       h("th.optional", "Owner"),
       h("th.optional", "Remaining"),
       h("th.number", "Expires in"),
