@@ -12,6 +12,7 @@ apply-undurable: {profile: lossy, invariant: applied <= committed and durable}
 approves-at-once: {profile: repairs, invariant: files are kept until the replacement is committed}
 believes-any-condition: {profile: stale-leader, invariant: a read sees what was committed}
 busy-counts-as-slow: {profile: slow-clusters, invariant: only a slow leader hands over}
+cancel-ignores-the-record: {profile: recipes, invariant: cancel finds a job that waits during the whole call}
 cancels-a-held-job: {profile: recipes, invariant: cancel reports and removes only unclaimed jobs}
 candidacy-before-durable: {profile: kills-in-writes, invariant: durable before sent}
 change-before-noop: {profile: early-changes, invariant: no change before the leader's own first entry}
@@ -63,6 +64,7 @@ never-scrubs: {profile: latent-damage, invariant: liveness}
 no-check-quorum: {profile: two-nodes, invariant: a leader reaches a quorum}
 no-fence: {profile: kills-in-writes, invariant: recovered state matches the disk}
 no-pre-vote: {profile: one-link, invariant: a healthy leader is not deposed}
+no-quarantine: {profile: recipes, invariant: abandoned jobs run in isolation}
 no-restore: {profile: snapshots, invariant: no unexpected actor crash}
 no-stickiness: {profile: one-link, invariant: a healthy leader is not deposed}
 overwrites-committed: {profile: slow-links, invariant: a committed entry stays}
@@ -86,6 +88,7 @@ salvages-across-gaps: {profile: corrupt-logs, invariant: salvage leaves no gaps}
 saved-before-durable: {profile: installs, invariant: a saved snapshot is durable}
 segments-unsealed: {profile: lost-ends, invariant: durable data is recovered}
 session-of-a-former-cluster: {profile: replaced-cluster, invariant: linearizable}
+shares-an-earlier-delay: {profile: recipes, invariant: a retry never runs before its delay is over}
 silent-learner: {profile: interrupted-changes, invariant: liveness}
 skips-a-command: {profile: lossy, invariant: applied once}
 snapshot-without-members: {profile: members, invariant: the latest configuration in the log is active}

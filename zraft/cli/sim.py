@@ -27,7 +27,8 @@ EFFECTS = (
     "slow-frames", "torn-or-lost-writes", "snapshots-local", "snapshots-received", "joiners-wiped", "learners-added",
     "voters-added", "voters-removed", "changes-joint", "changes-cancelled", "changes-refused", "majority-lost",
     "runs-with-locks", "fenced-writes", "fenced-writes-refused", "items-confirmed", "items-taken-over",
-    "items-handled", "items-put-back", "items-canceled", "items-in-transactions",
+    "items-handled", "items-put-back", "items-canceled", "items-in-transactions", "items-retried", "items-timed-out",
+    "items-leaking-a-cancel", "items-abandoned", "items-dead", "items-canceled-by-id", "items-canceled-by-name",
     "damage-removed", "stores-replaced", "forwarded-calls", "repair-in-change", "voters-returned-in-a-change", "move",
     "moves-logged",
 )  # fmt: skip

@@ -15,9 +15,12 @@ from zraft.protocol.txn_schema import Field, Operator
 from zraft.recipes.locks.base import LockBase
 from zraft.recipes.queue import cancellation
 from zraft.recipes.queue.claimer import Claimer
+from zraft.recipes.queue.delays import Delays
 from zraft.recipes.queue.fallbacks import scan
 from zraft.recipes.queue.layout import Layout, names_at
+from zraft.recipes.queue.quarantine import Quarantine
 from zraft.recipes.queue.records import Record
+from zraft.recipes.waiting import Deadline
 from zraft.sim.mutants.mutant import mutant
 
 
@@ -88,6 +91,37 @@ def _cancels_a_held_job(patch: Any) -> None:
         return txn.txn([item.count > 0], deletes)._replace(convert=lambda result, revision: result[0])
 
     patch(cancellation, "cancellation", remove)
+
+
+@mutant("cancel-ignores-the-record", "one-worker-an-item")
+def _cancel_ignores_the_record(patch: Any) -> None:
+    """Looks for a job only at the position that its id names, so that it misses one that a retry has moved."""
+    original = cancellation.cancellation
+
+    def remove(layout: Layout, position: bytes, record: Record | None) -> txn.Operation:
+        return original(layout, position if record is None else record.id, record)
+
+    patch(cancellation, "cancellation", remove)
+
+
+@mutant("shares-an-earlier-delay", "one-worker-an-item")
+def _shares_an_earlier_delay(patch: Any) -> None:
+    """Attaches a retry's delay to any lease that has not expired, even if it will before the retry is due."""
+
+    def reserve(self: Delays, seconds: float, window: float) -> Any:
+        return next((lease for lease in self._leases if self._now() < lease.expires_at), None)
+
+    patch(Delays, "_reserve", reserve)
+
+
+@mutant("no-quarantine", "one-worker-an-item")
+def _no_quarantine(patch: Any) -> None:
+    """Runs abandoned jobs like any others."""
+
+    async def take_turn(self: Quarantine, worker: Deadline, alone: bool) -> float:
+        return 0.0
+
+    patch(Quarantine, "take_turn", take_turn)
 
 
 def _claim_by_name(patch: Any) -> None:

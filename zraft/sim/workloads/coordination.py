@@ -4,13 +4,18 @@ Each program repeatedly picks one action: acquire the lock and make fenced write
 cancel one, take one, or run `work` for a while. It may be paused until its leases expire, or be killed and replaced.
 Some pauses begin while a renewal is in flight and last about one TTL, so that the holder sees a loss just before the
 client handles a response that would have prevented it.
+
+A handler may raise, leak a cancellation, or hang until a timeout or a stop. The seed decides the retry policy.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from itertools import groupby
+from math import inf
 from operator import itemgetter
 from random import Random
 
@@ -19,10 +24,11 @@ from zraft.client.aio import AsyncTransaction
 from zraft.errors import LockLost, OutcomeUnknown, Unavailable, Unsupported
 from zraft.protocol.levels import LEVEL_2
 from zraft.recipes import AsyncItem, AsyncLock, AsyncQueue
-from zraft.sim.checks.queue_model import EFFECT, ORDER, QueueModel
+from zraft.sim.checks.queue_model import EFFECT, ORDER, QUEUE, Failure, QueueModel
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
+from zraft.sim.workloads.leases import FASTEST_CLOCK, ROUNDING_US
 from zraft.sim.workloads.programs import Program
 
 TTL_SECONDS = 1.0
@@ -31,14 +37,45 @@ STEP_SECONDS = 0.2  # maximum pause between two steps
 PAUSE_PROBABILITY = 0.3  # while a program holds the lock or an item
 RENEWAL_PAUSE_PROBABILITY = 0.5  # that a pause begins during a renewal
 GIVE_BACK_PROBABILITY = 0.2
+HANG_PROBABILITY = 0.15
 DELAY_PROBABILITY = 0.25
+BY_NAME_PROBABILITY = 0.25  # that `cancel` gets the name of the job's current key instead of its id
+TIMEOUTS = (None, 0.15, 0.35)
+MAX_ATTEMPTS = (None, None, 2, 3, 4)
 MAX_CONCURRENCY = 3
 LIFE_US = (1_000_000, 10_000_000)
 PAUSE_US = (100_000, 3_000_000)
 RENEWAL_PAUSE_US = (600_000, 1_100_000)  # the holder's TTL ends after 2/3 s, and the renewed one after 1 s
 MAX_ITEMS = 10
 GUARDED = b"guarded"
+TIMED_OUT = "TimeoutError"
 LOSS_IS_FINAL = "a loss is final"
+ISOLATED = "abandoned jobs run in isolation"
+
+
+class _WorkCall:
+    """One call of `work`, which must run one abandoned job at a time, and run it alone on its last attempt."""
+
+    def __init__(self, timeout: float | None, max_attempts: int | None) -> None:
+        self.timeout = inf if timeout is None else timeout
+        self._max_attempts = max_attempts
+        self._running: list[AsyncItem] = []
+        self._abandoned: list[AsyncItem] = []
+
+    @contextmanager
+    def running(self, program: Program, item: AsyncItem, is_abandoned: bool) -> Iterator[None]:
+        groups = [self._running, self._abandoned] if is_abandoned else [self._running]
+        for group in groups:
+            group.append(item)
+        is_last = any(each.attempts == self._max_attempts for each in self._abandoned)
+        if len(self._running if is_last else self._abandoned) > 1:
+            what = f"{program.name} runs the jobs {[each.value.decode() for each in self._running]} together"
+            program.fail(Violation(ISOLATED, what))
+        try:
+            yield
+        finally:
+            for group in groups:
+                group.remove(item)
 
 
 class Coordination:
@@ -46,10 +83,13 @@ class Coordination:
 
     def __init__(self, shared: Shared, network: SimNetwork) -> None:
         self.programs: dict[str, Program] = {}
-        self._model = QueueModel(shared.counts)
         self._shared = shared
         self._network = network
         self._rng = Random(f"coordination {shared.seed}")
+        policy = Random(f"retries {shared.seed}")
+        self._max_attempts = policy.choice(MAX_ATTEMPTS)
+        self._first_delay = policy.choice([0.0, TTL_SECONDS])  # without one, the first retry keeps its position
+        self._model = QueueModel(shared.counts, self._max_attempts)
         self._started = 0
         self._is_calm = False
         self._checked = 0  # how many changes of the store were checked
@@ -58,7 +98,7 @@ class Coordination:
 
     @property
     def items(self) -> dict[bytes, bytes]:
-        """The jobs in the queue, by id."""
+        """The jobs in the queue, by the name of their item."""
         return self._model.items
 
     # --- programs
@@ -97,9 +137,17 @@ class Coordination:
 
     # --- workload
 
+    def _queue_of(self, program: Program) -> AsyncQueue:
+        return AsyncQueue(
+            program.client, QUEUE.name, ttl=TTL_SECONDS, retry_delay=self._retry_delay, max_attempts=self._max_attempts
+        )
+
+    def _retry_delay(self, attempts: int) -> float:
+        return self._first_delay if attempts == 1 else TTL_SECONDS
+
     async def _run(self, program: Program) -> None:
         lock = AsyncLock(program.client, "lock", ttl=TTL_SECONDS)
-        queue = _queue_of(program)
+        queue = self._queue_of(program)
         while not program.is_killed:
             await asyncio.sleep(program.rng.random() * STEP_SECONDS)
             dice = 1.0 if self._is_calm else program.rng.random()
@@ -194,52 +242,103 @@ class Coordination:
         return result.results[1] if result.succeeded else None
 
     async def _cancel(self, program: Program, queue: AsyncQueue) -> None:
+        self.poll()
         if not self.items:
             return
-        job_id, job = program.rng.choice(list(self.items.items()))
-        self._model.canceling[job_id] += 1
-        result = await queue.cancel(job_id.decode())
-        self._trace(program, f"cancels job {job.decode()} -> {result}")
+        name, job = program.rng.choice(list(self.items.items()))
+        job_id = self._model.ids[job]
+        given = name if program.rng.random() < BY_NAME_PROBABILITY else job_id
+        call = self._model.begin_cancel(name)
+        result = await queue.cancel(given.decode())
+        self._trace(program, f"cancels job {job.decode()} as {given.decode()} -> {result}")
         self.poll()
-        self._model.check_cancel(job, job_id, result)
+        self._model.check_cancel(call, result)
+        if result and name != job_id:
+            self._shared.counts["items-canceled-by-id" if given == job_id else "items-canceled-by-name"] += 1
 
     async def _serve(self, program: Program) -> None:
         """Run `work`, and stop it at a random moment unless the faults are over."""
         rng = program.rng
-        queue = _queue_of(program)  # a late stop must not end the next call
+        queue = self._queue_of(program)  # a late stop must not end the next call
+        timeout = None
         if not self._is_calm:
+            timeout = rng.choice(TIMEOUTS)
             program.loop.call_later(rng.random() * WAIT_SECONDS, queue.stop)
         await queue.work(
-            partial(self._handle, program),
+            partial(self._handle, program, _WorkCall(timeout, self._max_attempts)),
             concurrency=rng.randint(1, MAX_CONCURRENCY),
             until_empty=rng.random() < 0.5,
             grace=rng.choice([0.0, STEP_SECONDS]),
+            timeout=timeout,
         )
 
-    async def _handle(self, program: Program, item: AsyncItem) -> None:
+    async def _handle(self, program: Program, call: _WorkCall, item: AsyncItem) -> None:
         self._trace(program, f"handles job {item.value.decode()} with token {item.token}")
+        started = program.loop.time()
+        is_abandoned = self._on_delivery(program, item)
         try:
-            await self._work(program)
-            await self._write(program, EFFECT, item)
+            with call.running(program, item, is_abandoned):
+                await self._work(program)
+                if not self._is_calm and program.rng.random() < HANG_PROBABILITY:
+                    await program.loop.create_future()
+                await self._write(program, EFFECT, item)
         except LockLost:  # a normal return, which must not acknowledge the job
             self._shared.counts["items-taken-over"] += 1
             return
         except asyncio.CancelledError:
-            self._model.withdrawn[item.token] = item.attempts - 1
+            self._on_interrupted(program, call, item, started)
+            if program.rng.random() < 0.5:  # nor must this return
+                return
             raise
         if not self._is_calm and program.rng.random() < GIVE_BACK_PROBABILITY:
-            raise RuntimeError("the job has failed on purpose")
+            is_leak = program.rng.random() < 0.5
+            self._shared.counts["items-leaking-a-cancel"] += is_leak
+            error = asyncio.CancelledError() if is_leak else RuntimeError("the job has failed on purpose")
+            # The timeout may still come first, if the process is paused before the worker sees the error.
+            self._announce_failure(item, program.loop.time(), "asyncio." if is_leak else "RuntimeError", TIMED_OUT)
+            raise error
         self._shared.counts["items-handled"] += 1
         self._model.finished[item.token] = item.value
+
+    def _on_delivery(self, program: Program, item: AsyncItem) -> bool:
+        """Check a job that is about to run, and return whether it was abandoned."""
+        try:
+            self.poll()
+            self._model.check_delivery(item.value, item.id.encode(), item.token, program.loop.time())
+        except Violation as violation:
+            program.fail(violation)
+            return False
+        is_abandoned = self._model.is_abandoned(item.value, item.token)
+        self._shared.counts["items-abandoned"] += is_abandoned
+        return is_abandoned
+
+    def _on_interrupted(self, program: Program, call: _WorkCall, item: AsyncItem, started: float) -> None:
+        """Announce that a stop or a timeout has ended an attempt. After a pause, a handler cannot tell when."""
+        self._model.interrupted.add(item.token)
+        now = program.loop.time()
+        was_paused = program.loop.paused_until_us / 1_000_000 >= started
+        if call.timeout < inf and was_paused:
+            self._announce_failure(item, started, TIMED_OUT)
+        elif now - started >= call.timeout:
+            self._announce_failure(item, now, TIMED_OUT)
+        else:
+            self._model.withdrawn[item.token] = item.attempts - 1
+
+    def _announce_failure(self, item: AsyncItem, failed_at: float, *errors: str) -> None:
+        speed = FASTEST_CLOCK if "clock-drift" in self._shared.options.faults else 1.0
+        retry_at = failed_at + self._retry_delay(item.attempts) / speed - ROUNDING_US / 1_000_000
+        self._model.failed[item.token] = Failure(item.attempts, errors, retry_at)
 
     async def _confirm(self, program: Program, queue: AsyncQueue) -> None:
         item = await queue.take(WAIT_SECONDS)
         if item is None:
             return
         self._trace(program, f"has item {item.value.decode()}")
+        self._on_delivery(program, item)
         await self._work(program)
         if not self._is_calm and program.rng.random() < GIVE_BACK_PROBABILITY:
             self._trace(program, f"gives back item {item.value.decode()}")
+            self._announce_failure(item, program.loop.time(), item.error or "")
             await item.give_back()
             return
         self._model.finished[item.token] = item.value
@@ -248,7 +347,7 @@ class Coordination:
             self._shared.counts["items-taken-over"] += 1
             return
         self.poll()
-        self._model.check_done(item.value, item.id.encode(), item.token)
+        self._model.check_done(item.value, item.token)
 
     # --- invariants
 
@@ -268,7 +367,3 @@ class Coordination:
             what = f"revision {revision} used token {token} after a write with token {self._token}"
             raise Violation("no write with an older token follows one with a newer token", what)
         self._token = token
-
-
-def _queue_of(program: Program) -> AsyncQueue:
-    return AsyncQueue(program.client, "jobs", ttl=TTL_SECONDS, retry_delay=TTL_SECONDS)
