@@ -1,0 +1,132 @@
+"""Released workers and commands handle the jobs that current workers have moved, and the other way round."""
+
+import json
+
+import pytest
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter
+from zraft.client.waiting import finish
+from zraft.recipes import Queue
+
+LONG_SECONDS = 613
+WAITING = ["put back", "retried", "retried twice"]
+DELAYED = ["delayed", "postponed"]
+TAKE = "(item := Queue(client, {!r}, ttl=613).take(30)).value, item.done()"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(CURRENT_CODE, nodes=1) as cluster:
+        cluster.start()
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.client(timeout=30) as client:
+        yield client
+        client.delete_prefix("jobs/")
+
+
+@pytest.fixture
+def ids(client):
+    """The ids, by payload, of jobs that a current worker has moved in every possible way. Each has a record."""
+    queue = queue_of(client)
+    ids = {"dead": queue.put("dead")}
+    fail(queue_of(client, max_attempts=1))
+    ids["delayed"] = queue.put("delayed")
+    fail(queue_of(client, retry_delay=LONG_SECONDS))
+    held = []  # otherwise these would be taken instead of the next job
+    for job, failures in [("retried", 1), ("retried twice", 2)]:
+        ids[job] = queue.put(job)
+        for _ in range(failures):
+            fail(queue)
+        held.append(queue.take(30))
+    for job, delay in [("postponed", LONG_SECONDS), ("put back", 0)]:
+        ids[job] = queue.put(job)
+        queue.take(30)
+        client.delete(f"jobs/claims/{ids[job]}")  # as if its worker had crashed
+        finish(queue.take(30)._delivery.put_back(delay))  # as `work` does in the quarantine, and at a stop
+    for item in held:
+        finish(item._delivery.put_back())
+    assert len(client.range("jobs/.errors/")) + len(client.range("jobs/dead/.errors/")) == len(ids)
+    return ids
+
+
+def queue_of(client, **options):
+    return Queue(client, "jobs", **{"ttl": LONG_SECONDS, "retry_delay": 0, **options})
+
+
+def fail(queue):
+    with pytest.raises(KeyError), queue.take(30):
+        raise KeyError("customer")
+
+
+def queues(code, cluster, *arguments):
+    return json.loads(cli(code, "-e", cluster.endpoints[0], "--timeout", 30, "--json", "queues", *arguments))
+
+
+def drain(client):
+    """End all delays, run a current worker until the queue is empty, and return the items that it has processed."""
+    items = []
+    client.delete_prefix("jobs/claims/")
+    queue_of(client).work(items.append, until_empty=True, grace=30)
+    return items
+
+
+@pytest.mark.parametrize("version", ["0.2.0", "0.5.0", "0.6.0"])
+def test_old_workers_process_every_job_and_current_ones_clean_up(releases, cluster, client, ids, version):
+    with interpreter(releases[version], cluster) as old:
+        assert sorted(old(TAKE.format("jobs")) for _ in WAITING) == [[job, True] for job in WAITING]
+        assert old("(queue := Queue(client, 'jobs')).take(0), queue.size()") == [None, len(DELAYED)]
+        client.delete_prefix("jobs/claims/")
+        assert sorted(old(TAKE.format("jobs")) for _ in DELAYED) == [[job, True] for job in DELAYED]
+        assert old(TAKE.format("jobs/dead")) == ["dead", True]
+    assert len(client.range("jobs/")) == len(ids)
+
+    assert drain(client) == []
+    queues(CURRENT_CODE, cluster, "purge", "--yes", "--state", "dead", "jobs")
+    assert client.range("jobs/") == []
+
+
+def test_old_commands_show_requeue_cancel_and_purge_every_job(releases, cluster, client, ids):
+    old = releases["0.6.0"]
+    shown = queues(old, cluster, "show", "jobs")
+    assert {row["value"]: (row["state"], row["attempts"]) for row in shown} == {
+        "put back": ("waiting", 1),
+        "retried": ("waiting", 1),
+        "retried twice": ("waiting", 2),
+        "delayed": ("delayed", 1),
+        "postponed": ("delayed", 1),
+    }
+    (letter,) = queues(old, cluster, "show", "--state", "dead", "jobs")
+    assert queues(old, cluster, "requeue", "jobs", letter["id"])["requeued"] == 1
+    chosen = [row["id"] for row in shown if row["value"] in ("retried twice", "postponed")]
+    assert queues(old, cluster, "cancel", "jobs", *chosen)["canceled"] == 2
+    assert sorted(value for _, value in client.range("jobs/items/")) == [b"dead", b"delayed", b"put back", b"retried"]
+    assert queues(old, cluster, "purge", "--yes", "jobs")["purged"] == 4
+    assert len(client.range("jobs/")) == len(ids)
+
+    queues(CURRENT_CODE, cluster, "purge", "--yes", "jobs")
+    queues(CURRENT_CODE, cluster, "purge", "--yes", "--state", "dead", "jobs")
+    assert client.range("jobs/") == []
+
+
+@pytest.mark.parametrize("version", ["0.2.0", "0.5.0", "0.6.0"])
+def test_current_workers_and_cancel_handle_the_jobs_that_old_workers_have_given_back(
+    releases, cluster, client, ids, version
+):
+    client.delete_prefix("jobs/claims/")
+    with interpreter(releases[version], cluster) as old:
+        old("(queue := Queue(client, 'jobs', ttl=613))")
+        assert old("[item.give_back() for item in [queue.take(30) for _ in range(5)]]") == [True] * 5
+    names = {value: key.removeprefix(b"jobs/items/").decode() for key, value in client.range("jobs/items/")}
+    queue = queue_of(client)
+    assert queue.cancel(names[b"retried twice"]) and queue.cancel(names[b"postponed"])
+    assert queue.dead_letters.cancel(ids["dead"])
+
+    attempts = {item.value: item.attempts for item in drain(client)}
+    expected = 2 if version == "0.2.0" else 3  # 0.2.0 does not count its deliveries
+    assert attempts == dict.fromkeys([b"put back", b"retried", b"delayed"], expected)
+    assert drain(client) == []  # each call of `work` begins with a sweep
+    assert client.range("jobs/") == []
