@@ -61,6 +61,9 @@ class Intake:
             return None
         if claim.entry.version > 1 or records.may_have_record(self.layout, claim.entry):
             await self._prepare(delivery, deadline, delivery.load)
+            if delivery.is_lost:  # another worker may have moved or deleted the record, and with it the job's id
+                await delivery.put_back()
+                return None
         if self._source.policy.is_exhausted(delivery.attempts - 1) or claim.entry.version > MAX_DELIVERIES_IN_PLACE:
             await self._prepare(delivery, deadline, delivery.fail_unstarted)
             return None

@@ -7,6 +7,7 @@ import pytest
 import zraft
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import AsyncQueue
+from zraft.recipes.queue import records
 
 
 @pytest.mark.parametrize("knows_hints", [True, False])
@@ -85,3 +86,22 @@ async def test_a_worker_with_a_prefix_waits_for_its_own_queue(node):
     await queue.put("inside")
     assert (await take).value == b"inside"
     assert node.now < 0.5
+
+
+@pytest.mark.parametrize("level", [4, 5])
+@in_virtual_time
+async def test_a_retry_is_not_delivered_if_its_claim_expires_before_its_id_is_read(node, level, monkeypatch):
+    async def pause_while_another_worker_finishes(*arguments):
+        monkeypatch.undo()
+        node.block(4.3)
+        await node.client.delete_prefix("jobs/claims/")
+        assert await (await AsyncQueue(node.client, "jobs").take(0)).done()
+        return await records.read_of(*arguments)
+
+    queue = AsyncQueue(node.client, "jobs", ttl=3, retry_delay=0)
+    job = await queue.put("")
+    for _ in range(2):
+        await (await queue.take(0)).give_back()
+    monkeypatch.setattr(records, "read_of", pause_while_another_worker_finishes)
+    item = await queue.take(13)
+    assert item is None, f"job {job} was delivered as {item.id}"
