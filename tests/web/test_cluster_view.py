@@ -120,19 +120,26 @@ def show_sample(page, console, change):
     page.route("**/api/cluster", lambda route: route.fulfill(json=sample))
 
 
-def test_the_long_numbers_of_a_restored_cluster_show_their_last_digits(console, page):
+@pytest.mark.parametrize("width", [360, 1280])
+def test_the_long_numbers_of_a_restored_cluster_fit(console, make_page, width):
+    page = make_page(viewport={"width": width, "height": 800})
+
     def restored(sample):
         for node in sample["nodes"]:
-            node["log"]["terms"] = [{"first": 1, "last": node["log"]["last"], "term": 898_404_617}]
+            node["log"] |= dict.fromkeys(("last", "commit", "applied"), 1_000_000_036)
+            node["log"] |= dict.fromkeys(("snapshot", "compacted"), 1_000_000_004)
+            node["log"]["terms"] = [{"first": 1_000_000_005, "last": 1_000_000_036, "term": 898_404_617}]
         return {**sample, "term": 898_404_617, "revision": 1_798_580_342_906}
 
     show_sample(page, console, restored)
-    expect(page.locator(".log .committed text").last).to_have_text("…17")
+    expect(page.locator(".log .committed text").last).to_have_text("17")
     for name, shown, whole in (("Term", "…617", "898,404,617"), ("Revision", "…342,906", "1,798,580,342,906")):
         figure = page.locator(f'.summary [data-key="{name}"] dd')
         expect(figure).to_have_text(shown)
         expect(figure).to_have_attribute("title", whole)
-        assert figure.evaluate("element => element.scrollWidth <= element.clientWidth")
+    labels = page.locator(".summary dd, .log-axis, .positions, .positions > span")
+    overflowing = "all => all.filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.textContent)"
+    assert labels.evaluate_all(overflowing) == []
 
 
 def test_a_full_store_shows_its_usage_and_what_health_reports(make_cluster, make_console, page):

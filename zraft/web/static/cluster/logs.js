@@ -1,12 +1,12 @@
 // The logs side by side: an overview on the left, and entry by entry at the newest indexes on the right.
 
 import { h } from "../dom.js";
-import { count, lastDigits } from "../format.js";
+import { count } from "../format.js";
 import { roleOf } from "./model.js";
 import { panel, percent } from "./panel.js";
 
 const TAIL_LENGTH = 14;
-const CELL_CHARACTERS = 3; // after a restore, terms have up to nine digits
+const CELL_DIGITS = 2; // after a restore, terms have up to nine digits
 const TERM_COLORS = 5;
 const BAR = { y: 3, height: 18, rx: 3 };
 const POSITIONS = ["snapshot", "applied", "commit", "last"];
@@ -81,8 +81,9 @@ function block({ first, last, term, state }, left, width, text) {
   );
 }
 
+/** Return the last digits of a term, which tell it from its neighbors. The tooltip has all. */
 function shortTerm({ term, state }) {
-  return state !== "compacted" && (term === undefined ? "?" : lastDigits(term, CELL_CHARACTERS));
+  return state !== "compacted" && String(term ?? "?").slice(-CELL_DIGITS);
 }
 
 function markers(log, first, length) {

@@ -83,17 +83,17 @@ export function leaseTable(rows, open) {
     h("td.optional", h("bdi", owner ?? "–")),
     h("td.optional", h("progress", { max: ttl, value: left, "aria-label": "Remaining time" })),
     h("td.number", seconds(left)),
-    h("td.number", seconds(ttl)),
+    h("td.number.optional", seconds(ttl)),
   ];
   return table(
     [
       h("th", "Lease"),
-      h("th", "Key"),
+      h("th.name", "Key"),
       h("th.optional", "Process"),
       h("th.optional", "Owner"),
       h("th.optional", "Remaining"),
       h("th.number", "Expires in"),
-      h("th.number", "TTL"),
+      h("th.number.optional", "TTL"),
     ],
     h("tbody", rows.map((row) => h("tr", { key: row.id }, cells(row)))),
   );
