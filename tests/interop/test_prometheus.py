@@ -10,6 +10,7 @@ import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +19,12 @@ import yaml
 import zmq
 
 from tests.dashboard import DASHBOARD, TARGETS, query_of
+from zraft.auth.directory import add
 from zraft.errors import ZraftError
 from zraft.local.cluster import eventually
+from zraft.local.node import Node
 from zraft.local.ports import PortReservation
-from zraft.protocol.kinds import RequestKind
+from zraft.protocol.kinds import RequestKind, Role
 from zraft.protocol.wire.clients import pack_requests
 from zraft.testing import Cluster
 
@@ -61,9 +64,21 @@ class Prometheus:
         return {alert["labels"]["alertname"] for alert in alerts if alert["state"] == "firing"}
 
 
+class ClusterWithCopiedKeys(Cluster):
+    """Each node has its own copy of the access list, as on separate machines."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder=folder, auth=True)
+
+    def make_node(self, config: dict[str, Any]) -> Node:
+        copy = shutil.copytree(config["keys"], self.folder / f"{config['node']}-keys")
+        return super().make_node({**config, "keys": str(copy)})
+
+
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(folder=tmp_path / "cluster") as cluster:
+def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    make = getattr(request, "param", Cluster)
+    with make(folder=tmp_path / "cluster") as cluster:
         cluster.start()
         yield cluster
 
@@ -92,9 +107,10 @@ def default_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]
 
 @pytest.fixture
 def fast_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
-    """Prometheus with the shipped rules, in which every minute is shortened to two seconds."""
+    """Prometheus with the shipped rules, in which every minute is shortened to two seconds, and an hour to 40."""
     rules = tmp_path / "rules.yml"
-    rules.write_text(re.sub(r"\b(\d+)m\b", lambda minutes: f"{2 * int(minutes[1])}s", RULES.read_text()))
+    text = re.sub(r"\b1h\b", "40s", RULES.read_text())
+    rules.write_text(re.sub(r"\b(\d+)m\b", lambda minutes: f"{2 * int(minutes[1])}s", text))
     yield from run_prometheus(tmp_path, cluster, rules, EVERY_SECOND)
 
 
@@ -202,13 +218,74 @@ def restart(cluster: Cluster) -> None:
     cluster.restart_node("n1")
 
 
+def crash_repeatedly(cluster: Cluster) -> None:
+    node = cluster.followers()[0]
+    for _ in range(5):
+        cluster.restart_node(node.name)
+        cluster.wait_following(node)
+        time.sleep(2)  # for a scrape
+
+
+def kill_an_actor(cluster: Cluster) -> None:
+    cluster.kill_actor("n1", "applier")
+
+
+def isolate_a_follower(cluster: Cluster) -> None:
+    cluster.isolate(cluster.followers()[0].name)
+
+
+def cut_one_direction(cluster: Cluster) -> None:
+    cluster.one_way(cluster.wait_for_leader(), cluster.followers()[0].name)
+
+
+def found_another_cluster(cluster: Cluster) -> None:
+    """Replace a follower with a cluster of one node, which Prometheus scrapes at the same address."""
+    node = cluster.followers()[0]
+    node.kill()
+    with closing(PortReservation()) as ports:
+        addresses = {"client": node.endpoint, "peer": f"127.0.0.1:{ports.take()}"}
+    alone = {"node": "other", "data_dir": str(cluster.folder / "other"), "cluster": {"other": addresses}}
+    cluster.nodes["other"] = cluster.make_node({**node.config, **alone})
+    cluster.nodes["other"].start()
+
+
+def stop_the_other_cluster(cluster: Cluster) -> None:
+    cluster.nodes.pop("other").kill()
+    for node in cluster.nodes.values():
+        if not node.is_running:
+            node.start()
+
+
+def add_a_client_on_one_node(cluster: Cluster) -> None:
+    add(cluster.folder / "n1-keys", "billing", Role.READ)
+
+
+def copy_the_access_list(cluster: Cluster) -> None:
+    for name in ("n2", "n3"):
+        shutil.copy(cluster.folder / "n1-keys/clients", cluster.folder / f"{name}-keys")
+
+
+Change = Callable[[Cluster], None]
+
+
+def fire_and_resolve(cluster: Cluster, prometheus: Prometheus, alerts: str, cause: Change, fix: Change) -> None:
+    assert prometheus.firing() == set()
+    times = []
+    for change, expected in ((cause, set(alerts.split())), (fix, set())):
+        change(cluster)
+        began = time.monotonic()
+        eventually(f"{expected} fire", lambda expected=expected: prometheus.firing() == expected, 60)
+        times.append(time.monotonic() - began)
+    print("{} fired after {:.0f} s, and ended after {:.0f} s".format(alerts, *times))
+
+
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("alert", "cause", "fix"),
+    ("alerts", "cause", "fix"),
     [
         ("ZraftNoLeader", separate_all, Cluster.heal),
         ("ZraftNodeDown", kill_a_node, restart),
-        ("ZraftMemberBehind", write_without_one_member, Cluster.heal),
+        ("ZraftMemberBehind ZraftMemberCutOff", write_without_one_member, Cluster.heal),
         ("ZraftDiskFull", fill_a_disk, Cluster.heal),
         ("ZraftDiskSlow", slow_a_disk, Cluster.heal),
         ("ZraftLeaderChanges", depose_leaders, Cluster.heal),
@@ -216,19 +293,29 @@ def restart(cluster: Cluster) -> None:
     ],
 )
 def test_alerts_fire_and_resolve(
-    cluster: Cluster,
-    fast_prometheus: Prometheus,
-    load: None,
-    alert: str,
-    cause: Callable[[Cluster], None],
-    fix: Callable[[Cluster], None],
+    cluster: Cluster, fast_prometheus: Prometheus, load: None, alerts: str, cause: Change, fix: Change
 ) -> None:
     wait_for_scrapes(fast_prometheus)
-    assert fast_prometheus.firing() == set()
-    times = []
-    for change, expected in ((cause, {alert}), (fix, set())):
-        change(cluster)
-        began = time.monotonic()
-        eventually(f"{expected} fire", lambda expected=expected: fast_prometheus.firing() == expected, 60)
-        times.append(time.monotonic() - began)
-    print("{} fired after {:.0f} s, and ended after {:.0f} s".format(alert, *times))
+    fire_and_resolve(cluster, fast_prometheus, alerts, cause, fix)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("cluster", "alerts", "cause", "fix"),
+    [
+        (Cluster, "ZraftMemberCutOff", isolate_a_follower, Cluster.heal),
+        (Cluster, "ZraftMemberCutOff", cut_one_direction, Cluster.heal),
+        (Cluster, "ZraftNodeRestarting", crash_repeatedly, Cluster.heal),
+        (Cluster, "ZraftActorRestarted", kill_an_actor, Cluster.heal),
+        (Cluster, "ZraftSeveralClusters ZraftMemberCutOff", found_another_cluster, stop_the_other_cluster),
+        (ClusterWithCopiedKeys, "ZraftAccessListsDiffer", add_a_client_on_one_node, copy_the_access_list),
+    ],
+    indirect=["cluster"],
+)
+def test_alerts_fire_and_resolve_in_an_idle_cluster(
+    cluster: Cluster, fast_prometheus: Prometheus, alerts: str, cause: Change, fix: Change
+) -> None:
+    with cluster.client(15) as client:
+        client.set("k", "v")
+    wait_for_scrapes(fast_prometheus)
+    fire_and_resolve(cluster, fast_prometheus, alerts, cause, fix)
