@@ -14,6 +14,7 @@ from zraft.raft.node import RaftState
 from zraft.raft.preferred_quorum import PreferredQuorum
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.read_index import ReadIndex
+from zraft.raft.slowness import NOT_READY
 
 CLOCK_CHECKPOINT_MS = 1_000
 """While there are leases, an idle leader logs its clock this often. Its crash extends them by at most this much, plus
@@ -265,7 +266,7 @@ class Leader:
         if node.applying.lease_ends_ms and not self.transferee:
             self.append(EntryKind.NOOP, [b""])  # hands over the clock by which leases expire
         fast = [peer for peer in self.up_to_date() if not node.slowness.is_slow(peer)]
-        self.transferee = target or (fast or successors)[0]
+        self.transferee = target or (fast or self.ready_to_serve() or successors)[0]
         self.transfer_deadline_ms = node.now_ms + node.settings.election_timeout_ms[1]
         node.note(f"transferring leadership to {self.transferee}")
         self.maybe_send_timeout_now()
@@ -283,11 +284,18 @@ class Leader:
         peers = [peer for peer in self.node.membership.voters if peer in self.progress]
         return sorted(peers, key=fitness, reverse=True)
 
+    def responding(self) -> list[str]:
+        oldest_ms = self.node.now_ms - self.node.settings.election_timeout_ms[0]
+        return [peer for peer in self.successors() if self.progress[peer].last_contact_ms >= oldest_ms]
+
     def up_to_date(self) -> list[str]:
         """Return the successors that respond, and have what was committed about a second ago."""
-        oldest_ms = self.node.now_ms - self.node.settings.election_timeout_ms[0]
-        responding = [peer for peer in self.successors() if self.progress[peer].last_contact_ms >= oldest_ms]
-        return [peer for peer in responding if self.progress[peer].match_index >= self.sampled_index]
+        return [peer for peer in self.responding() if self.progress[peer].match_index >= self.sampled_index]
+
+    def ready_to_serve(self) -> list[str]:
+        """Return the successors that respond, receive entries, and have not reported that they are not ready."""
+        replicating = [peer for peer in self.responding() if self.progress[peer].state is ProgressState.REPLICATE]
+        return [peer for peer in replicating if self.node.slowness.report_of(peer) != NOT_READY]
 
     def transfer_if_slow(self) -> None:
         """Hand over if a quorum of followers is much faster (slow-leader-hands-over). Call this after each sample."""

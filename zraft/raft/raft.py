@@ -67,6 +67,7 @@ from zraft.raft.interface import NOTHING, Output, RaftRole, SavedSnapshot
 from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog
 from zraft.raft.node import RaftState
+from zraft.raft.slowness import NOT_READY
 
 
 class Raft(RaftState):
@@ -140,9 +141,21 @@ class Raft(RaftState):
         self.slowness.sample(wait_ms, busy_percent, self.applying.snapshot_index > 0)
         if self.leader is not None:
             self.leader.transfer_if_slow()
-        elif self.leader_id is not None and self.is_voter and self.level_of(self.leader_id) >= LEVEL_4:
-            # An older leader would log the message as malformed.
-            self.notify(self.leader_id, self.slowness.notice())
+        else:
+            self.report_to_leader()
+
+    def on_readiness(self, is_caught_up: bool) -> None:
+        """Tell the leader at once whether this node could serve in its place. Each sample repeats the report."""
+        self.is_ready_to_serve = is_caught_up and self.is_fit_to_lead()
+        unready_in_term = 0 if self.is_ready_to_serve else self.current_term
+        if self.leader is None and unready_in_term != self.reported_unready_in_term:
+            self.report_to_leader()
+
+    def report_to_leader(self) -> None:
+        # An older leader would log the message as malformed.
+        if self.leader_id is not None and self.is_voter and self.level_of(self.leader_id) >= LEVEL_4:
+            self.notify(self.leader_id, self.slowness.notice() if self.is_ready_to_serve else NOT_READY)
+            self.reported_unready_in_term = 0 if self.is_ready_to_serve else self.current_term
 
     # --- roles
 

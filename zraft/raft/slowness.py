@@ -30,6 +30,12 @@ RETRY_SAMPLES = 60  # the pause after a transfer that failed
 DECLINE_SAMPLES = 600  # how long a slow leader declines to take over again; it doubles each time
 MAX_DECLINE_SAMPLES = 64 * DECLINE_SAMPLES
 
+NOT_READY = SpeedNotice(0, 0, True)
+"""The report of a follower that could not serve as the leader yet, for example because it is replaying its log.
+
+Every leader since 0.4.0 avoids a successor that declines. One that declines because it was slow has measured its waits.
+"""
+
 
 class Waits:
     """The latest samples of how long a node waits for one resource. The bounds are 0 until the window is full.

@@ -9,11 +9,13 @@ from zraft.messages import (
     AppendEntries,
     AppendResponse,
     CommitNotice,
+    CpuSample,
     Entry,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    SpeedNotice,
 )
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
 
@@ -154,3 +156,31 @@ def test_the_leader_measures_every_member_but_notifies_only_those_that_understan
     }
     notices = {each for each in scene.to_peers() if type(each[1]) is CommitNotice}
     assert notices == {("n2", CommitNotice(scene.raft.commit_index, 0))}
+
+
+def reports(follower):
+    return [message for _, message in follower.to_peers() if type(message) is SpeedNotice]
+
+
+def test_a_follower_tells_its_leader_at_once_whether_it_is_ready_to_take_over():
+    follower = Follower()
+    follower.wait(3 * STEP_MS)
+    assert reports(follower) == [SpeedNotice(0, 0, True)], "0.6.0 avoids a successor that declines"
+    follower.say("election_timer", CpuSample(3, 17))
+    assert reports(follower) == [SpeedNotice(0, 0, True)], "a report expires unless it is repeated"
+    follower.notice(5)
+    follower.wait(3 * STEP_MS)
+    assert reports(follower) == [SpeedNotice(0, 0, False)]
+    follower.restarted("applier")
+    follower.tick()
+    assert reports(follower) == [SpeedNotice(0, 0, True)]
+
+
+def test_a_follower_that_is_not_ready_tells_each_new_leader_that_understands_it():
+    follower = Follower(LEVEL_3)
+    assert reports(follower) == []
+    follower.raft.levels |= {"n2": LEVEL_4, "n3": LEVEL_4}
+    for leader, term in (("n2", 4), ("n3", 5)):
+        follower.peers_say((leader, Heartbeat(term, 5, 0)))
+        follower.tick()
+        assert reports(follower) == [SpeedNotice(0, 0, True)]

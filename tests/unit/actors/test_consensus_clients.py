@@ -7,6 +7,7 @@ from zraft.messages import (
     Appended,
     AppendEntries,
     AppendResponse,
+    CpuSample,
     EntryKind,
     HandedOver,
     HandOver,
@@ -17,6 +18,7 @@ from zraft.messages import (
     ReadAt,
     ReadInTerm,
     RequestVote,
+    SpeedNotice,
     TimeoutNow,
     TransferLeadership,
 )
@@ -138,6 +140,35 @@ def test_a_leader_transfers_leadership_before_shutdown(scene):
     assert any(type(message) is TimeoutNow for _, message in scene.to_peers())
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
     assert scene.context.taken_for("supervisor") == [HandedOver()]
+
+
+UNREADY, SLOW, DECLINING = SpeedNotice(0, 0, True), SpeedNotice(370, 1, False), SpeedNotice(1, 1, True)
+
+
+@pytest.mark.parametrize(
+    ("reports", "n3", "successor"),
+    [
+        ({}, "replicates", "n2"),
+        ({"n2": UNREADY}, "replicates", "n3"),
+        ({"n2": UNREADY, "n3": SLOW}, "replicates", "n3"),
+        ({"n2": UNREADY, "n3": DECLINING}, "replicates", "n3"),
+        ({"n2": UNREADY, "n3": UNREADY}, "replicates", "n2"),
+        ({"n2": UNREADY}, "has no matching log", "n2"),
+        ({"n2": UNREADY}, "is silent", "n2"),
+    ],
+)
+def test_a_stopping_leader_prefers_a_successor_that_is_ready_to_serve(scene, reports, n3, successor):
+    if n3 != "has no matching log":
+        scene.peers_say(("n3", AppendResponse(1, True, scene.raft.log.last_index, 0, 0)))
+    scene.say("frontend", propose(1))
+    scene.commit_all()  # only n2 has the latest entry
+    for _ in range(40 if n3 == "is silent" else 0):
+        scene.peers_say(("n2", HeartbeatResponse(1, 0)))
+        scene.tick()
+    scene.say("election_timer", CpuSample(0, 0))
+    scene.peers_say(*reports.items())
+    scene.say("supervisor", HandOver())
+    assert scene.raft.leader.transferee == successor
 
 
 def test_shutdown_proceeds_if_the_transfer_times_out(scene):

@@ -53,7 +53,7 @@ class CatchUp:
     """
 
     def __init__(self) -> None:
-        self._is_caught_up = False
+        self.is_caught_up = False
         self._own = Backlog()
         self._peers: dict[str, Backlog] = {}  # only on the leader
         self._lag_at_leader_ms = 0  # according to the last notice
@@ -76,7 +76,7 @@ class CatchUp:
     def report(self, raft: Raft) -> ConsensusStatus:
         self._sample(raft)
         return {
-            "caught_up": self._is_caught_up,
+            "caught_up": self.is_caught_up,
             "leader_commit_index": max(raft.leader_commit, raft.commit_index),
             "peer_lag_ms": {peer: backlog.lag_ms(raft.now_ms) for peer, backlog in self._peers.items()},
         }
@@ -112,7 +112,7 @@ class CatchUp:
             self._follows_since_ms = raft.now_ms
         if not _has_notices(raft, raft.leader_id):
             self._lag_at_leader_ms = 0
-            if self._is_caught_up or raft.now_ms - self._follows_since_ms >= MAX_LAG_MS:
+            if self.is_caught_up or raft.now_ms - self._follows_since_ms >= MAX_LAG_MS:
                 self._own.add(max(raft.leader_commit, raft.commit_index), raft.now_ms)
 
     def _judge(self, raft: Raft) -> None:
@@ -120,9 +120,9 @@ class CatchUp:
         sampled_ms = self._own.reach(raft.applying.delivered_index)
         # The leader's view counts too, because a notice may have been delayed for as long as the entries were.
         if not raft.has_live_leader() or max(self._own.lag_ms(raft.now_ms), self._lag_at_leader_ms) > MAX_LAG_MS:
-            self._is_caught_up = False
+            self.is_caught_up = False
         elif sampled_ms is not None and raft.now_ms - sampled_ms <= CAUGHT_UP_MS:
-            self._is_caught_up = True
+            self.is_caught_up = True
 
     def _send_notices(self, raft: Raft) -> None:
         for peer, backlog in self._peers.items():

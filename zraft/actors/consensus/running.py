@@ -368,6 +368,8 @@ class Running:
         tick, self.last_tick = self.last_tick, None
         if tick is not None:
             self.advance_clock(tick.now_ms)
+        if tick is not None or raft.leader_id != self.announcer.leader_id:
+            raft.on_readiness(self.catch_up.is_caught_up)
         may_apply = raft.leader is not None or self.context.now_ms() >= self.apply_ms
         output = raft.take_output(may_apply)
         if output is not NOTHING:
