@@ -17,6 +17,7 @@ from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.counter_fallback import Swaps, parse_count
+from zraft.recipes.naming import naming
 
 
 class _Counter:
@@ -45,7 +46,8 @@ class _Counter:
             raise InvalidRequest(f"add: amount must be an integer, not {type(amount).__name__}")
         amount = index(amount)
         swap = partial(self._swaps.add, amount, fence)
-        return await self._client.level.choose(LEVEL_4, partial(self._increment, amount, fence), swap)
+        with naming("add", self._key):
+            return await self._client.level.choose(LEVEL_4, partial(self._increment, amount, fence), swap)
 
     async def _increment(self, amount: int, fence: Fence | None) -> int:
         # Whether an increment accepts the stored value is a guess. A wrong one costs a request.
@@ -71,7 +73,8 @@ class _Counter:
             InvalidRequest: The stored value is not an integer.
             Unavailable: The request timed out.
         """
-        return parse_count(self._key, await self._client.get(self._key))
+        with naming("value", self._key):
+            return parse_count(self._key, await self._client.get(self._key))
 
 
 class Counter(_Counter):

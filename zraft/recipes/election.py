@@ -18,6 +18,7 @@ from zraft.protocol.key_layout import name_of
 from zraft.recipes.adapters import RecipeClient, sync_method
 from zraft.recipes.locks.base import LockBase
 from zraft.recipes.locks.contenders import read_contenders
+from zraft.recipes.naming import naming
 from zraft.recipes.waiting import Deadline, retrying
 
 T = TypeVar("T")
@@ -40,7 +41,7 @@ class _Election(LockBase):
             Closed: `resign` was called while this call was waiting.
             Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
         """
-        return await self._enter(value, timeout, blocking)
+        return await self._enter("campaign", value, timeout, blocking)
 
     async def _resign(self) -> None:
         """Give up leadership or, if this object does not lead, end its waiting campaigns, which raise `Closed`.
@@ -69,7 +70,8 @@ class _Election(LockBase):
         """
         acquisition = self.acquisition
         try:
-            await self._client.txn([], then=[txn.put(acquisition.key, value, lease=None)], fence=acquisition)
+            with naming("proclaim", self._name):
+                await self._client.txn([], then=[txn.put(acquisition.key, value, lease=None)], fence=acquisition)
         except LockLost:
             raise InvalidRequest(f"{self._title}: this candidate is no longer the leader") from None
 
@@ -82,7 +84,8 @@ class _Election(LockBase):
         Raises:
             Unavailable: The cluster did not respond in time.
         """
-        return next(iter(await read_contenders(self._client, self._name, 1)), None)
+        with naming("leader", self._name):
+            return next(iter(await read_contenders(self._client, self._name, 1)), None)
 
     def _check_function(self, function: object) -> None:
         if not callable(function):

@@ -23,6 +23,7 @@ from zraft.recipes.adapters import sync_method
 from zraft.recipes.locks.acquisition import UNLIMITED, Acquisition
 from zraft.recipes.locks.base import LockBase
 from zraft.recipes.locks.contenders import read_contenders
+from zraft.recipes.naming import naming
 from zraft.recipes.waiting import Deadline
 
 FIRST_REJOIN_PAUSE_SECONDS = 0.5
@@ -60,7 +61,7 @@ class _Party(LockBase):
                 raise InvalidRequest(f"{self._title}: this object has already joined; use one object per member")
             await self._end(ticket)
         self._has_left = False
-        if not await self._enter(value, timeout) and not self._has_left:
+        if not await self._enter("join", value, timeout) and not self._has_left:
             raise Unavailable(f"{self._title}: could not join within the timeout")
 
     async def _leave(self) -> None:
@@ -84,7 +85,8 @@ class _Party(LockBase):
         Raises:
             Unavailable: The cluster did not respond in time.
         """
-        return list(await read_contenders(self._client, self._name))
+        with naming("members", self._name):
+            return list(await read_contenders(self._client, self._name))
 
     def _loss_handler(self, acquisition: Acquisition) -> Callable[[], object]:
         return partial(self._handle_loss, acquisition)

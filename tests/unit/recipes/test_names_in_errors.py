@@ -1,9 +1,13 @@
-"""Errors escape the names of recipes, because they are printed to terminals."""
+"""Errors name the recipe and its call. They escape the name, because they are printed to terminals."""
+
+import asyncio
+from unittest.mock import Mock
 
 import pytest
 
-from zraft import AsyncClient, InvalidRequest
-from zraft.recipes import AsyncMirror, Counter, Election, Lock, Party, ReadWriteLock, Semaphore
+from zraft import AsyncClient, Client, InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.recipes import AsyncMirror, AsyncQueue, Counter, Election, Lock, Party, Queue, ReadWriteLock, Semaphore
+from zraft.recipes.queue.delivery import Delivery
 
 NAME = "\x1b[2J\n\u202e"
 
@@ -27,3 +31,54 @@ def test_control_characters_are_escaped(client, fail):
         fail(client)
     assert r"\x1b[2J\n\u202e" in str(raised.value)
     assert str(raised.value).isprintable()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("recipe", "call", "arguments"),
+    [
+        (Queue, "put", {"value": "x"}),
+        (Queue, "put", {"value": "x", "delay": 7}),
+        (Queue, "take", {"timeout": 0}),
+        (Queue, "cancel", {"id": "0" * 32}),
+        (Queue, "size", {}),
+        (Queue, "counts", {}),
+        (Counter, "add", {}),
+        (Counter, "value", {}),
+        (Lock, "acquire", {"timeout": 0}),
+        (Lock, "locked", {}),
+        (Lock, "holders", {}),
+        (Election, "campaign", {"timeout": 0}),
+        (Election, "leader", {}),
+        (Party, "join", {"timeout": 0}),
+        (Party, "members", {}),
+    ],
+)
+def test_a_timeout_is_reported_as_the_recipes_call(node, recipe, call, arguments):
+    node.stop()
+    with (
+        Client([node.endpoint], 0.03) as client,
+        pytest.raises((Unavailable, OutcomeUnknown), match=rf"^{call} on 'mail\\n': "),
+    ):
+        getattr(recipe(client, "mail\n"), call)(**arguments)
+
+
+@pytest.mark.parametrize("call", ["done", "give_back"])
+def test_an_item_is_named_by_its_id(client, monkeypatch, call):
+    queue = Queue(client, "mail")
+    job = queue.put("x")
+    item = queue.take()
+    for method in ("acknowledge", "fail"):
+        monkeypatch.setattr(Delivery, method, Mock(side_effect=OutcomeUnknown("txn: timed out: no leader")))
+    with pytest.raises(OutcomeUnknown, match=f"^{call} on '{job}': timed out: no leader$"):
+        getattr(item, call)()
+
+
+def test_a_timeout_of_an_asynchronous_put_names_it_too(node):
+    async def put():
+        async with AsyncClient([node.endpoint], 0.07) as client:
+            await AsyncQueue(client, "mail").put("x")
+
+    node.stop()
+    with pytest.raises((Unavailable, OutcomeUnknown), match=r"^put on 'mail': "):
+        asyncio.run(put())

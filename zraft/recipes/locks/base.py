@@ -22,6 +22,7 @@ from zraft.recipes.locks.acquisition import READER, UNLIMITED, WRITER, Acquisiti
 from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.locks.holders import Holder, read_line
 from zraft.recipes.locks.tickets import Ticket, Tickets
+from zraft.recipes.naming import naming
 from zraft.recipes.waiting import Deadline
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
@@ -148,7 +149,7 @@ class LockBase:
             InvalidRequest: The caller already holds the lock, or an argument is invalid.
             Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
         """
-        return await self._enter(READER if self._terms.is_reader else WRITER, timeout, blocking)
+        return await self._enter("acquire", READER if self._terms.is_reader else WRITER, timeout, blocking)
 
     async def _locked(self) -> bool:
         """Ask the cluster whether the lock is taken, by this or any other program.
@@ -161,10 +162,11 @@ class LockBase:
             Unavailable: The cluster did not respond in time.
         """
         terms = self._terms
-        if terms.is_reader:
-            line = await read_line(self._client, self._name, 1)
-            return line.readers < line.total
-        return (await read_contenders(self._client, self._name, 1)).total >= terms.limit
+        with naming("locked", self._name):
+            if terms.is_reader:
+                line = await read_line(self._client, self._name, 1)
+                return line.readers < line.total
+            return (await read_contenders(self._client, self._name, 1)).total >= terms.limit
 
     async def _holders(self) -> list[Holder]:
         """Ask the cluster who holds the lock.
@@ -175,10 +177,11 @@ class LockBase:
         Raises:
             Unavailable: The cluster did not respond in time.
         """
-        line = await read_line(self._client, self._name, self._terms.limit)
+        with naming("holders", self._name):
+            line = await read_line(self._client, self._name, self._terms.limit)
         return list(map(line.describe, line.contenders[: line.count_holders(self._terms.limit)]))
 
-    async def _enter(self, value: Data, timeout: Duration | None, blocking: bool = True) -> bool:
+    async def _enter(self, call: str, value: Data, timeout: Duration | None, blocking: bool = True) -> bool:
         deadline = self._deadline(timeout, blocking)
         acquisition = Acquisition(self._client, self._terms, checked_value(value))
         ticket = Ticket(acquisition)
@@ -189,7 +192,8 @@ class LockBase:
         try:
             self._callers.add((self._full_name, ticket.pid, ticket.owner))
             if await self._tickets.admit(ticket, deadline):
-                is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
+                with naming(call, self._name):
+                    is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
             if ticket.is_withdrawn:
                 raise Closed(f"{self._title}: the campaign was ended by resign()")
             return is_acquired

@@ -19,6 +19,7 @@ from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client, sync_method
+from zraft.recipes.naming import naming
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.queue.admin import QueueCounts, count_items
 from zraft.recipes.queue.cancellation import cancel_job
@@ -90,11 +91,12 @@ class _Queue(Generic[ClientT, ItemT]):
         payload = checked_value(value)
         seconds = to_seconds(delay, "delay", maximum=MAX_DELAY)
         name = self._layout.new_name(seconds)
-        if seconds or fence is not None:
-            writes = self._layout.insertion(name, payload, seconds)
-            await self._client.txn([], [put(key, data, ttl=ttl) for key, data, ttl in writes], fence=fence)
-        else:
-            await self._client.set(self._layout.items + name, payload)
+        with naming("put", self._name):
+            if seconds or fence is not None:
+                writes = self._layout.insertion(name, payload, seconds)
+                await self._client.txn([], [put(key, data, ttl=ttl) for key, data, ttl in writes], fence=fence)
+            else:
+                await self._client.set(self._layout.items + name, payload)
         return id_text(name)
 
     def put_operation(self, value: Data, *, delay: Duration = 0.0) -> Operation:
@@ -164,7 +166,8 @@ class _Queue(Generic[ClientT, ItemT]):
         """
         if not isinstance(id, str):
             raise TypeError(f"cancel: expected the str that put returned, not {type(id).__name__}")
-        return await cancel_job(self._client, self._layout, checked_key(id))
+        with naming("cancel", self._name):
+            return await cancel_job(self._client, self._layout, checked_key(id))
 
     async def _size(self) -> int:
         """Count the items.
@@ -175,7 +178,8 @@ class _Queue(Generic[ClientT, ItemT]):
         Raises:
             Unavailable: The request timed out.
         """
-        return await self._intake.count_items()
+        with naming("size", self._name):
+            return await self._intake.count_items()
 
     async def _counts(self) -> QueueCounts:
         """Count the items by state, without reading them.
@@ -186,7 +190,8 @@ class _Queue(Generic[ClientT, ItemT]):
         Raises:
             Unavailable: The request timed out.
         """
-        return await count_items(self._client, self._name)
+        with naming("counts", self._name):
+            return await count_items(self._client, self._name)
 
     async def _close(self) -> None:
         """Release all items taken through this object, so that other workers get them immediately.
@@ -207,9 +212,10 @@ class _Queue(Generic[ClientT, ItemT]):
         deadline = Deadline(timeout_seconds(timeout))
         self._takes.append(deadline)
         try:
-            delivery = await self._intake.take(deadline)
-            if delivery is not None:
-                await self._intake.start(delivery, deadline)
+            with naming("take", self._name):
+                delivery = await self._intake.take(deadline)
+                if delivery is not None:
+                    await self._intake.start(delivery, deadline)
         except Closed:
             if deadline.is_interrupted:
                 raise Closed("take: the queue was closed during the wait") from None

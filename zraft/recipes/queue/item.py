@@ -10,6 +10,7 @@ from zraft.client.txn import Comparison
 from zraft.client.waiting import finish
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.recipes.adapters import sync_method
+from zraft.recipes.naming import naming
 from zraft.recipes.queue.delivery import Delivery
 from zraft.recipes.queue.layout import MAX_DELAY
 from zraft.recipes.queue.records import describe
@@ -43,7 +44,8 @@ class _Item:
         Raises:
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
-        return await self._delivery.acknowledge()
+        with naming("done", self.id.encode()):
+            return await self._delivery.acknowledge()
 
     async def _give_back(self, *, delay: Duration | None = None) -> bool:
         """End this attempt as failed: schedule a retry or, after `max_attempts`, move the item to `dead_letters`.
@@ -62,7 +64,8 @@ class _Item:
         """
         seconds = None if delay is None else to_seconds(delay, "delay", maximum=MAX_DELAY)
         error = sys.exc_info()[1]
-        return await self._delivery.fail(None if error is None else describe(error), seconds)
+        with naming("give_back", self.id.encode()):
+            return await self._delivery.fail(None if error is None else describe(error), seconds)
 
     async def _exit(self, error: BaseException | None) -> None:
         delivery = self._delivery
