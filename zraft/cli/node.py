@@ -20,6 +20,12 @@ PROGRAM = "zraft-node"
 @click.command(cls=Command, context_settings=SETTINGS)
 @click.argument("config", type=click.Path(path_type=Path))
 @click.option(
+    "--check",
+    is_flag=True,
+    help="Only validate CONFIG and the credentials that it names, and exit with status 0 or 2. "
+    "This changes nothing, so it works while the node runs.",
+)
+@click.option(
     "--log-level",
     type=click.Choice(LOG_LEVELS),
     default="info",
@@ -37,7 +43,7 @@ PROGRAM = "zraft-node"
     help="With --force-new-cluster: skip the confirmation, and start normally if the recovery is refused.",
 )
 @version_option(PROGRAM)
-def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> None:
+def cli(config: Path, check: bool, log_level: str, force_new_cluster: bool, yes: bool) -> None:
     """Run the node described by the configuration file CONFIG, in the foreground.
 
     On SIGTERM or Ctrl-C the node transfers leadership, then exits with status 0. SIGHUP reloads the
@@ -46,8 +52,16 @@ def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> Non
     require_unix("this program")
     if yes and not force_new_cluster:
         raise click.UsageError("--yes requires --force-new-cluster")
+    if check and force_new_cluster:
+        raise click.UsageError("--check cannot be combined with --force-new-cluster")
     settings = load_config(config)
     # Imported here, because --help, --version and bad files need no sockets and threads.
+    if check:
+        from zraft.node.process import check_config
+
+        check_config(settings)
+        click.echo(f"the configuration of {settings.node} is valid")
+        return
     if force_new_cluster:
         from zraft.cli.shared import recovery
 

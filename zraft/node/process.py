@@ -143,6 +143,14 @@ def _load_auth(config: Config) -> NodeAuth | None:
     return auth
 
 
+def check_config(config: Config) -> None:
+    """Read the files that a start would, except for the data directory, and log its warnings. Raises ConfigError."""
+    configure_logging(config.node, "warning")
+    _load_auth(config)
+    for warning in config.warnings:
+        log.warning("%s", warning)
+
+
 def short_name(actors: Sequence[str]) -> str:
     """Return the name that top, perf and zraft-bench show for the thread of these actors (15 characters on Linux)."""
     return (actors[0] if len(actors) == 1 else f"{actors[0]}+{len(actors) - 1}")[:15]

@@ -90,13 +90,30 @@ class Machine(Host):
         self.crash()
 
     def _pip(self, arguments, _streams):
-        verb, checkout = arguments
-        assert verb == "install"
+        match arguments:
+            case ["install", checkout]:
+                self._install(self._build(checkout))
+            case ["wheel", "--wheel-dir", directory, checkout]:
+                code = self._build(checkout)
+                Path(directory).mkdir()
+                Path(directory, "zraft.whl").write_text(str(code))
+            case ["install", "--no-index", "--force-reinstall", wheel]:
+                self._install(Path(Path(wheel).read_text()))
+            case _:
+                raise NotImplementedError(arguments)
+
+    def _build(self, checkout):
         built = Path(checkout, "build/lib")
         assert not built.exists(), "setuptools would also install the modules of the previous build"
         built.mkdir(parents=True)
-        self.code = Path(checkout, "zraft").readlink().parent
-        install_zraft(self.root / "opt/zraft/bin", self.code)
+        code = Path(checkout, "zraft").readlink().parent
+        if not code.is_dir():
+            raise Failed("error: the build failed")
+        return code
+
+    def _install(self, code):
+        self.code = code
+        install_zraft(self.root / "opt/zraft/bin", code)
 
     def _systemctl(self, arguments, _streams):
         with self._jobs:

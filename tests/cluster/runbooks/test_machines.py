@@ -67,6 +67,12 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
     machines = m1, m2, m3 = site.start(previous_release)
 
     operator.follow(site.own, backup, again="exists")
+    running, settings = m2.node, m2.config.read_text()
+    m2.config.write_text(settings + "heartbeat: 70\n")
+    assert "unknown setting" in operator.run(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT)).output
+    m2.config.write_text(settings)
+    assert "the build failed" in operator.run(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT / "none")).output
+    assert m2.node is running and m2.is_running
     operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT))
     wait_for(lambda: "0.5.0.dev0 on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
     # Unlike an upgraded leader, an old one sees no reason to refuse.
