@@ -236,7 +236,7 @@ class SpeedNotice(NamedTuple):
 
     disk_ms: int
     cpu_ms: int
-    declines: bool  # it was a slow leader recently, so it should not take over
+    declines: bool  # it should not take over: it was a slow leader recently or, without waits, is not ready to serve
 
 
 class MoveNotice(NamedTuple):
