@@ -80,9 +80,17 @@ def write(cluster: Cluster) -> dict[str, Any]:
 
 
 def list_items(cluster: Cluster, queue: str) -> list[list[object]]:
-    """Return what the cluster's version of `queues show` lists, without the remaining times."""
+    """Return what the cluster's version of `queues show` lists, without the remaining times.
+
+    Up to 0.6.0, the id was the name of the item's key, which a retry changes. That name is compared in all versions.
+    """
     items = json.loads(cli(cluster.code, "-e", cluster.endpoints[0], "-o", "json", "queues", "show", queue))
-    return [[item[field] for field in ("id", "state", "attempts", "lease", "value")] for item in items]
+    rows = []
+    for item in items:
+        name = item.get("key", item["id"]).removeprefix(f"{queue}/items/")
+        assert "key" not in item or item["id"] == name.partition("+")[0], item
+        rows.append([name, *(item[field] for field in ("state", "attempts", "lease", "value"))])
+    return rows
 
 
 def cause_safety_stop(cluster: Cluster) -> None:

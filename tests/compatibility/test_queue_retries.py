@@ -7,7 +7,7 @@ from zraft.recipes import Queue
 
 
 @pytest.mark.parametrize("old_nodes", [True, False])
-def test_old_workers_respect_delays_and_leave_no_keys_behind(releases, old_nodes):
+def test_old_workers_respect_delays_and_leave_only_records_behind(releases, old_nodes):
     with Cluster(releases["0.2.0"] if old_nodes else CURRENT_CODE, nodes=1) as cluster:
         cluster.start()
         with cluster.client(timeout=15) as client, interpreter(releases["0.2.0"], cluster) as old:
@@ -23,4 +23,9 @@ def test_old_workers_respect_delays_and_leave_no_keys_behind(releases, old_nodes
             client.delete_prefix("jobs/claims/")
             assert old("(item := queue.take(30)).value, item.done()") == ["retried", True]
             assert old("(item := Queue(client, 'jobs/dead').take(30)).value, item.done()") == ["dead", True]
+            left = [key.rpartition(b"/")[0] for key, _ in client.range("jobs/")]
+            assert left == [b"jobs/.errors", b"jobs/dead/.errors"]
+
+            for each in (queue, queue.dead_letters):
+                each.work(print, until_empty=True, grace=30)
             assert client.range("jobs/") == []
