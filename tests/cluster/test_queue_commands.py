@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import time
 
@@ -62,16 +63,16 @@ def test_counts_and_items_with_their_holders(client, run, monkeypatch):
     queue.put("later", delay=600)
     Queue(client, "app/other").dead_letters.put("dead")
     with queue.take():
-        assert run().splitlines()[1:] == ["app/jobs\t1\t1\t1\t0", "app/other\t0\t0\t0\t1"]
+        assert re.fullmatch(r"NAME.*\napp/jobs\t1\t1\t1\t0\t\d+ s\t0\napp/other\t0\t0\t0\t1\t-\t0\n", run())
         counts = {"name": "app/other", "waiting": 0, "delayed": 0, "claimed": 0, "dead": 1}
-        assert json.loads(run("-o", "json"))[1] == counts
+        assert json.loads(run("-o", "json"))[1] == {**counts, "oldest_due_seconds": None, "waiting_clients": 0}
         held, waiting, delayed = json.loads(run("show", "app/jobs", "-o", "json", credentials="reader"))
         lease = client.range("app/jobs/claims/")[0].lease
         assert [held[name] for name in ("state", "attempts", "lease", "value")] == ["claimed", 1, lease, "held"]
         assert (waiting["attempts"], waiting["lease"], list(waiting["value"])) == (0, None, ["base64"])
         assert delayed["state"] == "delayed" and 0 < delayed["left"] <= 600
         text = run("show", "app/jobs", "--limit", "2")
-        assert f"\t{lease} app\t" in text and "100 bytes" in text and "more items follow" in text
+        assert f"\t{lease} app\t" in text and "100 bytes" in text and "more jobs follow" in text
         assert text.splitlines()[1].endswith(f"\t{socket.gethostname()}:{os.getpid()}\t-\t-")
         assert (held["host"], held["pid"], delayed["pid"]) == (socket.gethostname(), os.getpid(), None)
         assert " s\t" in run("show", "app/jobs", "--state", "delayed")

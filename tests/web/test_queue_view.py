@@ -1,5 +1,9 @@
 """The queue view and its routes."""
 
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from playwright.sync_api import expect
 
@@ -43,7 +47,7 @@ def test_inspect_and_requeue(page, console, client):
         queue.dead_letters.put(value)
     with queue.take():
         browse(page, console, "view/", "queues")
-        expect(page.locator("#data tbody td")).to_have_text([f"view/{MARKUP}", "0", "0", "1", "3"])
+        expect(page.locator("#data tbody td")).to_have_text([f"view/{MARKUP}", "0", "0", "1", "3", "–", "0"])
         page.get_by_role("link", name=f"view/{MARKUP}").click()
         lease = client.range(f"view/{MARKUP}/claims/")[0].lease
         expect(page.locator("#data tbody td")).to_contain_text(
@@ -54,8 +58,55 @@ def test_inspect_and_requeue(page, console, client):
     expect(page.get_by_role("link", name="Dead 2")).to_be_visible()
     button(page, "Requeue all").click()
     button(page, "Requeue 2 dead letters").click()
-    expect(page.locator("#data")).to_contain_text("No dead items.")
+    expect(page.locator("#data")).to_contain_text("No dead jobs.")
     assert [entry.value for entry in client.range(f"view/{MARKUP}/items/")] == [b"b", b"a", b"c"]
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_a_failure_is_shown_as_text(page, console, client, width):
+    def fail(item):
+        raise ValueError(MARKUP + "x" * 300)
+
+    queue = Queue(client, f"failed-{width}", max_attempts=3, retry_delay=0)
+    queue.put("twelve")
+    queue.work(fail, until_empty=True)
+    queue.dead_letters.put("without a record")
+    page.set_viewport_size({"width": width, "height": 800})
+    page.goto(f"{console.url}#/data/queues?queue=failed-{width}&state=dead")
+    failure = page.locator(".job-failure")
+    expect(failure).to_contain_text(f"ValueError: {MARKUP}xxx")
+    expect(failure.get_by_text(re.compile(r"Failed at .*\d:\d\d"))).to_be_visible()
+    expect(failure.locator("bdi *")).to_have_count(0)
+    expect(page.locator("#data tbody td.number")).to_have_text(["3", "Requeue", "–", "Requeue"])
+    for each in (failure.locator("bdi"), button(page, "Requeue").first):
+        box = each.bounding_box()
+        assert box["x"] + box["width"] <= width
+
+
+def test_the_oldest_due_job_and_the_waiting_clients_are_shown(page, console, client):
+    client.set(b"waits/late/items/%016x-0123abcd" % (time.time_ns() - 3 * 3600 * 10**9), "")
+    idle = Queue(client, "waits/idle")
+    with ThreadPoolExecutor() as pool:
+        taken = pool.submit(idle.take, 30)
+        browse(page, console, "waits/", "queues")
+        expect(page.locator("#data tbody td.optional")).to_have_text(["–", "1", "3 h", "0"])
+        idle.put("job")
+        taken.result().done()
+    page.get_by_role("link", name="waits/late").click()
+    expect(page.locator(".queue-waits")).to_have_text("Oldest job due 3 h ago · 0 waiting clients")
+
+
+def test_a_running_time_starts_again_with_each_delivery(page, console, client):
+    queue = Queue(client, "running")
+    job = queue.put("slow")
+    page.clock.install()
+    with queue.take():
+        page.goto(f"{console.url}#/data/queues?queue=running")
+        expect(page.locator("#data tbody")).to_contain_text("Claimed by")
+        page.clock.fast_forward(600_000)
+        expect(page.locator("#data tbody")).to_contain_text("for at least 10 min")
+        client.set(f"running/items/{job}", "again")  # as a claim does
+        expect(page.locator("#data tbody")).not_to_contain_text("for at least")
 
 
 def test_a_read_only_console_cannot_requeue(page, cluster, make_console, client):

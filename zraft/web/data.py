@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import re
 from collections.abc import Awaitable, Callable, Mapping
@@ -20,7 +19,9 @@ from zraft.protocol.key_layout import ITEMS, claim_of
 from zraft.recipes.locks.holders import Line
 from zraft.recipes.queue import admin as queue_admin
 from zraft.recipes.queue import requeue as queue_requeue
+from zraft.recipes.queue.discovery import find_queues
 from zraft.recipes.queue.layout import DEAD, is_id
+from zraft.recipes.queue.summaries import summarize
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
 from zraft.web.data_history import Version, read_versions
@@ -176,9 +177,12 @@ async def get_locks(request: web.Request) -> web.Response:
 async def get_queues(request: web.Request) -> web.Response:
     """Return a page of queues. Among many other keys, it may be short or empty although another one follows."""
     (prefix, start), client = _page_bounds(request), AsyncAdapter(request.app[CLIENT])
-    names, cursor = await queue_admin.find_queues(client, prefix, start, PAGE_ROWS)
-    counts = await asyncio.gather(*(queue_admin.count_items(client, name) for name in names))
-    rows = [{"name": _encode(name), **asdict(each)} for name, each in zip(names, counts, strict=True)]
+    names, cursor = await find_queues(client, prefix, start, PAGE_ROWS)
+    summaries = await summarize(client, names, estimates=True)
+    rows = [
+        {"name": _encode(name), **asdict(each.counts), **each.waits()}
+        for name, each in zip(names, summaries, strict=True)
+    ]
     return web.json_response({"rows": rows, "next": _encode(cursor) or None, "is_full": len(rows) == PAGE_ROWS})
 
 
@@ -188,11 +192,13 @@ async def get_queue(request: web.Request) -> web.Response:
     name, state = _bytes(fields, "name"), fields.get("state")
     if state not in (None, *queue_admin.STATES):
         raise ApiError(400, "invalid", f"state: expected one of {', '.join(queue_admin.STATES)}")
-    counts = await queue_admin.count_items(client, name)
-    items, cursor = await queue_admin.list_items(client, name, state, _bytes(fields, "cursor"), PAGE_ROWS)
+    [summary] = await summarize(client, [name], estimates=True)
+    start = _bytes(fields, "cursor")
+    items, cursor = await queue_admin.list_items(client, name, state, start, PAGE_ROWS, estimates=True)
     leases = await queue_admin.read_leases(client, items)
     rows = [_queue_item(item, leases.get(item.lease)) for item in items]
-    return web.json_response({"counts": asdict(counts), "rows": rows, "next": _encode(cursor) or None})
+    counts = asdict(summary.counts)
+    return web.json_response({"counts": counts, **summary.waits(), "rows": rows, "next": _encode(cursor) or None})
 
 
 @routes.post("/api/queue/requeue")

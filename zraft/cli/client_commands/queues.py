@@ -1,4 +1,4 @@
-"""zraft-cli queues: shows job queues and their items, removes jobs, and requeues dead letters."""
+"""zraft-cli queues: shows job queues and their jobs, removes jobs, and requeues dead letters."""
 
 from __future__ import annotations
 
@@ -36,35 +36,37 @@ def queues_group(context: click.Context) -> None:
 @click.argument("prefix", default="")
 @click.pass_obj
 def list_command(session: CliSession, prefix: str) -> None:
-    """Count the items of each queue under PREFIX. Restricted credentials need a permitted prefix."""
+    """Count the jobs of each queue under PREFIX. Restricted credentials need a permitted prefix.
+
+    OLDEST is the time since the first waiting job was due. CLIENTS is the number of clients that are waiting for a job,
+    which nodes up to 0.6.0 do not report.
+    """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue import admin as queue_admin
+    from zraft.recipes.queue.discovery import all_queues
+    from zraft.recipes.queue.summaries import summarize
 
-    names: set[bytes] = set()
-    start = os.fsencode(prefix)
     with session.connect() as connected:
         client = awaited(connected)
-        while True:
-            found, start = finish(queue_admin.find_queues(client, os.fsencode(prefix), start, PAGE_ROWS))
-            names.update(found)
-            if not start:
-                break
-        queues = {name: finish(queue_admin.count_items(client, name)) for name in sorted(names)}
+        names = finish(all_queues(client, os.fsencode(prefix)))
+        queues = dict(zip(names, finish(summarize(client, names)), strict=True))
     if not queues:
         output.note_wildcard(os.fsencode(prefix))
-    data = [{"name": output.json_bytes(name), **asdict(counts)} for name, counts in queues.items()]
-    rows = [(output.printable(name), *map(str, astuple(counts))) for name, counts in queues.items()]
-    session.print_table(data, ("NAME", *map(str.upper, STATES)), rows)
+    data = [{"name": output.json_bytes(name), **asdict(each.counts), **each.waits()} for name, each in queues.items()]
+    rows = [
+        (output.printable(name), *map(str, astuple(counts)), _duration(oldest_due), output.shown(clients))
+        for name, (counts, oldest_due, clients) in queues.items()
+    ]
+    session.print_table(data, ("NAME", *map(str.upper, STATES), "OLDEST", "CLIENTS"), rows)
 
 
-@queues_group.command("show", short_help="List a queue's items.")
-@click.option("--state", type=click.Choice(STATES), help="List only these items. Default: all but dead letters.")
-@click.option("--limit", type=WholeNumber(min=1), default=50, metavar="N", help="List at most N items.")
+@queues_group.command("show", short_help="List a queue's jobs.")
+@click.option("--state", type=click.Choice(STATES), help="List only these jobs. Default: all but dead letters.")
+@click.option("--limit", type=WholeNumber(min=1), default=50, metavar="N", help="List at most N jobs.")
 @click.argument("name")
 @click.pass_obj
 def show_command(session: CliSession, state: str | None, limit: int, name: str) -> None:
-    """List the items of the queue NAME in order. Exit with status 1 if it has neither items nor dead letters.
+    """List the jobs of the queue NAME in order. Exit with status 1 if it has neither jobs nor dead letters.
 
     HOLDER is the worker's lease and, if it has restricted credentials, their name. LEFT is the time until a delay ends,
     or until a claim expires unless it is renewed. PROCESS is the worker's HOST:PID. ERROR is the job's last one,
@@ -104,7 +106,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
                 holder = f"{item.lease} {owner}".strip() if item.lease and item.state != "delayed" else "-"
                 rows.append(
                     (output.printable(item.id), item.state, output.shown(item.attempts), holder,
-                     _time_left(left), output.truncate(value, VALUE_COLUMNS),
+                     _duration(left), output.truncate(value, VALUE_COLUMNS),
                      output.printable(process.encode()) or "-", _local_time(item.failed_at),
                      "-" if item.error is None else output.printable(item.error.encode()))
                 )  # fmt: skip
@@ -113,7 +115,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
     headings = ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE", "PROCESS", "FAILED", "ERROR")
     session.print_table(data, headings, rows)
     if start:
-        note("note: more items follow: raise --limit" + ("" if state else ", or select a --state"))
+        note("note: more jobs follow: raise --limit" + ("" if state else ", or select a --state"))
     if counts.dead and state is None and not session.as_json:
         note(f"note: --state dead lists {output.counted(counts.dead, 'dead letter')}")
 
@@ -209,7 +211,7 @@ def _why_kept(client: Client, queue: bytes, job: bytes) -> str:
 
 
 @queues_group.command("purge", short_help="Remove all jobs that have not started.")
-@click.option("--state", type=click.Choice(("waiting", "delayed", "dead")), help="Remove only these items.")
+@click.option("--state", type=click.Choice(("waiting", "delayed", "dead")), help="Remove only these jobs.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation. Required without a terminal.")
 @click.argument("name")
 @click.pass_obj
@@ -257,7 +259,7 @@ def purge_command(session: CliSession, state: str | None, yes: bool, name: str) 
         note(f"note: still in the queue: {_by_state(after)}")
 
 
-def _time_left(seconds: float | None) -> str:
+def _duration(seconds: float | None) -> str:
     if seconds is None:
         return "-"
     return output.duration(seconds) if sys.stdout.isatty() else f"{seconds:.0f} s"  # scripts rely on one unit

@@ -1,36 +1,33 @@
-"""Finds, counts and lists queues: for `Queue.counts`, `zraft-cli queues` and the console.
-
-A queue is known only by its keys, which `layout` describes, and the clients that wait for it.
-"""
+"""Counts and lists the jobs of a queue: for `Queue.counts`, `zraft-cli queues` and the console."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from operator import itemgetter
+from itertools import islice
 from typing import NamedTuple
 
 from zraft.client import leases, txn
 from zraft.client.leases import LeaseDetails
-from zraft.client.pages import PAGE_BYTES, PAGE_ENTRIES, page_request
+from zraft.client.pages import PAGE_BYTES, page_request
 from zraft.client.values import Entries, KeyValue
-from zraft.errors import Unsupported
 from zraft.protocol.codec import prefix_end
 from zraft.protocol.key_layout import CLAIMS, ITEMS
+from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LIST, MAX_OPERATIONS
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.queue import hints, records
-from zraft.recipes.queue.layout import DEAD, DELAYED, MAX_NAME_BYTES, Layout, deliveries, position_of, queue_of
+from zraft.recipes.queue import records
+from zraft.recipes.queue.layout import DEAD, DELAYED, Layout, deliveries, position_of
 from zraft.recipes.queue.records import Record
 
 STATES = ("waiting", "delayed", "claimed", "dead")
 
-FIRST_PAGE_KEYS = 16
-"""Reads start small, because most of a page that begins in a queue is skipped."""
+FEW_CLAIMS = 256
+"""So many claims are cheap to read."""
 
-SEARCH_KEYS = 4 * PAGE_ENTRIES
+CLOCK_SKEW_SECONDS = 5.0
+KEY_OVERHEAD_BYTES = 128
 SLICE_BYTES = 2 * 1024 * 1024
-"""The size of the claims that one transaction filters. It stays within the limits on scans and on responses."""
+"""The size of the keys that one transaction reads. It stays within the limits on scans and on responses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,66 +69,48 @@ class ListedItem(NamedTuple):
         return None if self.record is None else self.record.failed_at or None
 
 
-async def find_queues(client: RecipeClient, prefix: bytes, start: bytes, limit: int) -> tuple[list[bytes], bytes]:
-    """Return up to `limit` names from the key `start` on, and the key at which to continue, or b"" at the end.
+class Reads(NamedTuple):
+    """Reads that must see one revision. Their bounds have about `key_bytes`.
 
-    The keys of a queue are skipped. All others have to be read, so a call ends after about `SEARCH_KEYS` of them.
+    They return or filter up to `own_keys` keys of about that size, and `any_keys` of any size.
     """
-    names: dict[bytes, None] = {}
-    waited = await _waited_queues(client, prefix)
-    end, size, scanned = prefix_end(prefix), FIRST_PAGE_KEYS, 0
-    while scanned < SEARCH_KEYS:
-        page = await read_page(client, txn.between(start, end), size, keys_only=True)
-        found = [(entry.key, _listed_name(queue_of(entry.key), prefix)) for entry in page]
-        following = b""
-        if page.more and found[-1][1] is None:
-            following, size = page[-1].key + b"\0", min(4 * size, PAGE_ENTRIES)
-        elif page.more:
-            following, size = page[-1].key.rpartition(b"/")[0] + b"0", FIRST_PAGE_KEYS  # "0" follows "/"
-        found += [(key, name) for key, name in waited if start <= key and (key < following or not following)]
-        for key, name in sorted(found, key=itemgetter(0)):
-            if name is not None:
-                if name not in names and len(names) == limit:
-                    return list(names), key
-                names[name] = None
-        start, scanned = following, scanned + len(page)
-        if not start:
-            break
-    return list(names), start
+
+    operations: list[txn.Operation]
+    key_bytes: int
+    own_keys: int = 0
+    any_keys: int = 0
 
 
-async def _waited_queues(client: RecipeClient, prefix: bytes) -> list[tuple[bytes, bytes | None]]:
-    """Return the queues that clients wait for. They may have no key, so each comes with one that gives its position."""
-    queues: list[bytes] = []
-    start = prefix.removesuffix(b"/")
-    with suppress(Unsupported):
-        while rows := await hints.waited_queues(client, start, prefix_end(prefix)):
-            queues += [queue for queue, _ in rows]
-            start = queues[-1] + b"\0"
-    return [(queue + ITEMS, _listed_name(queue, prefix)) for queue in queues]
+async def count_items(client: RecipeClient, name: bytes, estimates: bool = False) -> QueueCounts:
+    """Count without reading items. Only its value tells a claim from a delay, so the node filters those.
 
-
-def _listed_name(queue: bytes | None, prefix: bytes) -> bytes | None:
-    """Return the queue or, for dead letters, the one that they belong to, if all its keys have the prefix."""
-    for name in () if queue is None else (queue.removesuffix(DEAD), queue):
-        if (name + b"/").startswith(prefix) and len(name) <= MAX_NAME_BYTES:
-            return name
-    return None
-
-
-async def count_items(client: RecipeClient, name: bytes) -> QueueCounts:
-    """Count without reading items. Only its value tells a claim from a delay, so the node filters those."""
-    totals = [txn.range(name + ITEMS, limit=0), txn.range(name + DEAD + ITEMS, limit=0)]
-    claimed = delayed = 0
-    for keys in await _slices(client, txn.prefix(name + CLAIMS), SLICE_BYTES // (len(client.prefix + name) + 128)):
-        read_held = txn.range(keys, keys_only=True, where=[txn.entry.value != DELAYED])
-        items, dead, held = (await client.txn([], [*totals, read_held])).results
+    `estimates` is for callers that poll. If many claims are not due yet, they are taken to be delays, which is true
+    unless a producer's clock is ahead.
+    """
+    claims = txn.prefix(name + CLAIMS)
+    totals = [txn.range(prefix, limit=0) for prefix in (name + ITEMS, claims, name + DEAD + ITEMS)]
+    filtered = claims
+    if estimates:
+        soon = claims.start + Layout(name).new_name(CLOCK_SKEW_SECONDS)
+        later, _ = await read_ends(client, txn.between(soon, claims.end))
+        if later.total > FEW_CLAIMS:
+            filtered = txn.between(claims.start, soon)
+    claimed = 0
+    for keys in await _slices(client, filtered, SLICE_BYTES // (len(client.prefix + name) + KEY_OVERHEAD_BYTES)):
+        items, all_claims, dead, held = (await client.txn([], [*totals, read_held(keys)])).results
         claimed += len(held)
-        delayed += held.total - len(held)
-    # The claim of an item that an operator has deleted stays until its lease ends.
-    claimed = min(claimed, items.total)
-    delayed = min(delayed, items.total - claimed)
-    return QueueCounts(items.total - claimed - delayed, delayed, claimed, dead.total)
+    return counts_of(items.total, claimed, max(0, all_claims.total - claimed), dead.total)
+
+
+def read_held(claims: txn.Keys) -> txn.Operation:
+    return txn.range(claims, keys_only=True, where=[txn.entry.value != DELAYED])
+
+
+def counts_of(items: int, claimed: int, delayed: int, dead: int) -> QueueCounts:
+    """The claim of an item that an operator has deleted stays until its lease ends, so there may be too many."""
+    claimed = min(claimed, items)
+    delayed = min(delayed, items - claimed)
+    return QueueCounts(items - claimed - delayed, delayed, claimed, dead)
 
 
 async def _slices(client: RecipeClient, whole: txn.Keys, max_keys: int) -> list[txn.Keys]:
@@ -143,19 +122,45 @@ async def _slices(client: RecipeClient, whole: txn.Keys, max_keys: int) -> list[
         if first.total <= max_keys:
             slices.append(keys)
             continue
-        width = max(len(first[0].key), len(last[0].key))
-        low, high = (int.from_bytes(each[0].key.ljust(width, b"\0"), "big") for each in (first, last))
-        middle = min(((low + high + 1) // 2).to_bytes(width, "big"), last[0].key)
+        middle = _middle(first[0].key, last[0].key)
         pending += [txn.between(keys.start, middle), txn.between(middle, keys.end)]
     return slices
 
 
+def _middle(first: bytes, last: bytes) -> bytes:
+    """Return a key above `first` that is not above `last`."""
+    width = max(len(first), len(last))
+    low, high = (int.from_bytes(each.ljust(width, b"\0"), "big") for each in (first, last))
+    return min(((low + high + 1) // 2).to_bytes(width, "big"), last)
+
+
+async def _skip_claimed(client: RecipeClient, layout: Layout, start: bytes) -> bytes | None:
+    """Return a name shortly before the first waiting item from `start` on, or None if there is none.
+
+    It bisects by counts, so the claim of an item that an operator has deleted can hide a waiting one.
+    """
+    pending = [(start, b"\xff")]
+    while pending:
+        start, end = pending.pop()
+        items, claims = (txn.between(prefix + start, prefix + end) for prefix in (layout.items, layout.claims))
+        reads = [txn.range(items, limit=1, keys_only=True, descending=descending) for descending in (False, True)]
+        first, last, claimed = (await client.txn([], [*reads, txn.range(claims, limit=0)])).results
+        if first.total <= claimed.total:
+            continue
+        if claimed.total <= FEW_CLAIMS:
+            return start
+        middle = _middle(first[0].key, last[0].key).removeprefix(layout.items)
+        pending += [(middle, end), (start, middle)]
+    return None
+
+
 async def list_items(
-    client: RecipeClient, name: bytes, state: str | None, start: bytes, limit: int
+    client: RecipeClient, name: bytes, state: str | None, start: bytes, limit: int, estimates: bool = False
 ) -> tuple[list[ListedItem], bytes]:
     """Return up to `limit` items in `state` from the name `start` on, and the name at which to continue, or b"".
 
-    Without a state, they are all items but the dead letters.
+    Without a state, they are all items but the dead letters. With `estimates`, the waiting ones are found without
+    reading all delayed ones.
     """
     layout = Layout(name + DEAD if state == "dead" else name)
     items, claims = layout.items, layout.claims
@@ -180,6 +185,11 @@ async def list_items(
         if not page.more:
             break
         start, size = after, 4 * size
+        if estimates and state == "waiting" and len(found) <= limit:
+            following = await _skip_claimed(client, layout, after)
+            if following is None:
+                break
+            start, size = following, limit + 1 + FEW_CLAIMS
     recorded = await records.read_of(client, layout, [entry for entry, _ in found[:limit]])
     listed = [_listed(layout, entry, claim, recorded.get(entry.key), state == "dead") for entry, claim in found[:limit]]
     return listed, found[limit][0].key.removeprefix(items) if len(found) > limit else b""
@@ -209,6 +219,28 @@ async def read_leases(client: RecipeClient, items: Sequence[ListedItem]) -> dict
     requests = [leases.details(item.lease)._replace(cleans_up=True) for item in items if item.lease]
     outcomes = await client.send(requests) if requests else []
     return {each.id: each for each in outcomes if isinstance(each, LeaseDetails)}
+
+
+async def read_groups(client: RecipeClient, groups: Sequence[Reads]) -> list[list[Entries]]:
+    """Return the results of each group, from as few transactions as the limits allow."""
+    batches: list[list[txn.Operation]] = []
+    left_operations = left_bytes = 0
+    for group in groups:
+        key_bytes = len(client.prefix) + group.key_bytes + KEY_OVERHEAD_BYTES
+        size = (2 * len(group.operations) + group.own_keys) * key_bytes + group.any_keys * MAX_KEY_BYTES
+        operations = len(group.operations)
+        if operations > left_operations or size > left_bytes:
+            batches.append([])
+            left_operations, left_bytes = MAX_OPERATIONS - MAX_OPERATIONS // MAX_LIST, SLICE_BYTES
+        batches[-1] += group.operations
+        left_operations -= operations
+        left_bytes -= size
+    results: list[Entries] = []
+    for batch in batches:  # one list cannot hold all operations
+        lists = [txn.txn([], batch[at : at + MAX_LIST]) for at in range(0, len(batch), MAX_LIST)]
+        results += [read for each in (await client.txn([], lists)).results for read in each.results]
+    unassigned = iter(results)
+    return [list(islice(unassigned, len(group.operations))) for group in groups]
 
 
 async def read_ends(client: RecipeClient, keys: txn.Keys) -> list[Entries]:

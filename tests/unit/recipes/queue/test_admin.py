@@ -12,7 +12,9 @@ from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue import admin as queue_admin
-from zraft.recipes.queue.admin import count_items, find_queues, list_items, read_leases
+from zraft.recipes.queue.admin import count_items, list_items, read_leases
+from zraft.recipes.queue.discovery import find_queues
+from zraft.recipes.queue.layout import MAX_NAME_BYTES
 from zraft.recipes.queue.requeue import _Requeuing, requeue
 
 JOBS = [b"%03d" % number for number in range(300)]
@@ -87,7 +89,7 @@ async def test_a_claim_by_a_worker_that_counts_no_deliveries_is_an_attempt(node)
 
 @in_virtual_time
 async def test_discovery_skips_the_items_and_ignores_other_keys(node, monkeypatch):
-    monkeypatch.setattr(queue_admin, "SEARCH_KEYS", 100)
+    monkeypatch.setattr("zraft.recipes.queue.discovery.SEARCH_KEYS", 100)
     client, names = node.client, [b"", b"a", b"a/b/items", b"big", b"only-dead", b"\xff\n"]
     await client.set_many({name + b"/items/" + item_id(1): "" for name in names if name != b"only-dead"})
     await client.set_many({b"big/items/" + item_id(number): "" for number in range(5000)})
@@ -194,7 +196,7 @@ async def test_the_largest_payloads_are_requeued(node):
 
 
 def test_the_longest_name_fits_into_the_transactions(client):
-    name = b"q" * (queue_admin.MAX_NAME_BYTES - len(awaited(client).prefix))
+    name = b"q" * (MAX_NAME_BYTES - len(awaited(client).prefix))
     for number in range(130):
         client.set(name + b"/dead/items/" + item_id(number), bytes(7_000))
     assert len(finish(requeue(awaited(client), name, None)).moved) == 130

@@ -1,9 +1,9 @@
-// Renders the list of queues and the items of one, and requeues dead letters.
+// Renders the list of queues and the jobs of one, and requeues dead letters.
 
 import { get, isOutcomeUnknown, request } from "../api.js";
 import { confirmAction, toast } from "../dialogs.js";
 import { h } from "../dom.js";
-import { count, seconds } from "../format.js";
+import { count, seconds, timeIn } from "../format.js";
 import { decode, encode, escaped, unescaped } from "./bytes.js";
 import { isReadOnly } from "./editor.js";
 import { linkTo } from "./route.js";
@@ -12,6 +12,7 @@ import { leaseButton, nameOf, table, valueOf } from "./tables.js";
 const STATES = { waiting: "Waiting", delayed: "Delayed", claimed: "Claimed", dead: "Dead" };
 const TONES = { waiting: "", delayed: "warn", claimed: "ok", dead: "bad" };
 const REQUEUE_TIMEOUT_MS = 600_000;
+const MIN_RUNNING_MS = 5000;
 const letters = (total) => `${count(total)} dead ${total === 1 ? "letter" : "letters"}`;
 
 /** Yield a growing page of queues. Each request scans a limited number of keys. A slow search repeats rarely. */
@@ -27,6 +28,24 @@ export async function* findQueues(parameters) {
   }
 }
 
+/** When this page first saw each listed claim. The cluster does not store when a job started. */
+let claimedSince = new Map();
+
+/** Return a page of a queue's jobs. A slow read repeats rarely. */
+export async function readQueue(parameters) {
+  const began = performance.now();
+  const page = await get("/api/queue", parameters);
+  const now = performance.now();
+  const previous = claimedSince;
+  claimedSince = new Map();
+  for (const row of page.rows.filter(({ state }) => state === "claimed")) {
+    const delivery = `${row.key} ${row.mod_revision} ${row.claim?.lease}`;
+    claimedSince.set(delivery, previous.get(delivery) ?? now);
+    row.runningMs = began - claimedSince.get(delivery);
+  }
+  return { ...page, pauseMs: 10 * (now - began) };
+}
+
 /** Render queues with their counts. The links keep the bytes `prefix`, for the way back. */
 export function queueTable(rows, _open, prefix) {
   const cells = (row) => {
@@ -35,9 +54,15 @@ export function queueTable(rows, _open, prefix) {
     return [
       h("td", h("a.data-link", { href: href(null) }, nameOf(row.name))),
       Object.keys(STATES).map((state) => h("td.number", row[state] ? number(state) : "0")),
+      h("td.number.optional", seconds(row.oldest_due_seconds)),
+      h("td.number.optional", count(row.waiting_clients)),
     ];
   };
-  const headings = [h("th", "Queue"), Object.values(STATES).map((title) => h("th.number", title))];
+  const headings = [
+    h("th", "Queue"),
+    Object.values(STATES).map((title) => h("th.number", title)),
+    ["Oldest due", "Waiting clients"].map((title) => h("th.number.optional", title)),
+  ];
   return h("div.queue-list", table(headings, h("tbody", rows.map((row) => h("tr", { key: row.name }, cells(row))))));
 }
 
@@ -48,8 +73,9 @@ export function queueHeading({ prefix, queue }) {
   return h("div.row.grow", back, h("span.muted", { "aria-hidden": true }, "›"), name);
 }
 
-/** Render the counts of the open queue, which select a state, and a page of its items. */
-export function queueItems({ prefix, queue, state }, { counts, rows }, open, previews, refresh) {
+/** Render the counts of the open queue, which select a state, and a page of its jobs. */
+export function queueItems({ prefix, queue, state }, page, open, previews, refresh) {
+  const { counts, rows } = page;
   const name = encode(unescaped(queue));
   const canRequeue = state === "dead" && !isReadOnly();
   const link = (target, title, total) => {
@@ -69,21 +95,44 @@ export function queueItems({ prefix, queue, state }, { counts, rows }, open, pre
     h("td.queue-id.optional", nameOf(row.id)),
     h("td.value", h("button.data-link", { onclick: () => open(row.key) }, valueOf(previews.of(row)) ?? "…")),
     h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", claimOf(row, open)),
-    h("td.number", state === "dead" ? canRequeue && action(row) : count(row.attempts)),
+    h("td.number", count(row.attempts)),
+    canRequeue && h("td.number", action(row)),
   ];
-  const last = state === "dead" ? h("span.visually-hidden", "Action") : "Attempts";
-  const headings = [h("th.optional", "ID"), h("th.value", "Value"), h("th", "State"), h("th.number", last)];
+  const headings = [
+    [h("th.optional", "ID"), h("th.value", "Value"), h("th", "State"), h("th.number", "Attempts")],
+    canRequeue && h("th.number", h("span.visually-hidden", "Action")),
+  ];
+  const lines = (row) => [
+    h("tr", { key: row.key }, cells(row)),
+    (row.error || row.failed_at) && h("tr.job-failure", { key: `${row.key} failure` }, failureOf(row, canRequeue)),
+  ];
   const items = rows.length
-    ? table(headings, h("tbody", rows.map((row) => h("tr", { key: row.key }, cells(row)))))
-    : h("p.empty", `No ${state ?? "queued"} items.`);
-  return [h("div.row.queue-states", states, all), h("div.queue-items", items)];
+    ? table(headings, h("tbody", rows.map(lines)))
+    : h("p.empty", `No ${state ?? "queued"} jobs.`);
+  return [h("div.row.queue-states", states, waitsOf(page), all), h("div.queue-items", items)];
 }
 
-function claimOf({ state, claim }, open) {
+function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients }) {
+  const facts = [
+    oldest !== null && `Oldest job due ${seconds(oldest)} ago`,
+    clients !== null && `${count(clients)} waiting ${clients === 1 ? "client" : "clients"}`,
+  ];
+  return h("span.muted.queue-waits", facts.filter(Boolean).join(" · "));
+}
+
+/** Render the cells of a job's last failure, which start below its value. */
+function failureOf({ error, failed_at: failedAt }, hasAction) {
+  const time = failedAt && h("span.muted", `Failed at ${timeIn(failedAt - Date.now() / 1000)}`);
+  return [h("td.optional"), h("td", { colspan: hasAction ? 4 : 3 }, time, error && h("bdi", error))];
+}
+
+function claimOf({ state, claim, runningMs }, open) {
   if (!claim) return null;
   if (state === "delayed") return h("span.muted", `due in ${seconds(claim.left)}`);
   const process = claim.process && [nameOf(claim.process), ", "];
-  return [h("span.muted", "by ", process, "lease ", leaseButton(claim.lease, open)), " ", h("bdi.muted", claim.owner)];
+  const running = runningMs >= MIN_RUNNING_MS && `, for at least ${seconds(runningMs / 1000)}`;
+  const holder = h("span.muted", "by ", process, "lease ", leaseButton(claim.lease, open), running);
+  return [holder, " ", h("bdi.muted", claim.owner)];
 }
 
 async function requeueAll(name, total) {

@@ -7,7 +7,7 @@ import { encode, unescaped } from "./bytes.js";
 import { createKey, editKey, isReadOnly } from "./editor.js";
 import { deleteFolder } from "./folder.js";
 import { Previews } from "./previews.js";
-import { findQueues, queueHeading, queueItems, queueTable } from "./queues.js";
+import { findQueues, queueHeading, queueItems, queueTable, readQueue } from "./queues.js";
 import { currentRoute, linkTo } from "./route.js";
 import { search } from "./search.js";
 import { breadcrumbs, keyCount, keyTable, leaseTable, lockTable } from "./tables.js";
@@ -33,7 +33,7 @@ const TABS = {
     title: "Queues",
     table: queueTable,
     example: 'Queue(client, "emails").put("hello")',
-    note: "An empty queue appears only while workers wait in line for it.",
+    note: "An empty queue appears only while workers wait for it.",
   },
   usage: {
     title: "Usage",
@@ -190,7 +190,7 @@ function pagesOf({ tab, search: text, queue, state, cursors }, prefix) {
   const cursor = cursors.at(-1);
   const parameters = { prefix: encode(prefix), cursor };
   if (text) return search({ ...parameters, text: encode(unescaped(text)) });
-  if (queue !== null) return [get("/api/queue", { name: encode(unescaped(queue)), state, cursor })];
+  if (queue !== null) return [readQueue({ name: encode(unescaped(queue)), state, cursor })];
   return tab === "queues" ? findQueues(parameters) : [get(`/api/${tab}`, parameters)];
 }
 
