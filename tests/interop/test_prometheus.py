@@ -10,6 +10,7 @@ import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from zraft.local.node import Node
 from zraft.local.ports import PortReservation
 from zraft.protocol.kinds import RequestKind, Role
 from zraft.protocol.wire.clients import pack_requests
+from zraft.recipes import Item, Queue
 from zraft.testing import Cluster
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
@@ -109,7 +111,7 @@ def default_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]
 def fast_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
     """Prometheus with the shipped rules, in which every minute is shortened to two seconds, and an hour to 40."""
     rules = tmp_path / "rules.yml"
-    text = re.sub(r"\b1h\b", "40s", RULES.read_text())
+    text = re.sub(r"\b1h\b", "40s", RULES.read_text()).replace(" * 60\n", " * 2\n")
     rules.write_text(re.sub(r"\b(\d+)m\b", lambda minutes: f"{2 * int(minutes[1])}s", text))
     yield from run_prometheus(tmp_path, cluster, rules, EVERY_SECOND)
 
@@ -120,6 +122,7 @@ def load(cluster: Cluster) -> Iterator[None]:
 
     def work() -> None:
         with cluster.client() as client:
+            Queue(client, "later").put("for the dashboard", delay=3600)
             while not over.wait(0.01):
                 try:
                     client.set("k", "v")
@@ -319,3 +322,40 @@ def test_alerts_fire_and_resolve_in_an_idle_cluster(
         client.set("k", "v")
     wait_for_scrapes(fast_prometheus)
     fire_and_resolve(cluster, fast_prometheus, alerts, cause, fix)
+
+
+@pytest.mark.timeout(300)
+def test_queue_alerts_fire_and_resolve_but_spare_a_busy_queue(cluster: Cluster, fast_prometheus: Prometheus) -> None:
+    def queues(selector: str) -> set[tuple[str, str]]:
+        series = fast_prometheus.get("query", query=selector)["result"]
+        return {(each["metric"]["alertname"], each["metric"]["queue"]) for each in series}
+
+    def keep_busy() -> None:
+        """Three jobs with hour-old names are always waiting, as retries in place would be."""
+        for number in range(1_000_000):
+            client.set(b"busy/items/%016x-%08x+1" % (time.time_ns() - 3600 * 10**9, number), "")
+            if number >= 3:
+                item = busy.take(30)
+                assert isinstance(item, Item) and item.done()
+            if over.wait(0.2):
+                return
+
+    wait_for_scrapes(fast_prometheus)
+    name, over = 'mail"}\n', threading.Event()
+    firing = 'ALERTS{alertstate="firing", queue!=""}'
+    expected = {("ZraftQueueStuck", 'mail"}\\x0a'), ("ZraftQueueDeadLetters", "images")}
+    with cluster.client(30) as client, ThreadPoolExecutor() as pool:
+        busy, stuck, dead = Queue(client, "busy"), Queue(client, name), Queue(client, "images").dead_letters
+        working = pool.submit(keep_busy)
+        try:
+            for queue in (stuck, dead):
+                queue.put("job")
+            eventually("both alerts fire", lambda: queues(firing) == expected, 120)
+            for queue in (stuck, dead):
+                queue.work(lambda _: None, until_empty=True)
+            eventually("both alerts resolve", lambda: not queues(firing), 60)
+        finally:
+            over.set()
+        working.result()
+    assert fast_prometheus.get("query", query='zraft_queue_oldest_due_seconds{queue="busy"} > 3600')["result"]
+    assert queues('last_over_time(ALERTS{queue!=""}[1h])') == expected

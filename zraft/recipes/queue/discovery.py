@@ -149,7 +149,7 @@ def _folder_of(key: bytes) -> bytes:
 
 def _bounds_between(start: bytes, end: bytes) -> list[bytes]:
     """Split a range at the first byte in which its ends differ."""
-    common = commonprefix([start, end])
+    common = commonprefix([start, end]) or b""
     low = start[len(common)] if len(start) > len(common) else 0
     high = end[len(common)]
     bounds = (common + bytes([byte]) for byte in range(high, low, -((high - low) // MAX_PARTS + 1)))

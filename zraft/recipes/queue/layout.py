@@ -24,12 +24,10 @@ from enum import IntEnum
 
 from zraft.client import txn
 from zraft.client.values import KeyValue
-from zraft.protocol.key_layout import CLAIMS, ITEMS
+from zraft.protocol.key_layout import CLAIMS, ITEM_NAME, ITEMS
+from zraft.protocol.key_layout import DEAD as DEAD
+from zraft.protocol.key_layout import DELAYED as DELAYED
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
-
-DEAD = b"/dead"
-DELAYED = b"delayed"
-"""The value of a claim that delays its item."""
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - 64
 MIN_DELAY = MIN_TTL_MS / 1000
@@ -38,11 +36,11 @@ MAX_DELAY = MAX_TTL_MS / 1000
 Write = tuple[bytes, bytes, float | None]
 """A key, its value and its TTL."""
 
-_ID = rb"[0-9a-f]{16}-[0-9a-f]{8}(?:\+[0-9]{1,15})?"
-_IS_ID = re.compile(_ID).fullmatch
+_IS_ID = re.compile(ITEM_NAME).fullmatch
 _COUNT = re.compile(rb"\+(?=\d{1,15}\Z)(0*)(\d+)")
 _QUEUE_KEY = re.compile(
-    rb"(.*)/(?:(?:items|claims)/%s|\.errors/[0-9a-f]{8}-[0-9a-f]{16}|\.idle/[0-9a-f]{16}-[0-9a-f]+)" % _ID, re.DOTALL
+    rb"(.*)/(?:(?:items|claims)/%s|\.errors/[0-9a-f]{8}-[0-9a-f]{16}|\.idle/[0-9a-f]{16}-[0-9a-f]+)" % ITEM_NAME,
+    re.DOTALL,
 )
 
 
