@@ -340,14 +340,17 @@ def test_queue_alerts_fire_and_resolve_but_spare_a_busy_queue(cluster: Cluster, 
             if over.wait(0.2):
                 return
 
-    wait_for_scrapes(fast_prometheus)
-    name, over = 'mail"}\n', threading.Event()
+    name = 'mail"}\n'
+    over = threading.Event()
     firing = 'ALERTS{alertstate="firing", queue!=""}'
     expected = {("ZraftQueueStuck", 'mail"}\\x0a'), ("ZraftQueueDeadLetters", "images")}
     with cluster.client(30) as client, ThreadPoolExecutor() as pool:
-        busy, stuck, dead = Queue(client, "busy"), Queue(client, name), Queue(client, "images").dead_letters
+        busy = Queue(client, "busy")
+        stuck = Queue(client, name)
+        dead = Queue(client, "images").dead_letters
         working = pool.submit(keep_busy)
         try:
+            wait_for_scrapes(fast_prometheus)
             for queue in (stuck, dead):
                 queue.put("job")
             eventually("both alerts fire", lambda: queues(firing) == expected, 120)
