@@ -7,8 +7,11 @@ from tests.compatibility.released import CURRENT_CODE, Cluster, releases_since
 from zraft.auth import directory
 from zraft.client.waiting import finish
 from zraft.protocol.kinds import Role
+from zraft.recipes import QueueCounts
 from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.discovery import all_queues
 from zraft.recipes.queue.hints import count_available, wait_for_items, waited_queues
+from zraft.recipes.queue.summaries import Summary, summarize
 from zraft.recipes.waiting import Deadline
 
 QUEUE = b"app/jobs"
@@ -73,3 +76,17 @@ def test_the_oldest_nodes_lack_it_too(releases, version):
         cluster.start()
         with cluster.client(15) as client:
             check_unsupported(client)
+
+
+@pytest.mark.parametrize("version", releases_since("0.2.0"))
+def test_queues_are_listed_without_their_waiting_clients(releases, version):
+    names = [b"app/%03d" % number for number in range(307)]
+    with Cluster(releases[version], 1) as cluster:
+        cluster.start()
+        with cluster.client(15) as client:
+            client.set_many({name + b"/items/0000000000000001-0123abcd": "job" for name in names})
+            client.set(names[0] + b"/claims/0000000000000001-0123abcd", "")
+            assert finish(all_queues(awaited(client), b"")) == names
+            claimed, *waiting = finish(summarize(awaited(client), names, estimates=True))
+    assert claimed == Summary(QueueCounts(0, 0, 1, 0), None, None)
+    assert all(each.oldest_due_seconds > 86_400 and each.waiting_clients is None for each in waiting)

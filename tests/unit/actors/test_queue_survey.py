@@ -5,12 +5,13 @@ from random import Random
 
 import pytest
 
-from tests.unit.actors.test_applier import Scene
 from tests.unit.fake_bus import FakeContext, run_batch
 from tests.unit.statemachine.claim_driver import LEASE, batch, take, with_items
 from zraft.actors.applier import queue_survey
+from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.queue_survey import MAX_ROWS, PAUSE_MS, REUSE_MS, QueueSurvey
-from zraft.messages import QueueReport, QueueRow, RestoreSnapshot, SurveyQueues
+from zraft.actors.applier.snapshot_policy import SnapshotPolicy
+from zraft.messages import QueueReport, QueueRow, SnapshotRead, SurveyQueues
 from zraft.protocol.codec import Op
 from zraft.statemachine.key_order import KeyOrder
 
@@ -214,11 +215,21 @@ def test_the_key_index_counts_any_range():
         assert order.count_between(start, end) == len(list(order.irange(start, end, (True, False))))
 
 
-def test_the_applier_responds_unless_it_is_loading_a_snapshot():
-    scene = Scene()
-    run_batch(scene.actor, ("monitor", SurveyQueues(1)))
-    assert scene.context.taken() == [("monitor", QueueReport((), (), 0, REUSE_MS))]
-    scene.say(RestoreSnapshot(*[17] * len(RestoreSnapshot._fields)))
-    run_batch(scene.actor, ("monitor", SurveyQueues(1)))
-    scene.actor.on_wakeup(scene.context.now_ms())  # frees the previous state
-    assert (scene.say(), scene.actor.wakeup_ms) == ([], None)
+def test_the_applier_runs_a_survey_only_after_it_has_loaded_its_snapshot():
+    context = FakeContext("applier")
+    applier = Applier(context, SnapshotPolicy())
+    applier.on_start()
+    context.taken()
+    run_batch(applier, ("monitor", SurveyQueues(1)))
+    assert (context.taken(), applier.wakeup_ms) == ([], None)
+    run_batch(applier, ("snapshot_writer", SnapshotRead("", 0, 0, b"", 0)))
+    assert context.taken() == [("monitor", QueueReport((), (), 0, REUSE_MS))]
+
+
+def test_an_idle_applier_wakes_up_for_the_next_slice(leader, monkeypatch):
+    monkeypatch.setattr(queue_survey, "SLICE_UNITS", 1)
+    leader.put()
+    applier = Applier(leader.context, SnapshotPolicy())
+    applier.use_machine(leader.user.machine)
+    run_batch(applier, ("monitor", SurveyQueues(leader.unix_ns)))
+    assert applier.wakeup_ms == leader.context.now_ms() + PAUSE_MS

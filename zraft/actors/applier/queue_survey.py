@@ -35,8 +35,8 @@ SLICE_UNITS = 16_384
 PAUSE_MS = 3
 """The pause after a slice, in which the other actors get the GIL."""
 
-REUSE_MS = 100
-"""How long a report is reused for each slice that it took, so that no rate of scrapes costs much more than 1% CPU."""
+REUSE_MS = 125
+"""How long a report is reused for each slice that it took, which bounds the CPU time at any rate of scrapes."""
 
 STEP_KEYS = 1_024
 FIRST_STEP_KEYS = 8

@@ -5,7 +5,6 @@ from random import Random
 
 import pytest
 
-from tests.unit.recipes.queue.test_admin import all_names
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Unsupported
 from zraft.recipes import AsyncQueue, QueueCounts
@@ -63,7 +62,12 @@ async def test_any_mixture_of_queues_and_other_keys_is_found(node, monkeypatch, 
         keys |= {name + random.choice(parts[1:]) + b"%d" % at: b"" for at in range(random.choice([0, 0, 1, 151]))}
     await node.client.set_many(keys)
     assert await all_queues(awaited(node.client), b"") == sorted(names)
-    assert set(await all_names(node.client, limit=random.choice([1, 7]))) == names
+    limit = random.choice([1, 7])
+    found, start = await find_queues(awaited(node.client), b"", b"", limit)
+    while start:
+        page, start = await find_queues(awaited(node.client), b"", start, limit)
+        found += page
+    assert set(found) == names
 
 
 @in_virtual_time
