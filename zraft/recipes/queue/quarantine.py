@@ -23,7 +23,10 @@ TURN_SECONDS = 5.0
 """How long a worker waits to become the holder. A quarter of the workers may wait, so that other jobs still run."""
 
 DRAIN_SECONDS = 30.0
-"""How long the holder first waits to be alone. It doubles after each failure, because the other jobs may be long."""
+"""How long the holder first waits to be alone. It doubles after each failure, because the other jobs may be long.
+
+The quarantine then stays open for as long. Otherwise two holders in turn would keep it closed while one job hangs.
+"""
 
 MIN_POSTPONE_SECONDS = 1.0
 MAX_POSTPONE_SECONDS = 30.0
@@ -41,6 +44,7 @@ class Quarantine:
         self._is_closed = False
         self._busy_since: float | None = None
         self._drain_seconds = DRAIN_SECONDS
+        self._stays_open = Deadline(0.0)
 
     def enter(self, worker: Deadline) -> bool:
         """Return whether the worker may claim a job. It must `leave` in either case."""
@@ -67,8 +71,7 @@ class Quarantine:
             self._busy_since = self._waiting.now()
         if alone and not await self._drain(worker):
             self.end_turn(worker)
-            self._drain_seconds *= 2
-            return self._drain_seconds
+            return max(MIN_POSTPONE_SECONDS, self._stays_open.remaining)
         return 0.0
 
     def end_turn(self, worker: Deadline) -> None:
@@ -91,11 +94,15 @@ class Quarantine:
         return True
 
     async def _drain(self, holder: Deadline) -> bool:
+        if not self._stays_open.expired:
+            return False
         self._is_closed = True
         self.interrupt(besides=holder)
         deadline = Deadline(self._drain_seconds)
         while len(self._entered) > 1:
             if deadline.expired or holder.is_interrupted:
+                self._drain_seconds *= 2
+                self._stays_open = Deadline(self._drain_seconds)
                 return False
             await self._waiting.sleep(POLL_SECONDS)
         self._drain_seconds = DRAIN_SECONDS

@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import sys
+from contextlib import suppress
 
 import pytest
 
@@ -35,6 +36,15 @@ async def abandon_all(node, queue, times=1):
         while await queue.take(0):
             pass
         await node.client.delete_prefix("jobs/claims/")
+
+
+async def add_abandoned(node, number, value):
+    """Add a job whose claim has ended without an outcome, while workers are running."""
+    name = b"jobs/items/%016x-%08x" % (number, number)
+    claim = name.replace(b"items", b"claims")
+    await node.client.set_many({name: value, claim: ""})
+    await node.client.set(name, value)  # as a claim does
+    await node.client.delete(claim)
 
 
 async def end_delays(node):
@@ -308,10 +318,7 @@ async def test_a_hung_job_does_not_block_the_queue_behind_one_that_must_run_alon
     handler = Overlaps()
     working = asyncio.create_task(queue.work(handler, concurrency=3, grace=0))
     await asyncio.sleep(1)
-    name = b"jobs/items/0000000000000007-0123abcd"
-    await node.client.set_many({name: "last", name.replace(b"items", b"claims"): ""})
-    await node.client.set(name, "last")  # as a claim does
-    await node.client.delete(name.replace(b"items", b"claims"))
+    await add_abandoned(node, 7, "last")
     await asyncio.sleep(1)
     await queue.put("new")
     await asyncio.sleep(quarantine.DRAIN_SECONDS - 2)
@@ -333,3 +340,42 @@ async def test_jobs_that_have_failed_with_an_exception_run_together(node, level)
     handler = Overlaps()
     await queue.work(handler, concurrency=2, until_empty=True)
     assert handler.beside == {"A": {"B"}, "B": {"A"}}
+
+
+@in_virtual_time
+async def test_a_hung_job_does_not_block_the_queue_behind_several_that_must_run_alone(node, level):
+    queue = await filled(node, ["hangs"], max_attempts=2, ttl=3600)
+    handler = Overlaps()
+    working = asyncio.create_task(queue.work(handler, concurrency=4, grace=0))
+    await asyncio.sleep(1)
+    await add_abandoned(node, 7, "first")
+    await asyncio.sleep(quarantine.DRAIN_SECONDS + 3)
+    await add_abandoned(node, 8, "second")
+    await asyncio.sleep(1)
+    await queue.put("new")
+    await asyncio.sleep(3)
+    assert (handler.attempts, (await queue.counts()).delayed) == ({"hangs": 1, "new": 1}, 2)
+    queue.stop()
+    await working
+
+
+@in_virtual_time
+async def test_a_handler_that_ignores_its_timeout_does_not_keep_its_turn(node, level):
+    may_return = asyncio.Event()
+
+    async def handle(item):
+        if item.value == b"next":
+            may_return.set()
+        while not may_return.is_set():
+            with suppress(asyncio.CancelledError):
+                await may_return.wait()
+
+    queue = await filled(node, ["stubborn", "next"], max_attempts=2)
+    await abandon_all(node, queue)
+    working = asyncio.create_task(queue.work(handle, timeout=1.3, until_empty=True))
+    await asyncio.sleep(3)
+    has_run = may_return.is_set()
+    may_return.set()
+    queue.stop()
+    await working
+    assert has_run

@@ -258,6 +258,26 @@ async def test_records_that_older_workers_leave_behind_are_deleted(node, level, 
 
 @at_level_5
 @in_virtual_time
+async def test_a_sweep_keeps_the_record_of_a_job_that_moves_between_its_requests(node, level):
+    queue = AsyncQueue(node.client, "jobs", retry_delay=37)
+    job = await queue.put("")
+    await fail(queue)
+    read = node.client.range
+
+    async def move_after_the_response(*arguments, **options):
+        del node.client.range
+        page = await read(*arguments, **options)
+        await release_all(node)
+        await fail(queue, "again")
+        return page
+
+    node.client.range = move_after_the_response
+    await Purge(awaited(node.client), b"jobs", None, 0).sweep()
+    assert await listed(node) == [(job, 2, "ValueError: again")]
+
+
+@at_level_5
+@in_virtual_time
 async def test_records_stay_bounded_while_older_workers_finish_every_retry(node, level):
     queue = AsyncQueue(node.client, "jobs")
     most = 0
