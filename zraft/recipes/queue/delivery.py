@@ -134,12 +134,21 @@ class Delivery:
         found = await records.read_of(source.client, source.layout, [self.entry])
         self._record = self._stored = found.get(self.entry.key)
         claims = deliveries(self.entry)
-        earlier = self._record.attempts if self._record is not None and self._record.is_abandoned else claims
+        earlier = self._count_attempts(claims)
         if self.entry.version > 1:
             self._record = self._failure(CRASHED)._replace(attempts=earlier, is_abandoned=True)
             if not await self._store(self._record):
                 earlier = claims
         self.attempts = earlier + 1
+
+    def _count_attempts(self, claims: int) -> int:
+        """Return how many of the earlier claims count as attempts."""
+        if self._record is not None and self._record.is_abandoned:
+            return self._record.attempts
+        # The workers after the first crash may have died before they could write a record, and so before the job
+        # started. Older workers write none, so those claims count, but they never use up the last attempt.
+        uncertain = max(0, self.entry.version - 2)
+        return max(claims - uncertain, self._source.policy.below_maximum(claims))
 
     async def start(self) -> None:
         """Count this attempt of an abandoned job, which its claim has not done. This is safe to repeat."""

@@ -30,6 +30,10 @@ class RetryPolicy:
     def is_exhausted(self, attempts: int) -> bool:
         return self._max_attempts is not None and attempts >= self._max_attempts
 
+    def below_maximum(self, attempts: int) -> int:
+        """Lower a count of attempts, if necessary, so that one is left."""
+        return attempts if self._max_attempts is None else min(attempts, self._max_attempts - 1)
+
     def delay_after(self, attempts: int) -> float:
         if not callable(self._delay):
             return self._delay

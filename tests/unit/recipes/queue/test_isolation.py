@@ -11,6 +11,7 @@ import pytest
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import AsyncQueue
 from zraft.recipes.queue import quarantine, work
+from zraft.recipes.queue.delivery import CRASHED
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.thorough), 5])]
 
@@ -284,6 +285,22 @@ async def test_a_job_that_waits_for_its_turn_loses_no_attempt_in_a_crash(node, l
     await node.client.delete_prefix("jobs/claims/")
     items = [await queue.take(0) for _ in range(2)]
     assert [(item.value, item.attempts) for item in items] == [(b"hangs", 3), (b"waits", 2)]
+
+
+@pytest.mark.parametrize(("failures", "attempts"), [(0, [3]), (1, [3]), (2, [])])
+@in_virtual_time
+async def test_crashes_before_a_record_is_written_leave_the_last_attempt(node, level, failures, attempts):
+    queue = await filled(node, "a", max_attempts=3, retry_delay=0)
+    for _ in range(failures):
+        await (await queue.take(0)).give_back()
+    await abandon_all(node, queue)
+    (item,) = await node.client.range("jobs/items/")
+    for _ in range(2):
+        await node.client.set(item.key, item.value)  # as a claim does
+    handler = Overlaps()
+    await queue.work(handler, until_empty=True)
+    assert list(handler.attempts.values()) == attempts
+    assert await dead_letters(queue) == ({} if attempts else {"a": CRASHED})
 
 
 @in_virtual_time
