@@ -168,5 +168,6 @@ def _returns_nothing(handler: object) -> bool:
         if each.opname == "RETURN_CONST":
             are_none.append(each.argval is None)
         elif each.opname == "RETURN_VALUE":
-            are_none.append(previous.opname == "LOAD_CONST" and previous.argval is None and not each.is_jump_target)
+            is_constant = previous.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT")  # the latter from Python 3.15
+            are_none.append(is_constant and previous.argval is None and not each.is_jump_target)
     return bool(are_none) and all(are_none)
