@@ -101,6 +101,20 @@ def test_a_failed_job_is_shown_requeued_and_canceled_by_its_first_id(client, run
     assert client.range("app/") == []
 
 
+def test_a_terminal_shows_a_whole_error_below_its_row(client, run, monkeypatch):
+    queue = Queue(client, "app/jobs")
+    job = queue.put("twelve")
+    with pytest.raises(ValueError, match="word"), queue.take():
+        raise ValueError("\x1b[2J" + " word" * 47)
+    other = queue.put("new")
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    monkeypatch.setenv("COLUMNS", "79")
+    lines = run("show", "app/jobs").splitlines()
+    _, failed, *error, last = lines
+    assert failed.startswith(job) and last.startswith(other) and max(map(len, lines)) <= 79
+    assert "".join(error).split()[1:] == ["ValueError:", "\\x1b[2J", *["word"] * 47]
+
+
 def test_durations_have_readable_units():
     texts = [output.duration(seconds) for seconds in (0.2, 119, 120, 7200, 30 * 86_400 - 1)]
     assert texts == ["0 s", "119 s", "2 min", "2 h", "30 days"]

@@ -70,7 +70,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
 
     HOLDER is the worker's lease and, if it has restricted credentials, their name. LEFT is the time until a delay ends,
     or until a claim expires unless it is renewed. PROCESS is the worker's HOST:PID. ERROR is the job's last one,
-    from the time FAILED. JSON has the whole values.
+    from the time FAILED; a terminal shows both below the row. JSON has the whole values.
     """
     from zraft.client.processes import parse_process
     from zraft.client.waiting import finish
@@ -113,11 +113,28 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
             if not start:
                 break
     headings = ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE", "PROCESS", "FAILED", "ERROR")
-    session.print_table(data, headings, rows)
+    if sys.stdout.isatty() and not session.as_json:
+        _print_with_errors_below(headings, rows)
+    else:
+        session.print_table(data, headings, rows)
     if start:
         note("note: more jobs follow: raise --limit" + ("" if state else ", or select a --state"))
     if counts.dead and state is None and not session.as_json:
         note(f"note: --state dead lists {output.counted(counts.dead, 'dead letter')}")
+
+
+def _print_with_errors_below(headings: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
+    """As the last columns, the time and the error would begin beyond the edge of most terminals."""
+    import shutil
+    import textwrap
+
+    heading, *lines = output.align([row[:-2] for row in (headings, *rows)])
+    click.echo(heading)
+    width = shutil.get_terminal_size().columns
+    for line, (*_, failed_at, error) in zip(lines, rows, strict=True):
+        click.echo(line)
+        if error != "-":
+            click.echo(textwrap.fill(f"{failed_at} {error}", width, initial_indent="  ", subsequent_indent="    "))
 
 
 @queues_group.command("requeue", short_help="Move dead letters back to their queue.")
