@@ -117,8 +117,10 @@ class NonBlockingHandler(_StreamHandler):
     O_NONBLOCK is not an option, because it would also affect the other processes that share the pipe or terminal.
     """
 
-    _dropped = 0
-    _unwritten = b""  # the rest of a record that did not fit, and the audit records after it
+    def __init__(self, stream: TextIO) -> None:
+        super().__init__(stream)
+        self._dropped = 0
+        self._unwritten = bytearray()  # the rest of a record that did not fit, and the audit records after it
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -150,7 +152,7 @@ class NonBlockingHandler(_StreamHandler):
         poll = select.poll()
         poll.register(descriptor, select.POLLOUT)
         while self._unwritten and poll.poll(timeout_ms):  # a writable pipe has room for PIPE_BUF bytes
-            self._unwritten = self._unwritten[os.write(descriptor, self._unwritten[: select.PIPE_BUF]) :]
+            del self._unwritten[: os.write(descriptor, self._unwritten[: select.PIPE_BUF])]
         return not self._unwritten
 
 

@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import tracemalloc
 
 import pytest
 
@@ -103,6 +104,22 @@ def test_audit_records_outlast_a_full_pipe_within_a_bound(monkeypatch):
         handler.flush()
         numbers = re.findall(rb"audit: (\d+);", text + reader.read(1 << 21))
     assert list(map(int, numbers)) == list(range(len(numbers))) and 1_000 < len(numbers) < 3_000
+
+
+def test_an_audit_record_does_not_copy_those_that_wait():
+    """The frontend would spend seconds on that, while hundreds of clients are denied and nobody reads stderr."""
+    line = logging.LogRecord(audit.log.name, logging.INFO, "", 0, "x" * 9_001, (), None)
+    reading, writing = os.pipe()
+    with open(reading, "rb"), open(writing, "w") as stream:
+        handler = logs.NonBlockingHandler(stream)
+        tracemalloc.start()
+        try:
+            for _ in range(370):
+                handler.emit(line)
+            waiting_bytes, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert 2_000_000 < waiting_bytes <= peak_bytes < 1.5 * waiting_bytes
 
 
 WHILE_RELOADING = """
