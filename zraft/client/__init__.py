@@ -5,8 +5,8 @@ through these layers:
 
 - The API: `sync` and `aio` define `Client` and `AsyncClient`. They share `base`, `operations` and `administration`
   (which `methods` exposes), `attempt` (for `transact`) and `watch`. `endpoints` and `credentials` resolve the settings.
-  `contention` makes conflicting callers take turns, and `waiting` suspends either a thread or a task. `adapters` is the
-  interface for the rest of zraft.
+  `contention` makes conflicting callers take turns, and `waiting` suspends either a thread or a task. `adapters` and
+  `long_poll` are the interface for the rest of zraft.
 - Requests: `requests`, `txn`, `leases` and `pages` build and validate them, and `values` defines the results. `writes`
   implements `ttl=` and `fence=`, with `ttl_steps` and `writes_fallback`. `durations` validates times, `usage` reports
   what applications store, and `quota_changes` limits it. `processes` identifies the program in its leases. `namespace`

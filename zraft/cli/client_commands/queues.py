@@ -114,7 +114,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
                 break
     headings = ("ID", "STATE", "ATTEMPTS", "HOLDER", "LEFT", "VALUE", "PROCESS", "FAILED", "ERROR")
     if sys.stdout.isatty() and not session.as_json:
-        _print_with_errors_below(headings, rows)
+        _print_with_errors_below(headings, rows, [each["error"] is not None for each in data])
     else:
         session.print_table(data, headings, rows)
     if start:
@@ -123,7 +123,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
         note(f"note: --state dead lists {output.counted(counts.dead, 'dead letter')}")
 
 
-def _print_with_errors_below(headings: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
+def _print_with_errors_below(headings: tuple[str, ...], rows: list[tuple[str, ...]], have_failed: list[bool]) -> None:
     """As the last columns, the time and the error would begin beyond the edge of most terminals."""
     import shutil
     import textwrap
@@ -131,9 +131,9 @@ def _print_with_errors_below(headings: tuple[str, ...], rows: list[tuple[str, ..
     heading, *lines = output.align([row[:-2] for row in (headings, *rows)])
     click.echo(heading)
     width = shutil.get_terminal_size().columns
-    for line, (*_, failed_at, error) in zip(lines, rows, strict=True):
+    for line, (*_, failed_at, error), has_failed in zip(lines, rows, have_failed, strict=True):
         click.echo(line)
-        if error != "-":
+        if has_failed:
             click.echo(textwrap.fill(f"{failed_at} {error}", width, initial_indent="  ", subsequent_indent="    "))
 
 
