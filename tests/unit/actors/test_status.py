@@ -43,7 +43,7 @@ def test_every_metric_has_samples_on_the_leader(status, metric):
         "max_owned_leases": 2,
     }  # this cluster has none
     assert applications.keys() <= status.keys()
-    not_simulated = {"version": "1.2", "disk_busy": False, "access": {"fingerprint": "0123456789ab"}}
+    not_simulated = {"version": "1.2", "disk_busy": False, "access": {"fingerprint": "0123456789ab", "trouble": ""}}
     values = [value for _, value in metric.samples({**status, **applications, **not_simulated})]
     assert values
     assert all(isinstance(value, dict if metric.kind == "histogram" else int | float) for value in values)
