@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.request import urlopen
@@ -65,8 +66,12 @@ def test_a_full_store_reports_it_and_its_queue_drains(make_cluster, tmp_path):
             item = queue.take(20)
             lease = client.grant_lease(600).id
             client.set_many({f"other/{number}/{lease:x}": bytes(4000) for number in range(600)}, lease=lease)
-            assert item.give_back(delay=600), "with half of the reserve in use, the delay is dropped"
-            assert queue.take(20).give_back()
+            failed_at = time.time()
+            assert item.give_back(delay=2.3)
+            assert queue.counts().delayed == 0, "with half of the reserve in use, the delay gets no lease"
+            item = queue.take(20)
+            assert time.time() >= failed_at + 2.3 and item.attempts == 3
+            assert item.give_back()
             client.revoke_lease(lease)
             assert queue.dead_letters.take(20).done()
         queue.put(bytes(MIB // 2))

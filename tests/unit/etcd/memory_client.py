@@ -102,7 +102,9 @@ class MemoryClient(AsyncClient):
 def api_of(client):
     """Return the etcd API backed by `client`."""
     store = GatewayStore(client)
-    return Api(store, MemberDirectory(store, 1, {}))
+    api = Api(store, MemberDirectory(store, 1, {}))
+    api.exits = AsyncExitStack()
+    return api
 
 
 def call(api, path, needs_leader=False, **fields):
@@ -120,7 +122,6 @@ def with_api(test):
     async def scenario(fixtures):
         client = MemoryClient()
         api = api_of(client)
-        api.exits = AsyncExitStack()
         await asyncio.wait_for(test(client, api, **fixtures), 30)
         await api.exits.aclose()  # not after a failure, which an error of the cleanup would hide
         api.close()
