@@ -28,7 +28,8 @@ def test_a_node_without_a_quorum_is_live_but_not_ready(cluster):
         keys = len(client.range(""))
     survivor, *others = cluster.nodes.values()
     eventually("the node is ready", lambda: fetch(survivor, "readyz") == (200, "ok\n"))
-    assert f"zraft_keys {keys}" in fetch(survivor, "metrics")[1].splitlines()
+    # A follower learns of the commit only after the client has its response.
+    eventually("the node has applied the write", lambda: samples(survivor).get("zraft_keys") == keys)
     for node in others:
         node.kill()
     eventually("the node is not ready", lambda: fetch(survivor, "readyz")[0] == 503, 10)
