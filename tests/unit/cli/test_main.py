@@ -133,11 +133,17 @@ def test_piped_status_is_one_tab_separated_line_per_node(client):
     assert lines[3][10:] == ["tcp://127.0.0.1:7103 is not the address of a member", "-"]
 
 
-@pytest.mark.parametrize(("width", "last"), [(99, ["00ff00", "0.6.0"]), (100, ["101", "0.6.0"])])
+@pytest.mark.parametrize(("width", "last"), [(99, ["00ff00", "0.6.0dev"]), (100, ["101", "0.6.0dev"])])
 def test_status_omits_the_pid_on_a_narrow_terminal(client, terminal, monkeypatch, width, last):
     terminal("client_commands.status")
     monkeypatch.setenv("COLUMNS", str(width))
     assert run("status").stdout.splitlines()[1].split()[-2:] == last
+
+
+def test_a_terminal_tells_a_development_version_from_its_release(client, terminal):
+    terminal("client_commands.status")
+    client.reports[0]["version"], client.reports[1]["version"] = "0.7.0.dev0", "0.7.0"
+    assert [line.split()[-1] for line in run("status").stdout.splitlines()[1:3]] == ["0.7.0dev", "0.7.0"]
 
 
 def test_status_json_contains_the_unmodified_reports(client):

@@ -82,7 +82,7 @@ def _cells(report: Report | FailedReport, cluster: ClusterView) -> dict[str, obj
     cells = dict(report)
     if on_terminal:
         cells["state_hash"] = (report.get("state_hash") or "")[:6]
-        cells["version"] = (report.get("version") or "").removesuffix(".dev0")
+        cells["version"] = (report.get("version") or "").replace(".dev0", "dev")  # the same version, by PEP 440
     return cells
 
 
