@@ -54,13 +54,13 @@ async def attend(party: recipes.AsyncParty) -> None:
 
 
 async def work(queue: recipes.AsyncQueue) -> None:
-    """The queue holds about one item for each worker."""
+    """The queue holds about one job for each worker."""
     await queue.put("job")
     await hold(await queue.take())
 
 
 async def relay(queue: recipes.AsyncQueue) -> None:
-    """The queue holds a single item, so all other workers are idle."""
+    """The queue holds a single job, so all other workers are idle."""
     await hold(await queue.take())
     await queue.put("job")
 

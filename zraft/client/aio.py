@@ -290,8 +290,7 @@ class AsyncClient(BaseClient):
         Args:
             function: An async function that reads and writes through its `AsyncTransaction` argument. It may run
                 several times, so it should have no other side effects.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The limit for all attempts together. Defaults to the client's timeout.
 
         Returns:

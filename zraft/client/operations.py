@@ -73,8 +73,7 @@ class Operations:
             lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
             ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
                 `lease`. Without either, the key never expires.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -261,8 +260,7 @@ class Operations:
             values: A mapping of keys to their new values.
             lease: A lease to attach every key to.
             ttl: Delete each key after this time. Cannot be combined with `lease`.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Raises:
@@ -291,8 +289,7 @@ class Operations:
         Args:
             key: The key to delete.
             expected: Delete the key only if it has this value.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -311,8 +308,7 @@ class Operations:
 
         Args:
             prefix: The prefix of the keys to delete. An empty prefix matches all keys.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -354,8 +350,7 @@ class Operations:
             new: The new value.
             lease: A lease to attach the key to.
             ttl: Delete the key after this time. Cannot be combined with `lease`.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -382,8 +377,7 @@ class Operations:
         Args:
             key: The key that holds the integer.
             amount: A signed 64-bit integer.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -481,8 +475,7 @@ class Operations:
             compare: The conditions to check.
             then: The operations to execute if all comparisons hold.
             otherwise: The operations to execute if any comparison fails.
-            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
-                applied.
+            fence: A lock, election or job that must still be held when the write is applied.
             stale: For such a read, accept a response from any node. It may miss recent writes, but needs no leader.
             timeout: The time limit for this call. Defaults to the client's timeout.
 

@@ -295,7 +295,7 @@ class Client(BaseClient):
         Args:
             function: Reads up to 128 keys and writes through its argument. It may run several times, so it should
                 have no other side effects. If it raises, nothing is written.
-            fence: A lock, election or queue item that must still be held when the writes are committed.
+            fence: A lock, election or job that must still be held when the write is applied.
             timeout: The limit for all attempts together. Defaults to the client's timeout.
 
         Returns:

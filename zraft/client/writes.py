@@ -25,7 +25,7 @@ from zraft.protocol.txn_schema import Grant, Transaction, fields_of_transaction
 
 
 class Fence(Protocol):
-    """An exclusive claim that can guard a write through `fence=`: a lock, an election or a queue item."""
+    """An exclusive claim that can guard a write through `fence=`: a lock, an election or a job."""
 
     @property
     def held(self) -> Comparison:
@@ -75,7 +75,7 @@ def commit_each(
         return (yield from _execute(name, transactions, lambda each: each, level))
     held = getattr(fence, "held", None)
     if not isinstance(held, Comparison):
-        raise TypeError(f"{name}: fence must be a lock, an election or a queue item, not {type(fence).__name__}")
+        raise TypeError(f"{name}: fence must be a lock, an election or a job, not {type(fence).__name__}")
 
     def still_held(fenced: Operation) -> Operation:
         # The lock may have been lost during the grant, and a restored cluster can still have its key.

@@ -25,7 +25,7 @@ owners, the processes of leases, and a default quota that follows the volume. Li
 it only by `zraft-cli finalize-upgrade`."""
 
 LEVEL_5 = 5
-"""zraft 0.6: the cluster chooses the item that a queue's worker claims, and a put can grant its lease. An upgraded
+"""zraft 0.6: the cluster chooses the job that a queue's worker claims, and a put can grant its lease. An upgraded
 cluster reaches it only by `zraft-cli finalize-upgrade`."""
 
 HIGHEST_LEVEL = LEVEL_5

@@ -31,7 +31,7 @@ class _Counter:
 
         Args:
             amount: An integer, which may be negative.
-            fence: A lock, election or queue item that must still be held.
+            fence: A lock, election or job that must still be held when the write is applied.
 
         Returns:
             The new value.

@@ -83,7 +83,7 @@ async def get_entry(request: web.Request) -> web.Response:
 
 
 async def _is_queued_job(request: web.Request, key: bytes) -> bool:
-    """Return whether the key is a queue's item, other than a dead letter that no worker has claimed."""
+    """Return whether the key is a queue's job, other than a dead letter that no worker has claimed."""
     queue, separator, item_id = key.rpartition(ITEMS)
     if not separator or not is_id(item_id):
         return False

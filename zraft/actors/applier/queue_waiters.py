@@ -1,22 +1,22 @@
-"""The clients that wait for the items of queues. The leader's applier holds their long polls, as it does for watches.
+"""The clients that wait for the jobs of queues. The leader's applier holds their long polls, as it does for watches.
 
-If idle workers watched their queue, every item would wake them all, and all but one would write a claim in vain. So the
-leader responds to only as many polls as there are items. The response is a *hint*: the claim decides who gets an item,
+If idle workers watched their queue, every job would wake them all, and all but one would write a claim in vain. So the
+leader responds to only as many polls as there are jobs. The response is a *hint*: the claim decides who gets a job,
 and a wrong hint costs only time. Nothing here is replicated, and a new leader starts from the polls that it receives.
 
-A claim takes the first available item, so hints are counted, and not assigned to items. Each available item is:
+A claim takes the first available job, so hints are counted, and not assigned to jobs. Each available job is:
 
 | state | meaning | ends when |
 | --- | --- | --- |
-| unhinted | Nobody was told of it. | a client waits: it is told, and the item is hinted |
+| unhinted | Nobody was told of it. | a client waits: it is told, and the job is hinted |
 | hinted | A client should be claiming it. No other is told. | it is claimed or deleted, or its hint is overdue |
 | overdue | That client may be frozen or gone. | a client waits: the next of `ROUNDS` begins, and it is hinted again |
 
 Invariants:
 
-- No wake-up is lost: while a queue has both a poll and an available item, it is either to be checked, or has a timer
+- No wake-up is lost: while a queue has both a poll and an available job, it is either to be checked, or has a timer
   for its earliest hint. A queue that is not to be checked is in the index, where any change to its keys finds it.
-- After a check, a queue has no more hints than available items.
+- After a check, a queue has no more hints than available jobs.
 - A queue that is not *followed* leaves the index at its first change, so it costs nothing until a client waits again.
 """
 
@@ -39,7 +39,7 @@ from zraft.statemachine.machine import StateMachine
 
 
 class Round(NamedTuple):
-    """How many clients are told of one item, and how long they have to claim it."""
+    """How many clients are told of one job, and how long they have to claim it."""
 
     clients: int
     patience_ms: int
@@ -51,7 +51,7 @@ the claims are probably being rejected.
 """
 
 SHARE_MS = 100
-"""How long the other items of a client's share count as hinted. It may have room for only one of them."""
+"""How long the other jobs of a client's share count as hinted. It may have room for only one of them."""
 
 LINGER_MS = 1_000
 """How long a client still counts as waiting after a response, so that its queue is listed between two polls."""
@@ -60,14 +60,14 @@ MAX_HINTS = 1_024
 """The hints of a queue that are remembered, which bounds a check. A larger backlog wakes every client."""
 
 FEW_ITEMS = 16
-"""A queue without polls is followed only while it has fewer available items."""
+"""A queue without polls is followed only while it has fewer available jobs."""
 
 MAX_UNITS = 2_048
-"""The items, polls and timers that one call of `respond` handles, roughly."""
+"""The jobs, polls and timers that one call of `respond` handles, roughly."""
 
 
 class _Hint(NamedTuple):
-    """An item that counts as hinted until `due_ms`. If it is still there then, it gets the round `next_round`."""
+    """A job that counts as hinted until `due_ms`. If it is still there then, it gets the round `next_round`."""
 
     sent_ms: int
     due_ms: int
@@ -96,7 +96,7 @@ class _Queue:
 
     @property
     def is_followed(self) -> bool:
-        """Whether changes are checked at once. Otherwise an item that is claimed and released would keep its hint."""
+        """Whether changes are checked at once. Otherwise a job that is claimed and released would keep its hint."""
         return bool(self.polls or (self.hints and len(self.items) < FEW_ITEMS))
 
     @property
@@ -108,7 +108,7 @@ class _Queue:
         return min(times, default=0)
 
     def update(self, items: list[bytes]) -> None:
-        """Drop a hint for each item that is gone.
+        """Drop a hint for each job that is gone.
 
         The newest go first. Otherwise a steady flow of claims would keep an ignored hint from becoming overdue.
         """
@@ -155,7 +155,7 @@ class _Queue:
 
 
 def _split(items: int, tokens: list[int]) -> dict[int, int]:
-    """Return the share of each poll, which is at least one item."""
+    """Return the share of each poll, which is at least one job."""
     each, rest = divmod(max(items, len(tokens)), len(tokens))
     return {token: min(each + (position < rest), MAX_AVAILABLE) for position, token in enumerate(tokens)}
 
@@ -280,7 +280,7 @@ class QueueWaiters:
             self._unchecked[name] = None
 
     def _read_items(self, machine: StateMachine, name: bytes, queue: _Queue) -> None:
-        """Read enough items for all polls, beyond those that are hinted."""
+        """Read enough jobs for all polls, beyond those that are hinted."""
         limit = len(queue.hints) + max(MAX_AVAILABLE, queue.polls) if queue.polls else FEW_ITEMS
         queue.update(machine.available_items(name, limit))
         if len(queue.items) < limit:  # otherwise the next poll has to look further

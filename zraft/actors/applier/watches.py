@@ -7,7 +7,7 @@ A *stream* is a long poll that stays pending after a change, until it times out 
 client grants more credit with its next request. The changes go out in PARTIAL responses, each of which names the
 revision that it continues from, so that the client notices a lost one. The final response is then empty.
 
-A request with the query AVAILABLE waits for the items of a queue instead, and is passed on to `QueueWaiters`.
+A request with the query AVAILABLE waits for the jobs of a queue instead, and is passed on to `QueueWaiters`.
 """
 
 from __future__ import annotations

@@ -32,13 +32,13 @@ SLICE_BYTES = 2 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class QueueCounts:
-    """The number of a queue's items in each state.
+    """The number of a queue's jobs in each state.
 
     Attributes:
-        waiting: Items that a worker can take now.
-        delayed: Items that are not due yet, after a delayed `put` or a failed attempt.
-        claimed: Items that a worker holds.
-        dead: Items in `dead_letters`.
+        waiting: Jobs that a worker can take now.
+        delayed: Jobs that are not due yet, after a delayed `put` or a failed attempt.
+        claimed: Jobs that a worker holds.
+        dead: Jobs in `dead_letters`.
     """
 
     waiting: int

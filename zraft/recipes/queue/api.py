@@ -72,12 +72,12 @@ class _Queue(Generic[ClientT, ItemT]):
         self._is_stopped = False
 
     async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> str:
-        """Add an item at the end of the queue.
+        """Add a job at the end of the queue.
 
         Args:
             value: The payload, up to 1.5 MiB.
             delay: The time until workers can take it. A positive delay lasts at least one second.
-            fence: A lock, election or queue item that must still be held.
+            fence: A lock, election or job that must still be held when the write is applied.
 
         Returns:
             The job's id, for `cancel`.
@@ -86,7 +86,7 @@ class _Queue(Generic[ClientT, ItemT]):
             InvalidRequest: `value` is too large, or `delay` is not a valid duration.
             LockLost: `fence` is no longer held; nothing was added.
             Unavailable: The request timed out; nothing was added.
-            OutcomeUnknown: The request timed out, and the item may have been added.
+            OutcomeUnknown: The request timed out, and the job may have been added.
         """
         payload = checked_value(value)
         seconds = to_seconds(delay, "delay", maximum=MAX_DELAY)
@@ -100,7 +100,7 @@ class _Queue(Generic[ClientT, ItemT]):
         return id_text(name)
 
     def put_operation(self, value: Data, *, delay: Duration = 0.0) -> Operation:
-        """Build an operation for `txn` that adds an item. Each use of it adds a new one.
+        """Build an operation for `txn` that adds a job. Each use of it adds a new one.
 
             client.txn([key("orders/7").version == 0], [put("orders/7", "new"), queue.put_operation("ship 7")])
 
@@ -128,7 +128,7 @@ class _Queue(Generic[ClientT, ItemT]):
         return deferred(build)
 
     def put_in(self, transaction: Transaction | AsyncTransaction, value: Data, *, delay: Duration = 0.0) -> str:
-        """Add an item if and when this attempt of `transact` commits. Like `Transaction.set`, it is never awaited.
+        """Add a job if and when this attempt of `transact` commits. Like `Transaction.set`, it is never awaited.
 
         Args:
             transaction: The argument of the function that was passed to `transact`.
@@ -155,7 +155,7 @@ class _Queue(Generic[ClientT, ItemT]):
         """Remove a job that is waiting or delayed. That includes one that waits for a retry.
 
         Args:
-            id: The job's id, from `put` or `item.id`, or the name of its current key.
+            id: The job's id, from `put` or `job.id`, or the name of its current key.
 
         Returns:
             Whether the job was removed. False if a worker holds it, or if no job has this id.
@@ -170,10 +170,10 @@ class _Queue(Generic[ClientT, ItemT]):
             return await cancel_job(self._client, self._layout, checked_key(id))
 
     async def _size(self) -> int:
-        """Count the items.
+        """Count the jobs.
 
         Returns:
-            The number of waiting, delayed and claimed items. Dead letters are not included.
+            The number of waiting, delayed and claimed jobs. Dead letters are not included.
 
         Raises:
             Unavailable: The request timed out.
@@ -182,10 +182,10 @@ class _Queue(Generic[ClientT, ItemT]):
             return await self._intake.count_items()
 
     async def _counts(self) -> QueueCounts:
-        """Count the items by state, without reading them.
+        """Count the jobs by state, without reading them.
 
         Returns:
-            The numbers of waiting, delayed, claimed and dead items.
+            The numbers of waiting, delayed, claimed and dead jobs.
 
         Raises:
             Unavailable: The request timed out.
@@ -194,7 +194,7 @@ class _Queue(Generic[ClientT, ItemT]):
             return await count_items(self._client, self._name)
 
     async def _close(self) -> None:
-        """Release all items taken through this object, so that other workers get them immediately.
+        """Release all jobs taken through this object, so that other workers get them immediately.
 
         Waiting calls of `take` raise `Closed`, and `work` stops without a grace period. Later calls work as before.
         """
@@ -271,17 +271,17 @@ class Queue(_Queue[Client, Item]):
 
         queue = Queue(client, "emails")
         queue.put("to alice")
-        queue.work(lambda item: send(item.value))
+        queue.work(lambda job: send(job.value))
 
     A job can be started more than once, but is acknowledged only once.
 
     Args:
         client: The client to use.
         name: The queue's name. Its keys are stored under `name/`.
-        ttl: How long a worker that has crashed or lost its connection keeps its items; at least one second.
-        retry_delay: The delay after a failed attempt, or a function that computes it from `item.attempts`. By default
+        ttl: How long a worker that has crashed or lost its connection keeps its jobs; at least one second.
+        retry_delay: The delay after a failed attempt, or a function that computes it from `job.attempts`. By default
             the first retry is immediate, and later ones wait 1, 2, 4... seconds, up to a minute.
-        max_attempts: Move an item to `dead_letters` after this many attempts. None retries indefinitely.
+        max_attempts: Move a job to `dead_letters` after this many attempts. None retries indefinitely.
 
     Raises:
         TypeError: `client` is not a `Client`.
@@ -299,7 +299,7 @@ class Queue(_Queue[Client, Item]):
 
     @cached_property
     def dead_letters(self) -> Queue:
-        """The queue `name/dead`, which holds the items that reached `max_attempts`."""
+        """The queue `name/dead`, which holds the jobs that reached `max_attempts`."""
         return Queue(self._given_client, self._name + DEAD, ttl=self._ttl)
 
     @overload
@@ -307,13 +307,13 @@ class Queue(_Queue[Client, Item]):
     @overload
     def take(self, timeout: Duration) -> Item | None: ...
     def take(self, timeout: Duration | None = None) -> Item | None:
-        """Claim the next available item.
+        """Claim the next available job.
 
         Args:
             timeout: The longest time to wait for one. None waits indefinitely, through any outage.
 
         Returns:
-            The item, or None on timeout.
+            The job, or None on timeout.
 
         Raises:
             Unavailable, OutcomeUnknown: A request was still failing when `timeout` expired.
@@ -331,7 +331,7 @@ class Queue(_Queue[Client, Item]):
         handle_signals: bool = False,
         timeout: Duration | None = None,
     ) -> None:
-        """Call `handler(item)` for each job until `stop` is called, through any outage.
+        """Call `handler(job)` for each job until `stop` is called, through any outage.
 
         A return acknowledges the job. An `Exception` or a `CancelledError` is logged, and the job is retried. Any other
         `BaseException` also stops the work, and is raised here. Each job gets its own copy of the current context.
@@ -339,16 +339,16 @@ class Queue(_Queue[Client, Item]):
         Args:
             handler: The function that does a job. It runs in a worker thread, or with `AsyncQueue` in a task.
             concurrency: The number of jobs that may run at once.
-            until_empty: Also return once `size()` is 0, which includes delayed items and those of other workers.
-            grace: How long running jobs may continue after a stop. Then their items become `lost` and return to the
+            until_empty: Also return once `size()` is 0, which includes delayed jobs and those of other workers.
+            grace: How long running jobs may continue after a stop. Then they become `lost` and return to the
                 queue without using up an attempt. Asynchronous handlers are canceled; blocking ones may run on.
             handle_signals: Stop on SIGTERM and SIGINT during this call. This requires the main thread.
-            timeout: The time limit for an attempt. Then it fails, its item becomes `lost`, and another job starts. An
+            timeout: The time limit for an attempt. Then it fails, the job becomes `lost`, and another starts. An
                 asynchronous handler is canceled; a blocking one may run on. None means no limit.
 
         Raises:
-            TypeError: `handler` does not take an item, or is of the wrong kind, blocking or asynchronous.
-            InvalidRequest: Another argument is invalid, or the credentials do not allow taking items.
+            TypeError: `handler` does not take a job, or is of the wrong kind, blocking or asynchronous.
+            InvalidRequest: Another argument is invalid, or the credentials do not allow taking jobs.
             RuntimeError: Too many handlers have not returned after their `timeout`; restart the process.
             Closed: The client was closed.
         """

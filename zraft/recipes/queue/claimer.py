@@ -23,7 +23,7 @@ from zraft.recipes.waiting import Deadline
 
 
 class Claim(NamedTuple):
-    """A claim with this `key`, created at the revision `token`. `entry` is the item as it was before."""
+    """A claim with this `key`, created at the revision `token`. `entry` is the job as it was before."""
 
     lease: AnyLease
     key: bytes
@@ -40,7 +40,7 @@ class Release(NamedTuple):
 
 
 class Claimer:
-    """Claims items of one queue.
+    """Claims jobs of one queue.
 
     Each claim has its own lease, so that one with an unknown outcome can be revoked without affecting the others. When
     a claim has ended, its lease is a *spare* for the next one. A spare is renewed for only one more `ttl`, so an idle
@@ -60,14 +60,14 @@ class Claimer:
         return any(not lease.lost for lease in self._spares[-1:])
 
     async def claim(self) -> Claim | None:
-        """Claim the oldest available item. None means that there was none at some moment during this call."""
+        """Claim the oldest available job. None means that there was none at some moment during this call."""
         oldest = partial(self._attempt, [], lambda lease: [txn.claim(self._name, lease.id)])
         return await self._client.level.choose(LEVEL_5, oldest, partial(self._scan.claim, self._attempt))
 
     async def _attempt(
         self, compare: list[txn.Comparison], writes: Callable[[AnyLease], list[txn.Operation]]
     ) -> Claim | None:
-        """Send a transaction whose last operation returns the item that it has claimed."""
+        """Send a transaction whose last operation returns the job that it has claimed."""
         while True:
             lease = self._spare_lease() or await self._new_lease()
             try:
@@ -98,7 +98,7 @@ class Claimer:
         return Release(result.succeeded, result.results)
 
     async def release_and_claim(self, claim: Claim, operations: list[txn.Operation]) -> Release:
-        """Like `release`, and claim the oldest item with the same lease if that takes no further request.
+        """Like `release`, and claim the oldest job with the same lease if that takes no further request.
 
         After an error, the caller must release `claim` or else revoke its lease, which may hold the next claim.
         """
@@ -111,7 +111,7 @@ class Claimer:
         return await self._client.level.choose(LEVEL_5, in_one_request, partial(self.release, claim, operations))
 
     async def _end(self, claim: Claim, operations: list[txn.Operation], *last: txn.Operation) -> txn.TxnResult:
-        unguard(claim.lease)  # deleting the claim must not cost the lease, which the next item reuses
+        unguard(claim.lease)  # deleting the claim must not cost the lease, which the next job reuses
         return await self._client.txn(_exists(claim), [*operations, txn.delete(claim.key), *last])
 
     async def write(self, claim: Claim, operations: list[txn.Operation]) -> bool:
@@ -144,7 +144,7 @@ class Claimer:
 
     async def _new_lease(self) -> AnyLease:
         lease = await self._client.lease(self._ttl)
-        abandon_when_dropped(lease)  # a garbage-collected item returns to the queue
+        abandon_when_dropped(lease)  # a garbage-collected job returns to the queue
         self._leases[lease] = None
         return lease
 

@@ -1,10 +1,10 @@
 """One delivery of a job to a worker, from its claim to its end.
 
 A delivery begins as `HELD`, and changes its state only once: the first thread to record an end decides. So a holder
-that has seen its item as lost never sees it as held or settled again.
+that has seen its job as lost never sees it as held or settled again.
 
 The claim is separate from the state. It can survive a loss, as after an outage, and then `done` still succeeds. It is
-dropped when it ends, or an old item would keep the lease of a later one alive.
+dropped when it ends, or an old job would keep the lease of a later one alive.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Delivery:
         self._record: Record | None = None  # the same, with what a quota has kept from being written
         self.entry = claim.entry
         self.name = claim.entry.key.removeprefix(source.layout.items)
-        # An item that no queue has written gets a valid position if it is renamed.
+        # A job that no queue has written gets a valid position if it is renamed.
         self._position = position_of(self.name) if is_id(self.name) else source.layout.new_name()
         self.attempts = deliveries(claim.entry) + 1
         self.token = claim.token

@@ -1,6 +1,6 @@
-"""Asks the leader about available items, and waits for them there (`zraft.actors.applier.queue_waiters`).
+"""Asks the leader about available jobs, and waits for them there (`zraft.actors.applier.queue_waiters`).
 
-Every result is a hint, because only a claim decides who gets an item. All functions raise `Unsupported` if the leader
+Every result is a hint, because only a claim decides who gets a job. All functions raise `Unsupported` if the leader
 is older than these queries.
 """
 
@@ -20,14 +20,14 @@ from zraft.protocol.wire.clients import WATCH_MS
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.waiting import MIN_REQUEST_SECONDS, Deadline
 
-_COUNT, _WAIT = "count available items", "wait for items"
+_COUNT, _WAIT = "count available jobs", "wait for jobs"
 
 _supported: WeakSet[ClusterLevel] = WeakSet()
 """Stands for the clients with credentials whose leader is known to have the queries."""
 
 
 async def count_available(client: RecipeClient, queue: bytes) -> int:
-    """Count the items that exist and have no claim, up to `MAX_AVAILABLE`. The read is linearizable."""
+    """Count the jobs that exist and have no claim, up to `MAX_AVAILABLE`. The read is linearizable."""
     count: int = await client.send(_count(_COUNT, queue))
     return count
 

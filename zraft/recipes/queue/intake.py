@@ -15,10 +15,10 @@ from zraft.recipes.queue.search import Search
 from zraft.recipes.waiting import Deadline, pause, retrying
 
 MAX_DELIVERIES_IN_PLACE = 3
-"""An item that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
+"""A job that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
 
 UNDELAYED_SECONDS = 2.0
-"""The pause after putting back an item that could not be delayed. It is the oldest, so the next claim gets it again."""
+"""The pause after putting back a job that could not be delayed. It is the oldest, so the next claim gets it again."""
 
 
 class Intake:
@@ -48,7 +48,7 @@ class Intake:
             delivery = await self.accept(claim, deadline)
             if delivery is not None:
                 return delivery
-            if deadline.expired and self._owed_delay(claim):  # the items behind it are due even later
+            if deadline.expired and self._owed_delay(claim):  # the jobs behind it are due even later
                 break
         return None
 

@@ -27,7 +27,7 @@ class _Item:
 
     @property
     def held(self) -> Comparison:
-        """A comparison for transactions that is true while this worker holds the item. `fence=item` uses it."""
+        """A comparison for transactions that is true while this worker holds the job. `fence=job` uses it."""
         return self._delivery.held
 
     @property
@@ -36,10 +36,10 @@ class _Item:
         return self._delivery.is_lost
 
     async def _done(self) -> bool:
-        """Acknowledge the item, which removes it from the queue.
+        """Acknowledge the job, which removes it from the queue.
 
         Returns:
-            Whether this worker still held the item. If not, nothing changes.
+            Whether this worker still held the job. If not, nothing changes.
 
         Raises:
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
@@ -48,7 +48,7 @@ class _Item:
             return await self._delivery.acknowledge()
 
     async def _give_back(self, *, delay: Duration | None = None) -> bool:
-        """End this attempt as failed: schedule a retry or, after `max_attempts`, move the item to `dead_letters`.
+        """End this attempt as failed: schedule a retry or, after `max_attempts`, move the job to `dead_letters`.
 
         In an `except` block, that exception becomes the job's `error`.
 
@@ -56,7 +56,7 @@ class _Item:
             delay: The time until the retry. Defaults to the queue's `retry_delay`.
 
         Returns:
-            Whether this worker still held the item. If not, nothing changes.
+            Whether this worker still held the job. If not, nothing changes.
 
         Raises:
             InvalidRequest: `delay` is not a valid duration.
@@ -70,7 +70,7 @@ class _Item:
     async def _exit(self, error: BaseException | None) -> None:
         delivery = self._delivery
         if not delivery.has_claim or (error is not None and delivery.is_inherited):
-            return  # a forked child may be unwinding, while its parent still works on the item
+            return  # a forked child may be unwinding, while its parent still works on the job
         try:
             if error is None:
                 # The claim may have survived, but the job may have stopped early on `lost` or a failed fence.
@@ -94,7 +94,7 @@ class Item(_Item):
     Attributes:
         id: The job's id, as returned by `Queue.put`. It stays the same through retries and requeues.
         value: The payload.
-        attempts: How often the item has been delivered, including this time.
+        attempts: How often the job has been delivered, including this time.
         error: The type and message of the job's last failure, or None. A dead letter keeps it.
         token: A fencing token, which increases with each delivery.
     """

@@ -39,6 +39,6 @@ class RetryPolicy:
             return self._delay
         try:
             return to_seconds(self._delay(attempts), "retry_delay", maximum=MAX_DELAY)
-        except Exception:  # raising would leave the item at the head of the queue, where it fails every `take`
+        except Exception:  # raising would leave the job at the head of the queue, where it fails every `take`
             log.exception("queue %r: retry_delay failed for attempt %d; using the default", self._name, attempts)
             return exponential_backoff(attempts)

@@ -32,7 +32,7 @@ class Threads:
 
     requirement = "Queue.work requires a plain function that does the job: use AsyncQueue for `async def`"
     return_seconds = 2.0
-    """How long a stop waits for handlers to see that their items are lost."""
+    """How long a stop waits for handlers to see that their jobs are lost."""
 
     def __init__(self) -> None:
         self._threads: dict[Delivery, int] = {}
@@ -150,7 +150,7 @@ def check_handler(handler: Handler, runner: Threads | Tasks) -> None:
         with suppress(ValueError):  # some built-in functions have no signature
             inspect.signature(handler, follow_wrapped=False).bind(None)
     except TypeError as error:
-        raise TypeError(f"work: handler must be a function that takes the item: {error}") from None
+        raise TypeError(f"work: handler must be a function that takes the job: {error}") from None
 
 
 def _returns_nothing(handler: object) -> bool:

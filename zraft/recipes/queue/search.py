@@ -1,13 +1,13 @@
-"""Decides when the workers of one client claim an item.
+"""Decides when the workers of one client claim a job.
 
 A claim is a log entry even if it finds nothing. With a backlog, every worker should claim at once, without asking
-first. With an empty queue, nobody should claim, and one new item should not make every idle worker try. So one worker
+first. With an empty queue, nobody should claim, and one new job should not make every idle worker try. So one worker
 at a time asks the leader how many claims to try, and the others use up that number, `_expected`, before they ask again.
 A call first asks for an immediate count, and then waits for a hint.
 
 Invariants:
 
-- Only the claim's transaction decides who gets an item. Both fields merely save requests, so threads share them without
+- Only the claim's transaction decides who gets a job. Both fields merely save requests, so threads share them without
   a lock: a lost update costs a claim or a question.
 - The leader's response depends on the queue's state, and not on what has changed. So no wake-up is lost if a worker
   is canceled, or fails before its claim.
@@ -53,12 +53,12 @@ class Search:
         self._client = awaited(client)
         self._name = name
         self._expected = 0
-        self._is_busy = False  # the last call got an item without waiting
+        self._is_busy = False  # the last call got a job without waiting
         self._fallback = QueueWatch(self._client, Layout(name))
         self._falls_back_until = -inf
 
     async def take(self, claimer: Claimer, deadline: Deadline) -> Claim | None:
-        """Claim the oldest available item. Return None if there is none in time."""
+        """Claim the oldest available job. Return None if there is none in time."""
         # The queue may be empty, so claim without asking only with a spare lease.
         if self._is_busy and claimer.has_spare_lease:
             claim = await self._claim(claimer)
@@ -102,7 +102,7 @@ class Search:
         if not expected:
             return None
         self._expected = expected - 1
-        if expected > 1:  # the last worker keeps its turn, or the next would count the same item again
+        if expected > 1:  # the last worker keeps its turn, or the next would count the same job again
             turn.close()
         return await self._claim(claimer)
 

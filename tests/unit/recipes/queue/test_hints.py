@@ -49,7 +49,7 @@ async def test_a_poll_that_is_sent_late_waits_only_for_the_rest_of_its_time(node
 @in_virtual_time
 async def test_an_outage_ends_a_wait_soon_after_its_time(node):
     node.is_down = True
-    with pytest.raises(zraft.Unavailable, match="wait for items: timed out"):
+    with pytest.raises(zraft.Unavailable, match="wait for jobs: timed out"):
         await waiting(node, 1.7)
     assert node.now < 2.8
 
@@ -122,7 +122,7 @@ def test_a_keyboard_interrupt_withdraws_a_blocking_poll(node, client):
     with pytest.raises(KeyboardInterrupt):
         finish(wait_for_items(awaited(client), b"jobs", True, deadline))
     client.ping()
-    assert "wait for items" not in [call.request.name for call in list(client._serving()._core._calls.live)]
+    assert "wait for jobs" not in [call.request.name for call in list(client._serving()._core._calls.live)]
 
 
 def test_another_thread_ends_the_wait_of_a_task(node):

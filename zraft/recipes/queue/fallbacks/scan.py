@@ -1,4 +1,4 @@
-"""Claims items below feature level 5, where the cluster cannot choose one: read the oldest names, and claim one."""
+"""Claims jobs below feature level 5, where the cluster cannot choose one: read the oldest names, and claim one."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MAX_SPREAD = 128
 
 
 class Scan:
-    """Clients that all chose the oldest item would mostly lose it. So each loss widens the choice, its *spread*."""
+    """Clients that all chose the oldest job would mostly lose it. So each loss widens the choice, its *spread*."""
 
     def __init__(self, client: RecipeClient, layout: Layout) -> None:
         self._client = client
@@ -32,7 +32,7 @@ class Scan:
         self._spread = 1
 
     async def claim(self, attempt: Attempt[T]) -> T | None:
-        """Pass `attempt` the claims of available items, until one succeeds or none is left."""
+        """Pass `attempt` the claims of available jobs, until one succeeds or none is left."""
         with Turn(self._client.turns) as turn:
             await turn.wait(("scan", self._items))
             while names := await self._find_available():
@@ -50,7 +50,7 @@ class Scan:
         return [txn.put(self._claims + name, b"", lease=lease), _count_delivery(self._items + name)]
 
     async def _find_available(self) -> list[bytes]:
-        """Return the oldest available items, reading pages only until there is one."""
+        """Return the oldest available jobs, reading pages only until there is one."""
         start = b""
         limit = FIRST_PAGE_KEYS + self._spread
         while True:
@@ -64,7 +64,7 @@ class Scan:
             available = [name for name in names if name not in claimed and (last is None or name <= last)]
             if available or last is None:
                 return available
-            # The counts alone do not show that the rest is delayed, because a deleted item can leave its claim behind.
+            # The counts alone do not show that the rest is delayed, because a deleted job can leave its claim behind.
             if items.total <= claims.total and not is_due(last):
                 return []
             start = last + b"\0"

@@ -1,4 +1,4 @@
-"""Stands in for `hints` with nodes up to 0.6.0, by counting and watching keys. Every item wakes every client."""
+"""Stands in for `hints` with nodes up to 0.6.0, by counting and watching keys. Every job wakes every client."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zraft.recipes.waiting import Deadline
 
 WATCH_SECONDS = 5.0
 VERIFY_SECONDS = 60.0
-"""How long a waiting client trusts the counts. The claim of an item that an operator has deleted hides another one."""
+"""How long a waiting client trusts the counts. The claim of a job that an operator has deleted hides another one."""
 
 
 class QueueWatch:
@@ -60,7 +60,7 @@ class QueueWatch:
         return count, result.revision
 
     def _count_freed(self, changes: Iterable[Change]) -> int:
-        """Count the items that these changes make available and do not take away again."""
+        """Count the jobs that these changes make available and do not take away again."""
         available: dict[bytes, bool] = {}
         for _, of_revision in groupby(changes, key=lambda change: change.revision):
             freed: dict[bytes, bool] = {}
@@ -68,7 +68,7 @@ class QueueWatch:
                 is_claim = change.key.startswith(self._claims)
                 if is_claim or change.key.startswith(self._items):
                     name = change.key.removeprefix(self._claims if is_claim else self._items)
-                    # Adding an item or deleting a claim frees it, unless the same revision claims or deletes it.
+                    # Adding a job or deleting a claim frees it, unless the same revision claims or deletes it.
                     freed[name] = freed.get(name, True) and (change.value is None) == is_claim
             available.update(freed)
         return sum(available.values())
