@@ -175,16 +175,17 @@ class Api:
 
     def close(self) -> None:
         """Stop the background work that belongs to no request. Closing the client also ends it."""
-        self._store.leader.stop()
+        self._store.close()
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
         read, revision = read_of(request), max(0, request.revision)
         with RangeReader(self._store, self._load) as reader:
             if request.serializable:
-                found = await self._store.ask_serializable(lambda stale: reader.read(read, revision, stale))
+                found, header = await self._store.ask_serializable(lambda stale: reader.read(read, revision, stale))
             else:
                 found = await self._ask(reader.read, read, revision)
-            place, header = reader.place, self._header(found.revision)
+                header = self._header(found.revision)
+            place = reader.place
             response = await compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
             if place:  # the server would drop it while the response buffers are full
                 await self._load.wait_to_send_list(place.held_bytes)
@@ -210,12 +211,15 @@ class Api:
             parts = await parts_of(request, old_reads)
             try:
                 if is_serializable(request):
-                    done = await self._store.ask_serializable(lambda stale: self._client.txn(*parts, stale=stale))
+                    done, header = await self._store.ask_serializable(
+                        lambda stale: self._client.txn(*parts, stale=stale)
+                    )
                 else:
                     done = await self._ask(self._client.txn, *parts)
+                    header = self._header(done.revision)
             except errors.EtcdError as error:
                 raise old_reads.original_error(error) from None
-        response = txn_response(done, self._header(done.revision))
+        response = txn_response(done, header)
         fill_revisions(response.responses, done.revision)
         return response
 
