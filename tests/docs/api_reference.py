@@ -46,6 +46,16 @@ releases still work as aliases, but are omitted here."""
 COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale", "keys_only", "prefix", "endpoint", "ttl")
 """The most frequent description of each is printed once, in the index, instead of under every method."""
 
+COMMON_DECLARATIONS = {
+    "timeout: Duration | None = None": "timeout=None",
+    "fence: Fence | None = None": "fence=None",
+    "revision: int = 0": "revision=0",
+    "stale: bool = False": "stale=False",
+    "keys_only: bool = False": "keys_only=False",
+    "ttl: Duration | None = None": "ttl=None",
+}
+"""The index has these types, so signatures show the short form."""
+
 SELF_EVIDENT_PARAMETERS = (
     "client: The client to use.",
     "key: The key to read.",
@@ -62,6 +72,18 @@ SELF_EVIDENT_PARAMETERS = (
     "node: The `Node` to wait for.",
     "value: The new value.",
     "request: Supplied by pytest.",
+    "cls: The class.",
+    "config: The contents of the node's configuration file.",
+    "key: The key that holds the integer.",
+    "new: The new value.",
+    "node: The id of the learner.",
+    "node: The id of the member.",
+    "node: The id of the new node.",
+    "number: The signal, such as `signal.SIGHUP`.",
+    "seconds: The duration of the stall.",
+    "seconds: The timeout.",
+    "descending: Reverse the order.",
+    "compare: The conditions to check.",
 )
 """These descriptions add nothing to the signature and the summary, so they are omitted."""
 
@@ -72,13 +94,33 @@ COMMON_ERRORS = (
     "FutureRevision: The store has not reached `revision`.",
     "Unavailable: The cluster did not respond in time.",
     "Unavailable: The request timed out.",
+    "InvalidRequest: The key is too long.",
+    "InvalidRequest: The prefix is too long.",
+    "InvalidRequest: A bound is too long.",
+    "Unavailable: The request timed out; nothing was added.",
+    "Unavailable: The request timed out; nothing was removed.",
+    "OutcomeUnknown: The request timed out, and the job may have been added.",
+    "OutcomeUnknown: The request timed out, and the job may have been removed.",
+    "OutcomeUnknown: The request timed out and may have been applied.",
+    "OutcomeUnknown: The commit timed out and may have been applied.",
+    "LockLost: `fence` is no longer held; nothing was added.",
+    "Closed: The client is closed.",
+    "Closed: The client was closed.",
+    "Closed: The watch or its client is closed.",
 )
 """These descriptions only repeat that of the exception, so a link to it replaces them."""
+
+EXAMPLES_IN_GUIDES = {
+    "Client.lease", "Client.namespace", "Client.transact", "Lock", "Mirror", "Queue", "Replicated", "Watch", "check",
+    "register_type", "start_node",
+}  # fmt: skip
+"""The guide that their page links to has the same example, so only `help()` shows that of the docstring."""
 
 MIN_INDEXED_MEMBERS = 8
 """A class with fewer members is short enough to read without an index."""
 
 SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises|Examples?):\n((?:\n*    .*)+)", re.MULTILINE)
+EXAMPLE = re.compile(r"\n\n(?:Examples?:\n)?    .*(?:\n+    .*)*")
 ALIAS_PARAMETER = re.compile(r"\n    \w+: An alias of .*")
 ITEM = re.compile(r"^([*\w., ]+): (.*(?:\n +.*)*)", re.MULTILINE)
 
@@ -197,7 +239,8 @@ def function_entry(name: str, function: Any) -> Entry:
             parts.append("*")
         stars = {one.VAR_POSITIONAL: "*", one.VAR_KEYWORD: "**"}.get(one.kind, "")
         default = "" if one.default is one.empty else f" = {getattr(one.default, '__name__', repr(one.default))}"
-        parts.append(f"{stars}{one.name}: {one.annotation}{default}")
+        part = f"{stars}{one.name}: {one.annotation}{default}"
+        parts.append(COMMON_DECLARATIONS.get(part, part))
     if function.__name__ == "__init__":
         head, tail = f"class {name}(", ")"
     else:
@@ -366,13 +409,18 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
         NOTICE,
         wrap(f"See also {see_also}."),
         render_contents(own),
-        render_doc(docstring(import_module(topic.module))) if topic.module else "",
     ]
     for section in own:
+        doc = with_shared_constructor(section, own)
+        has_own_parameters = doc == section.entry.doc
+        if "Its fields are internal." in doc:
+            doc = SECTION.sub("", doc)
+        if section.entry.name in EXAMPLES_IN_GUIDES:
+            doc = EXAMPLE.sub("", doc, count=1)
         blocks += [
             f"{'#' * section.level} {section.heading}",
-            render_declaration(section.entry.declaration),
-            render_doc(without_parameters(with_shared_constructor(section, own), [*common, *SELF_EVIDENT_PARAMETERS])),
+            render_declaration(section.entry.declaration) if has_own_parameters else "",
+            render_doc(without_parameters(doc, [*common, *SELF_EVIDENT_PARAMETERS])),
             render_members(section, everything),
         ]
     return page(blocks)
@@ -384,7 +432,8 @@ def render_index(everything: list[Section]) -> str:
     table = "\n".join(["| page | topic |", "| --- | --- |", *rows])
     common = [
         "## Common parameters",
-        "A method describes these only if they mean something else there.",
+        "A method describes these only if they mean something else there, and shows their types only if they differ:",
+        code("\n".join(COMMON_DECLARATIONS)),
         render_section("Args", "\n".join(common_parameters(everything))).removeprefix("**Parameters:**\n\n"),
     ]
     return page(["# Python API reference", NOTICE, scope, table, CONVENTIONS, *common])

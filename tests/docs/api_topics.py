@@ -7,7 +7,7 @@ class Topic(NamedTuple):
     """A page in docs/reference/api/.
 
     `names` are in the order of the page. A class brings along its members and its `Async` twin, except for the members
-    that another topic lists. The docstring of `module`, if there is one, introduces the page.
+    that another topic lists.
     """
 
     file: str
@@ -15,7 +15,6 @@ class Topic(NamedTuple):
     summary: str
     guide: str
     names: str
-    module: str = ""
 
 
 TOPICS = (
@@ -35,7 +34,6 @@ TOPICS = (
         Client.transact Transaction Client.txn TxnResult key prefix between entry Keys Attribute Comparison
         get range put increment delete txn Operation
         """,
-        module="zraft.txn",
     ),
     Topic(
         "leases.md",
@@ -60,7 +58,6 @@ TOPICS = (
         "locks, semaphores, elections and group membership",
         "[locks guide](../../guides/locks.md)",
         "Lock ReadWriteLock Semaphore Election Leaders Party Holder Acquisition Fence",
-        module="zraft.recipes",
     ),
     Topic(
         "queues.md",
@@ -102,7 +99,6 @@ TOPICS = (
         "pytest fixtures, and local clusters with fault injection",
         "[testing guide](../../guides/testing.md)",
         "namespace async_namespace Cluster cluster Node check NodeNotFound NotInTime",
-        module="zraft.testing",
     ),
     Topic(
         "errors.md",

@@ -14,6 +14,8 @@ from zraft.cli import bench, chaos, cluster, etcd, main, node, sim, web
 
 PAGE = REFERENCE / "commands.md"
 PROGRAMS = (main, node, cluster, web, etcd, chaos, bench, sim)
+TRIVIAL_EXAMPLES = ("Example: zraft-chaos", "Example: zraft-bench")
+"""These one-line examples only fill in the usage, so they are left to `--help`."""
 INTRODUCTION = """\
 Every program and command accepts `-h` or `--help`. The options that select the cluster, credentials, timeout and output
 format may come before or after the command name."""
@@ -53,15 +55,12 @@ def _index(program: str, command: click.Command) -> Iterator[str]:
 
 def _section(path: str, command: click.Command, described_under: dict[str, str]) -> Iterator[str]:
     options = [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
-    usage = [path, "[OPTIONS]"] if options else [path]
-    usage += [_argument(each) for each in command.params if isinstance(each, click.Argument)]
-    if isinstance(command, click.Group):
-        usage.append("COMMAND [ARGS]...")
+    arguments = [_argument(each) for each in command.params if isinstance(each, click.Argument)]
     yield f"{'#' * (1 + len(path.split()))} {path}"
-    if usage not in ([path], [path, "[OPTIONS]"]):
-        yield _code(" ".join(usage))
+    if arguments:
+        yield _code(" ".join([path, *arguments]))
     for paragraph in inspect.cleandoc(command.help).split("\n\n"):
-        if paragraph == f"Example: {path}":
+        if paragraph == f"Example: {path}" or paragraph.startswith(TRIVIAL_EXAMPLES):
             continue
         if paragraph.startswith(("\b", "Example:")):
             yield _code(paragraph.removeprefix("\b\n"))

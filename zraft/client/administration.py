@@ -30,9 +30,6 @@ class AllOperations(Operations):
             prefix: Measure only the keys that begin with this.
             limit: The maximum number of entries in `prefixes`, up to 1,000.
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            The totals, and their largest parts.
         """
         return (yield from usage.measure(prefix, limit))
 
@@ -57,9 +54,6 @@ class AllOperations(Operations):
             prefix: The prefix, of 1 to 1,024 bytes. If it already has a quota, that is changed.
             size_bytes: The limit on the size of the keys and values, plus 256 bytes for each key.
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            The quota with its usage.
 
         Raises:
             InvalidRequest: The prefix overlaps another that has a quota, or 1,000 prefixes already have one.
@@ -141,8 +135,7 @@ class AllOperations(Operations):
     def move_member(self, node: str, peer: str, client: str, *, timeout: Duration | None = None) -> Steps[int]:
         """Change the addresses of a member. It must already be running at the new ones, with its data.
 
-        The other nodes need no restart, and ignore the old addresses in their configuration files. Running clients
-        follow. This requires feature level 4.
+        The other nodes need no restart, and running clients follow. This requires feature level 4.
 
         Args:
             node: The id of the member.
@@ -168,7 +161,7 @@ class AllOperations(Operations):
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
-            The index of the first log entry of the change, once that entry is committed.
+            As for `add_member`.
 
         Raises:
             InvalidRequest: The leader rejected the change, for example because another one is in progress.
@@ -183,7 +176,7 @@ class AllOperations(Operations):
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
-            The index of the first log entry of the change, once that entry is committed.
+            As for `add_member`.
 
         Raises:
             InvalidRequest: The node is not a learner, or another change is in progress.
@@ -204,7 +197,7 @@ class AllOperations(Operations):
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
-            The index of the first log entry of the change, once that entry is committed.
+            As for `add_member`.
 
         Raises:
             InvalidRequest: The node does not respond or has its data, or the other voters are not a quorum.
@@ -228,7 +221,7 @@ class AllOperations(Operations):
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
-            The index of the first log entry of the change, once that entry is committed.
+            As for `add_member`.
 
         Raises:
             InvalidRequest: A new node cannot join, or another change is in progress.
@@ -316,9 +309,6 @@ class AllOperations(Operations):
             endpoint: The client endpoint of the node.
             revision: A revision that the snapshot must include. The node first waits until it has applied it.
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            The log index and the size of the snapshot.
         """
         saved: SavedSnapshot = yield _at(endpoint, requests.snapshot(revision))
         return saved

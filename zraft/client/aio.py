@@ -68,14 +68,8 @@ class AsyncClient(BaseClient):
     selector event loop on Windows.
 
     Args:
-        endpoints: The endpoints of one or more nodes, as for `Client`.
-        timeout: The default time limit for a call. Each method has a `timeout` parameter that overrides it.
+        endpoints, timeout, credentials: See `Client`.
         key: An alias of `credentials`.
-        credentials: The path of a credentials file, as for `Client`.
-
-    Raises:
-        ConfigError: An endpoint or the credentials file is invalid.
-        Unavailable: The credentials cannot be read, because the process has too many open files.
     """
 
     _waiting = TASKS
@@ -520,8 +514,7 @@ class AsyncWatch(BaseWatch):
             The change, or None after the timeout.
 
         Raises:
-            Compacted: The next changes are no longer in the history, or the cluster was replaced.
-            Closed: The watch or its client is closed.
+            Compacted, Closed: See `Watch`.
         """
         return await self._next(self._reader.next, timeout)
 
@@ -537,8 +530,7 @@ class AsyncWatch(BaseWatch):
             The batch, or None after the timeout.
 
         Raises:
-            Compacted: The next changes are no longer in the history, or the cluster was replaced.
-            Closed: The watch or its client is closed.
+            Compacted, Closed: See `Watch`.
         """
         return await self._next(self._reader.next_batch, timeout)
 

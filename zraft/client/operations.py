@@ -144,9 +144,6 @@ class Operations:
             stale: Accept a response from any node. It may miss recent writes, but needs no leader.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
-        Returns:
-            The decoded value, or `default`.
-
         Raises:
             DecodeError: The value is not valid JSON.
         """
@@ -183,9 +180,6 @@ class Operations:
 
         Args:
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            The current revision.
         """
         _, revision = yield requests.GET_REVISION
         return int(revision)
@@ -227,7 +221,7 @@ class Operations:
         return found[0] if found else None
 
     def get_many(self, keys: Iterable[Data], *, timeout: Duration | None = None) -> Steps[list[bytes | None]]:
-        """Read many keys in a batch, which is much faster than reading them one by one.
+        """Read many keys in one fast batch.
 
         The batch is not atomic. To read several keys at the same revision, use `txn` or `range`.
 
@@ -252,7 +246,7 @@ class Operations:
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> Steps[None]:
-        """Write many keys in a batch, which is much faster than writing them one by one.
+        """Write many keys in one fast batch.
 
         The batch is not atomic: after an error, some of the keys may be set. To set several keys atomically, use `txn`.
 
@@ -466,8 +460,7 @@ class Operations:
             client.txn([key("a").value == "1"], then=[put("a", "2"), delete("b")], otherwise=[get("a")])
 
         Comparisons see the state before the transaction. Each operation sees the effects of the preceding ones. A
-        transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 items, and a
-        transaction can put 4 MiB, including the values that it replaces, and delete 131,072 keys.
+        transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 elements.
 
         A transaction without puts, deletes and checks of a lock is a linearizable read, which skips the log.
 
@@ -478,9 +471,6 @@ class Operations:
             fence: A lock, election or job that must still be held when the write is applied.
             stale: For such a read, accept a response from any node. It may miss recent writes, but needs no leader.
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            Which branch was executed, the results of its operations, and the revision.
 
         Raises:
             KeyNotFound: A put keeps the value or lease of a key that does not exist.
@@ -499,9 +489,6 @@ class Operations:
             ttl: How long the lease lasts after each renewal, at least 1 s.
             lease: The id for the lease, a signed 64-bit integer. With 0, the cluster chooses one.
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            The state of the new lease, including its id.
 
         Raises:
             LeaseExists: The id is already in use.

@@ -60,8 +60,8 @@ def blocking(operation: Callable[Concatenate[AllOperations, P], Steps[T]]) -> Ca
 class Client(BaseClient):
     """A thread-safe, blocking client of a zraft cluster. Use it as a context manager, or call `close`.
 
-    Keys and values are bytes; a str is encoded as UTF-8. Durations are seconds or a `timedelta`. The client finds the
-    leader and retries until the timeout. A write is applied at most once, however often it is retried.
+    The client finds the leader and retries until the timeout. A write is applied at most once, however often it is
+    retried.
 
     Besides the errors listed for each method, any request can raise:
 
@@ -209,9 +209,6 @@ class Client(BaseClient):
             stale: Accept responses from any node. They may miss recent writes, but need no leader.
             timeout: The time limit for each page. Defaults to the client's timeout.
 
-        Returns:
-            An iterator of the entries.
-
         Raises:
             RevisionCompacted: The revision was compacted before the last page was read. If newer data is acceptable,
                 scan the keys after the last one received. Starting again fails too if the writes go on.
@@ -244,9 +241,6 @@ class Client(BaseClient):
             puts: Report writes.
             deletes: Report deletions.
             timeout: The time limit for reading the current revision. The watch itself never times out.
-
-        Returns:
-            An endless iterator of changes.
         """
         start = self.revision(timeout=timeout) if since is None else since
         details = WatchDetails(previous, keys_only, puts, deletes)
@@ -266,9 +260,6 @@ class Client(BaseClient):
             ttl: How long the lease lasts after each renewal, at least 1 s.
             on_lost: Called in a separate thread if the lease is lost. See `Lease.lost`.
             timeout: The time limit for this call. Defaults to the client's timeout.
-
-        Returns:
-            The lease, which is also a context manager.
         """
         lease = self._plan_lease(checked_ttl(ttl, "grant lease"), on_lost)
         lease._kept.id = self._run(grant_to_process(ttl, self._level), timeout).id
@@ -527,8 +518,7 @@ class Watch(BaseWatch):
             The change, or None after the timeout.
 
         Raises:
-            Compacted: The next changes are no longer in the history, or the cluster was replaced.
-            Closed: The watch or its client is closed.
+            Compacted, Closed: See `Watch`.
         """
         return self._next(self._reader.next, timeout)
 
@@ -544,8 +534,7 @@ class Watch(BaseWatch):
             The batch, or None after the timeout.
 
         Raises:
-            Compacted: The next changes are no longer in the history, or the cluster was replaced.
-            Closed: The watch or its client is closed.
+            Compacted, Closed: See `Watch`.
         """
         return self._next(self._reader.next_batch, timeout)
 

@@ -197,9 +197,6 @@ def key(name: Data) -> Keys:
     Args:
         name: The key.
 
-    Returns:
-        A range that contains only this key.
-
     Raises:
         InvalidRequest: The key is too long.
     """
@@ -212,9 +209,6 @@ def prefix(beginning: Data) -> Keys:
 
     Args:
         beginning: The prefix. An empty prefix matches all keys.
-
-    Returns:
-        The range of keys with this prefix.
 
     Raises:
         InvalidRequest: The prefix is too long.
@@ -229,9 +223,6 @@ def between(start: Data, end: Data | None = None) -> Keys:
     Args:
         start: The inclusive start.
         end: The exclusive end, or None for no upper bound.
-
-    Returns:
-        The range.
 
     Raises:
         InvalidRequest: A bound is too long.
@@ -416,12 +407,7 @@ def range(
 
     Args:
         keys: A key prefix, or a range from `key`, `prefix` or `between`.
-        limit: The maximum number of entries to return. With 0, the keys are only counted.
-        order: The attribute of `zraft.txn.entry` to sort by, such as `entry.version`. Sorting by value is not
-            supported. The default is to sort by key.
-        descending: Reverse the order.
-        keys_only: Leave the values empty.
-        where: Filters that every returned entry must pass, such as `entry.mod_revision > 7`.
+        limit, order, descending, keys_only, where: See `Client.range`.
 
     Returns:
         An operation. Its result is an `Entries` list.
@@ -471,9 +457,7 @@ def txn(
     """Nest a transaction inside another one.
 
     Args:
-        compare: The conditions to check.
-        then: The operations to execute if all comparisons hold.
-        otherwise: The operations to execute if any comparison fails.
+        compare, then, otherwise: See `Client.txn`.
 
     Returns:
         An operation. Its result is a `TxnResult`.

@@ -64,10 +64,7 @@ class _Counter:
         return await self._swaps.add(amount, fence)
 
     async def _value(self) -> int:
-        """Read the counter.
-
-        Returns:
-            The current value; 0 if the key does not exist.
+        """Return the current value, or 0 if the key does not exist.
 
         Raises:
             InvalidRequest: The stored value is not an integer.

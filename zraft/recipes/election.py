@@ -76,10 +76,7 @@ class _Election(LockBase):
             raise InvalidRequest(f"{self._title}: this candidate is no longer the leader") from None
 
     async def _leader(self) -> KeyValue | None:
-        """Look up the leader.
-
-        Returns:
-            The leader's key and value, or None if there are no candidates.
+        """Return the leader's key and value, or None if there are no candidates.
 
         Raises:
             Unavailable: The cluster did not respond in time.

@@ -139,10 +139,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         return decode_json(key, self.get(key), default)
 
     def snapshot(self) -> dict[bytes, bytes]:
-        """Copy the mirror atomically.
-
-        Returns:
-            All keys and values as of a single revision, in key order.
+        """Copy all keys and values as of a single revision, in key order.
 
         Raises:
             InvalidRequest: The mirror was never started, or the cluster rejects its requests.

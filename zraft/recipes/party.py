@@ -77,10 +77,7 @@ class _Party(LockBase):
         raise InvalidRequest(f"{self._title}: there is nothing to release")
 
     async def _members(self) -> list[KeyValue]:
-        """List the members.
-
-        Returns:
-            Each member's key and data, in the order in which they joined.
+        """Return each member's key and data, in the order in which they joined.
 
         Raises:
             Unavailable: The cluster did not respond in time.

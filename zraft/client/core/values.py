@@ -63,7 +63,7 @@ class KeyValue(tuple[bytes, bytes]):
 
     @property
     def key(self) -> bytes:
-        """The key, which is the first item of the pair."""
+        """The first element of the pair."""
         return self[0]
 
     @property

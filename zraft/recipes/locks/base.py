@@ -169,10 +169,7 @@ class LockBase:
             return (await read_contenders(self._client, self._name, 1)).total >= terms.limit
 
     async def _holders(self) -> list[Holder]:
-        """Ask the cluster who holds the lock.
-
-        Returns:
-            The holders of this name in all programs, oldest first. Waiters are not included.
+        """Return the holders of this name in all programs, oldest first. Waiters are not included.
 
         Raises:
             Unavailable: The cluster did not respond in time.

@@ -170,10 +170,7 @@ class _Queue(Generic[ClientT, ItemT]):
             return await cancel_job(self._client, self._layout, checked_key(id))
 
     async def _size(self) -> int:
-        """Count the jobs.
-
-        Returns:
-            The number of waiting, delayed and claimed jobs. Dead letters are not included.
+        """Count the waiting, delayed and claimed jobs. Dead letters are not included.
 
         Raises:
             Unavailable: The request timed out.
@@ -183,9 +180,6 @@ class _Queue(Generic[ClientT, ItemT]):
 
     async def _counts(self) -> QueueCounts:
         """Count the jobs by state, without reading them.
-
-        Returns:
-            The numbers of waiting, delayed, claimed and dead jobs.
 
         Raises:
             Unavailable: The request timed out.
