@@ -21,7 +21,7 @@ from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import ClusterReplaced, Compacted
 from zraft.etcd.load import MANY_KEYS, Load, compute
 from zraft.etcd.ranges import key_value
-from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchResponse
+from zraft.etcd.rpc_pb2 import Event, KeyValue, ResponseHeader, WatchResponse
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.query_schema import WatchDetails
 from zraft.txn import Keys
@@ -62,11 +62,14 @@ class EventBatch(NamedTuple):
 class Subscription:
     """The buffered events of one watch, from revision `first` on. `on_change` is called when there is news.
 
-    All events up to `revision` have been received. If `error` is set, no more will follow the buffered ones.
+    `header` is that of the watch's creation. All events up to `revision`, which can be ahead of the feed, have been
+    received. If `error` is set, no more will follow the buffered ones.
     """
 
-    def __init__(self, selection: Selection, first: int, current: int, on_change: Callable[[], None]) -> None:
+    def __init__(self, selection: Selection, first: int, header: ResponseHeader, on_change: Callable[[], None]) -> None:
+        current = header.revision
         self.selection = selection
+        self.cluster_id = header.cluster_id
         self.first = first
         self.revision = min(first - 1, current)  # zraft rejects a watch from a future revision
         self.is_established = first > current  # whether `first` is known to have been in the history
@@ -75,6 +78,10 @@ class Subscription:
         self.feed: _Feed | None = None
         self.on_change = on_change
         self._buffered_bytes = 0
+
+    def is_idle_at(self, revision: int) -> bool:
+        """Whether the subscription has a feed, and no news after `revision`."""
+        return self.revision == revision and self.feed is not None and not self.batches
 
     def offer(self, batch: EventBatch) -> bool:
         """Buffer the events of `batch` that are new. Return False if the buffer is full."""
@@ -165,6 +172,7 @@ class Feeds:
     def __init__(self, store: GatewayStore, load: Load) -> None:
         self.store = store
         self.load = load
+        self.denied_prefixes: set[bytes] = set()  # see `zraft.etcd.progress`
         self._feeds: dict[Selection, list[_Feed]] = {}  # oldest first
         self._advanced = asyncio.Event()
         self._burst = _Burst()

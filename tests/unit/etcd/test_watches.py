@@ -181,3 +181,22 @@ async def test_a_watch_far_behind_a_compaction_is_canceled(client, api, monkeypa
     await client.compact_history(revision)
     resumed.set()
     assert (await stream.next()).compact_revision == revision
+
+
+@with_api
+async def test_canceling_a_compacted_watch_gets_one_response(client, api, monkeypatch):
+    monkeypatch.setattr(watches, "MAX_COMPACTED_IDS", 2)
+    for _ in range(3):
+        revision = await client.set("a", "")
+    await client.compact_history(revision)
+    stream = Stream(api)
+    for watch_id in (7, 1, 0):  # the first is forgotten
+        stream.send(create_request={"key": b"a", "start_revision": 1, "watch_id": watch_id})
+        assert (await stream.next()).created
+        assert (await stream.next()).compact_revision == revision
+    for watch_id in (7, 0, 0):
+        stream.send(cancel_request={"watch_id": watch_id})
+    stream.send(create_request={"key": b"a"})
+    canceled, created = await stream.next(), await stream.next()
+    assert (canceled.watch_id, canceled.canceled, canceled.compact_revision) == (0, True, 0)
+    assert (created.watch_id, created.created) == (2, True)

@@ -1,0 +1,165 @@
+"""A progress request on a stream with many watches: its cost, and that it covers exactly the events before it."""
+
+import asyncio
+import random
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tests.unit.etcd.memory_client import with_api
+from tests.unit.etcd.watch_client import Stream
+from zraft import ChangeBatch
+from zraft.errors import Compacted, InvalidRequest, PermissionDenied
+from zraft.etcd import feeds, progress
+from zraft.etcd.watches import NO_WATCH
+from zraft.protocol.codec import Query, decode_query
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.permissions import Permissions
+
+COUNT = 12
+KEYS = [b"k/%02d" % number for number in range(COUNT)]
+
+
+class Polls:
+    """Records the ranges that are polled. Long polls return only errors, so every event must come from a poll."""
+
+    def __init__(self, client, monkeypatch, prefixes=()):
+        monkeypatch.setattr(feeds, "BURST_FEEDS", 1000)
+        self.ranges = []
+        self.before_poll = lambda: None
+        header = Permissions("team", prefixes, ()).header if prefixes else b""
+        execute = client._execute
+
+        async def recording(step, *arguments):
+            kind = getattr(step, "kind", None)
+            if kind is not None and kind.is_watch:
+                try:
+                    await execute(step._replace(body=header + step.body))
+                except InvalidRequest as error:
+                    raise PermissionDenied(str(error)) from None
+                return ChangeBatch([], 0)  # `MemoryClient` keeps waiting
+            if kind is RequestKind.READ and (query := decode_query(step.body))[0] == Query.CHANGES:
+                self.ranges.append(tuple(query[1][1:3]))
+                self.before_poll()
+                step = step._replace(body=header + step.body)
+            return await execute(step, *arguments)
+
+        client._execute = recording
+
+
+async def watching_all(api, keys, *others):
+    stream = Stream(api)
+    for request in (*({"key": key} for key in keys), *others):
+        stream.send(create_request=request)
+        assert (await stream.next()).created
+    return stream
+
+
+async def until_progress(stream):
+    """Request progress. Return its revision, and the (watch id, revision) of the events before it."""
+    stream.send(progress_request={})
+    events = []
+    while (response := await stream.next()).watch_id != NO_WATCH:
+        events += [(response.watch_id, event.kv.mod_revision) for event in response.events]
+    return response.header.revision, sorted(events)
+
+
+@with_api
+async def test_only_the_watches_with_changes_are_polled(client, api, monkeypatch):
+    polls = Polls(client, monkeypatch)
+    await client.set("k/07", "before the watches")
+    stream = await watching_all(api, KEYS, {"key": b"p/", "range_end": b"p0"}, {"key": b"x", "range_end": b"\0"})
+    between = await client.set("k/00-unwatched", "")
+    assert await until_progress(stream) == (between, [])
+    assert polls.ranges == [(b"k/00", None)]
+
+    polls.ranges.clear()
+    written = [await client.set("k/03", ""), await client.set("p/a", ""), await client.set("z", "")]
+    await client.delete("k/07")
+    last = await client.set("p0", "")
+    assert await until_progress(stream) == (last, [(3, written[0]), (7, last - 1), (12, written[1]), (13, written[2])])
+    assert sorted(start for start, _ in polls.ranges) == [b"k/00", b"k/03", b"k/07", b"p/", b"x"]
+
+
+@with_api
+async def test_a_survey_reads_on_until_it_reaches_the_revision(client, api, monkeypatch):
+    polls = Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    monkeypatch.setattr("zraft.statemachine.history.MAX_SCANNED_CHANGES", 2)
+    for _ in range(3):
+        await client.set("k/00-unwatched", "")
+    revision = await client.set("k/11", "")
+    assert await until_progress(stream) == (revision, [(11, revision)])
+    assert {start for start, _ in polls.ranges} == {b"k/00", b"k/11"}
+
+
+@with_api
+async def test_a_restricted_identity_is_denied_once_and_then_surveys_each_prefix(client, api, monkeypatch):
+    prefixes = b"a/", b"team/x/", b"team/z/"
+    polls = Polls(client, monkeypatch, prefixes)
+    stream = await watching_all(api, [prefix + key for prefix in prefixes for key in KEYS])
+    for denials in (2, 0):
+        polls.ranges.clear()
+        revision = await client.set("team/z/k/01", "")
+        assert await until_progress(stream) == (revision, [(2 * COUNT + 1, revision)])
+        assert len(polls.ranges) == denials + len(prefixes) + 1
+
+
+@with_api
+async def test_all_watches_are_polled_if_the_survey_fails(client, api, monkeypatch):
+    polls = Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    revision = await client.set("k/05", "")
+    monkeypatch.setattr(progress, "_changed_keys", AsyncMock(side_effect=Compacted(revision)))
+    assert await until_progress(stream) == (revision, [(5, revision)])
+    assert len(polls.ranges) == COUNT
+
+
+@with_api
+async def test_a_survey_of_another_cluster_advances_no_watch(client, api, monkeypatch):
+    polls = Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    await client.set("other", "")
+    polls.before_poll = lambda: monkeypatch.setattr(type(api._store.adapter), "cluster_id", 0xAA)
+    await until_progress(stream)
+    assert len(polls.ranges) == 1 + COUNT
+
+
+@with_api
+async def test_a_survey_does_not_hide_a_compacted_start(client, api, monkeypatch):
+    for _ in range(4):
+        revision = await client.set("other", "")
+    await client.compact_history(revision)
+    started = asyncio.Event()
+    monkeypatch.setattr(feeds._Burst, "wait_to_start", lambda _: started.wait())
+    stream = await watching_all(api, [], *({"key": key, "start_revision": 2} for key in KEYS))
+    stream.send(progress_request={})
+    asyncio.get_running_loop().call_later(0.05, started.set)
+    assert [(await stream.next()).compact_revision for _ in KEYS] == [revision] * COUNT
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+@with_api
+async def test_progress_is_exact_while_keys_change(client, api, monkeypatch, seed):
+    monkeypatch.setattr(feeds, "MAX_BUFFERED_BYTES", 1000)
+    monkeypatch.setattr(progress, "MIN_SURVEYED", 2)
+    rng = random.Random(seed)
+    stream = await watching_all(api, KEYS, {"key": KEYS[2], "range_end": KEYS[5]})
+    expected, received = [], []
+
+    async def write():
+        while True:
+            at = rng.randrange(COUNT)
+            expected.append((at, revision := client.machine.revision + 1))
+            expected.extend([(COUNT, revision)] * (2 <= at < 5))
+            await client.set(KEYS[at], "")
+            for _ in range(rng.choice([0, 5, 30])):
+                await asyncio.sleep(0)
+
+    writer = asyncio.create_task(write())
+    for _ in range(40):
+        revision, events = await until_progress(stream)
+        received += events
+        assert sorted(received) == sorted(each for each in expected if each[1] <= revision)
+    writer.cancel()
