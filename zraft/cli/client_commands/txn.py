@@ -37,9 +37,11 @@ OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "==": operator.eq,
     "!=": operator.ne,
     "<": operator.lt,
+    "<=": operator.le,
     ">": operator.gt,
+    ">=": operator.ge,
 }
-HINTS = {"set": 'did you mean "put"?', ">=": 'for ">= N" use ">" with N - 1;', "<=": 'for "<= N" use "<" with N + 1;'}
+HINTS = {"set": 'did you mean "put"?'}
 """Hints for unknown fields whose closest match would be misleading."""
 
 
@@ -59,7 +61,8 @@ def txn_command(session: CliSession, fence: Holder | None, stale: bool, file: Pa
     }
 
     A comparison names a "key" or a "prefix" and tests its value, version (0 if absent), create_revision, mod_revision,
-    lease or count. Give the expected value, or an operator (==, !=, <, >) as in {">": 7}.
+    lease or count. Give the expected value, or an operator (==, !=, <, >) as in {">": 7}. Numbers also take <=
+    and >=.
 
     Operations: {"put": KEY, "value": VALUE}, {"delete": KEY}, {"delete_prefix": PREFIX}, {"get": KEY},
     {"range": PREFIX, "limit": 10}, {"increment": KEY, "by": 1}, and {"txn": {...}} for a nested transaction. A put
@@ -130,9 +133,12 @@ def _comparisons(data: object, location: str) -> list[txn.Comparison]:
             wanted = {"==": wanted}
         if not wanted:
             raise InputError(at, f"nothing to compare: add one of {', '.join(OPERATORS)}")
-        for sign, operand in check_fields(wanted, at, tuple(OPERATORS), HINTS).items():
+        for sign, operand in check_fields(wanted, at, tuple(OPERATORS)).items():
+            if name == "value" and sign in ("<=", ">="):
+                raise InputError(at, f"a value cannot be compared with {sign}: use ==, !=, < or >")
             value = to_bytes(operand, at) if name == "value" else to_integer(operand, at)
-            found.append(OPERATORS[sign](getattr(keys, name), value))
+            with checked_at(at):
+                found.append(OPERATORS[sign](getattr(keys, name), value))
     return found
 
 

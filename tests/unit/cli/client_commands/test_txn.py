@@ -49,6 +49,12 @@ def test_all_comparisons_and_operations_are_parsed(given):
     assert [each.fields for each in otherwise] == [txn(then=[get("a")]).fields]
 
 
+@pytest.mark.parametrize("name", ["version", "create_revision", "mod_revision", "lease", "count"])
+def test_a_number_is_compared_with_inclusive_bounds(given, name):
+    assert run({"compare": [{"key": "a", name: {">=": 0, "<=": 5}}]}).exit_code == 0
+    assert list(map(repr, given[0][0])) == [f"{key('a')!r}.{name} {bound}" for bound in ("> -1", "< 6")]
+
+
 def test_a_ttl_may_have_a_unit(given):
     run({"then": [{"put": "a", "value": "", "ttl": "1m30s"}]})
     assert given[0][1][0].fields == put("a", "", ttl=90).fields
@@ -98,7 +104,9 @@ def test_results_are_printed_as_text_and_json(given, client):
         ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: ... one of put, delete"),
         ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare ... value, version"),
         ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: ... integer ... "1"'),
-        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown ... ">=" ... ">= N'),
+        ({"compare": [{"key": "a", "version": {"=>": 1}}]}, 'stdin: compare[0].version: unknown ... "=>" ... >='),
+        ({"compare": [{"key": "a", "value": {">=": "1"}}]}, "stdin: compare[0].value: ... >= ... ==, !=, < or >"),
+        ({"compare": [{"key": "a", "count": {"<=": -(2**63) - 1}}]}, "stdin: compare[0].count: ... int from"),
         ({"compare": [{"key": {"base64": "?"}, "version": 1}]}, "stdin: compare[0].key: not base64: "),
     ],
 )  # fmt: skip
