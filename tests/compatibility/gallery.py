@@ -86,6 +86,22 @@ class AfterGeneral(General):
 
 
 @dataclass
+class Stamped(Gallery):
+    version = 2
+
+    @classmethod
+    def migrate(cls, old):
+        return cls([cls.version for _ in old.items], old.frames)
+
+
+@dataclass
+class AfterStamped(Stamped):
+    """Releases up to 0.6.0 run the inherited `migrate` on Python 3.12, and skip it on most other versions."""
+
+    version = 3
+
+
+@dataclass
 class Buffered:
     data: bytearray = field(default_factory=bytearray)
 

@@ -69,6 +69,24 @@ def test_the_old_replica_stops_at_an_upgrade_in_which_it_would_drop_a_field(pair
     assert new("replica.call.note('new')") == ["kept", "new"]
 
 
+@pytest.mark.parametrize("programs", releases_since("0.3.0"), indirect=True)
+def test_an_old_replica_never_decides_about_an_inherited_migration_that_reads_the_version(pair):
+    old, new = pair
+    open_in(old, "Stamped")
+    old("replica.call.add('a'), replica.close()")
+    for program in pair:
+        open_in(program, "AfterStamped", "previous=g.Stamped")
+    new("replica.upgrade()")
+    assert new("replica.call.add('b'), replica.call.read()") == [2, ["[3, 'b']", []]]
+    # It fails at the entry, and can continue only from the checkpoint after it.
+    eventually("the old replica stops or reloads", lambda: old("bool(replica.error) or replica.position >= 3"))
+    assert old("replica.error and type(replica.error).__name__") in (None, "LocalFailure", "ReplicaFailed")
+    old("replica.close()")
+    open_in(old, "AfterStamped")
+    assert old("replica.call.add('c'), replica.call.read()") == [3, ["[3, 'b', 'c']", []]]
+    assert (new("client.get(name + '/live/diverged')"), new("replica.error")) == ("0", None)
+
+
 def test_an_object_whose_checkpoints_failed_opens_whole_and_is_trimmed(pair):
     old, new = pair
     open_in(old)

@@ -114,7 +114,8 @@ class _Replica:
         elif action.kind == "upgrade":
             self._newest.try_migration(self.state)
             self._model = self._newest
-            self.state = self._model.decode(self._model.encode(self._model.migrate(self.state)))
+            migrated = self._model.migrate(self.state, self._model.is_hook_general(self.state))
+            self.state = self._model.decode(self._model.encode(migrated))
         else:
             generator = random.getstate()
             outcome = (self._model.query if action.kind == "query" else self._model.run)(self.state, action.call)

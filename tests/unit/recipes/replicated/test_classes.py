@@ -11,6 +11,8 @@ from tests.unit.recipes.replicated.scene import opened
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import VersionMismatch, command, query
 from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
+from zraft.recipes.replicated.machine.replica import Replica
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -144,3 +146,82 @@ def test_reading_the_version_of_an_item_does_not_make_a_migration_run_again():
 def test_a_migration_that_reads_the_version_of_its_class_runs_again(migrate):
     second, third = versions(migrate)
     assert third.migrate(second({"a": Page(1)})).pages == {"a": Page(100)}
+
+
+def stamped(cls, old):
+    return cls({name: Page(cls.version) for name in old.pages})
+
+
+def stamped_in_a_loop(cls, old):
+    for page in old.pages.values():
+        page.cents = cls.version
+    return cls(old.pages)
+
+
+def stamped_after_a_store(cls, old):
+    return cls({"a": Page(*[cls.version for _ in old.pages])})
+
+
+async def upgraded(node, migrate):
+    """Return the page that a second replica has after the upgrade to a version that inherits `migrate`."""
+
+    @command
+    def put(self, name, cents):
+        self.pages[name] = Page(cents)
+
+    second = type("Second", (Wiki,), {"version": 2, "migrate": classmethod(migrate), "put": put})
+    third = type("Third", (second,), {"version": 3})
+    async with opened(node, second) as wiki:
+        await wiki.call.put("a", 1)
+    async with opened(node, third, previous=second) as wiki, opened(node, third, previous=second) as other:
+        await wiki.upgrade()
+        return await other.call.read("a")
+
+
+@pytest.mark.parametrize("migrate", [stamped, stamped_in_a_loop, stamped_after_a_store])
+@in_virtual_time
+async def test_a_migration_that_reads_the_version_runs_again_on_every_python(node, migrate, caplog):
+    assert await upgraded(node, migrate) == Page(3)
+    assert "migrate" not in caplog.text
+
+
+@pytest.mark.parametrize("migrate", [lambda cls, old: stamped(cls, old), lambda cls, old: cls(old.dollars), to_cents])
+@in_virtual_time
+async def test_a_skipped_migration_is_logged(node, migrate, caplog):
+    assert await upgraded(node, migrate) == Page(1)
+    assert "Third (version 3) inherits a `migrate`" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("migrate", "decision"),
+    [
+        (stamped, True),
+        (to_cents, False),
+        (lambda cls, old: cls({"pages": old.pages, "version": 2}), False),
+        (lambda cls, old: cls(old.pages), None),
+    ],
+)
+def test_a_decision_is_recorded_only_for_a_migration_that_mentions_a_version(migrate, decision):
+    second, third = versions(migrate)
+    assert third.is_hook_general(second()) is decision
+    assert third.is_hook_general(Wiki()) is None
+
+
+@pytest.mark.parametrize(
+    ("migrate", "decision", "cents"),
+    [
+        (stamped_in_a_loop, False, 1),
+        (lambda cls, old: stamped(cls, old), True, 3),
+        # The entries of 0.6.0 have no decision.
+        (stamped_in_a_loop, None, 3),
+        (stamped, None, 3 if sys.version_info >= (3, 12) else 1),
+        (stamped_after_a_store, None, 3 if sys.version_info[:2] == (3, 12) else 1),
+    ],
+)
+def test_a_replica_follows_the_decision_in_the_entry(migrate, decision, cents):
+    second, third = versions(migrate)
+    models = {2: Model(second), 3: third}
+    replica = Replica(models, Manifest(1000, 1024, 2, position=1), models[2].encode(second({"a": Page(1)})))
+    data = CommandEntry(-1, b"", [], upgrade_to=3, is_hook_general=decision).encode()
+    replica.apply(CommandEntry.decode(data), len(data), revision=1)
+    assert replica.state.pages == {"a": Page(cents)}

@@ -10,7 +10,11 @@ that hook again could convert a value twice, or reset a field that it does not k
 - An inherited hook is *general* if it reads `cls.version` or `old.version`, or was not written for an earlier upgrade,
   like one in a base class of version 1. It runs, but a field that it resets to the default keeps its old value.
 - Any other inherited hook is tried on a copy. If it changes or removes a field, or raises `AttributeError`,
-  `LookupError`, `TypeError` or `ValueError`, the fields are copied instead.
+  `LookupError`, `TypeError` or `ValueError`, the fields are copied instead, with a warning.
+
+Whether a hook reads the version is seen in its bytecode, which depends on the version of Python. So the process that
+upgrades decides it once, and the entry records that. Releases up to 0.6.0 cannot decode such an entry, so they stop
+instead of deciding differently. Their own entries have no decision, and replay as they did on this version of Python.
 
 Replicas that run zraft 0.3.0 trust every hook. If they could compute a different state, the upgrade switches the object
 to the extended format (see `store.layout`), so that they stop instead of diverging.
@@ -21,12 +25,15 @@ from __future__ import annotations
 import dataclasses
 import dis
 import inspect
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from copy import deepcopy
 from itertools import pairwise
+from types import CodeType
 from typing import Any, NamedTuple
 
 from zraft.recipes.replicated.machine.state import attributes, defining_class
+
+_COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
 
 
 def check_upgrade(cls: type[Any], previous: type[Any]) -> None:
@@ -43,46 +50,79 @@ class Migrated(NamedTuple):
 
     state: Any
     is_as_released: bool
+    is_hook_skipped: bool = False
 
 
-def migrate(cls: type[Any], old: object) -> Migrated:
+def decide(cls: type[Any], old: object) -> bool | None:
+    """Return whether the hook of an earlier upgrade is general, or None if no replica could think so."""
+    owner = defining_class(cls, "migrate")
+    if owner is None or not _is_of_earlier_version(owner, old):
+        return None
+    code = _code_of(cls.migrate)
+    operands = list(_operands(code, is_portable=True))
+    # The keys of a dict display are one tuple before Python 3.14.
+    if not any("version" in each if isinstance(each, tuple) else each == "version" for each in operands):
+        return None
+    return _reads_version(code, is_portable=True)
+
+
+def migrate(cls: type[Any], old: object, is_hook_general: bool | None) -> Migrated:
+    """Convert `old`. `is_hook_general` is the result of `decide` in the process that upgraded the object."""
     owner = defining_class(cls, "migrate")
     if owner is None:
         return Migrated(_copy_fields(cls, old), True)
-    is_of_earlier_version = 1 < getattr(owner, "version", 1) <= getattr(type(old), "version", 1)
+    is_of_earlier_version = _is_of_earlier_version(owner, old)
     if not is_of_earlier_version and not isinstance(old, owner):
         return Migrated(_run(cls, old), True)
     # The hook is inherited. One that looks at the version was written for all of them, but may predate a field.
-    is_general = not is_of_earlier_version or _reads_version(cls.migrate)
+    if is_hook_general is None:
+        is_hook_general = _reads_version(_code_of(cls.migrate), is_portable=False)
+    is_general = not is_of_earlier_version or is_hook_general
     try:
         new = _run(cls, deepcopy(old))
     except (AttributeError, LookupError, TypeError, ValueError):
         if is_general:
             raise
-        return Migrated(_copy_fields(cls, old), False)
+        return Migrated(_copy_fields(cls, old), False, is_hook_skipped=True)
     before, after = _fields(old), _fields(new)
     defaults = _fields(cls())
     changed = [name for name in before if name in after and after[name] != before[name]]
     if not is_general:
         is_harmless = not changed and before.keys() <= after.keys()
-        return Migrated(new, True) if is_harmless else Migrated(_copy_fields(cls, old), False)
+        return Migrated(new, True) if is_harmless else Migrated(_copy_fields(cls, old), False, is_hook_skipped=True)
     dropped = [name for name in changed if name in defaults and after[name] == defaults[name]]
     for name in dropped:
         object.__setattr__(new, name, before[name])
     return Migrated(new, not dropped)
 
 
-def _reads_version(hook: Any) -> bool:
+def _is_of_earlier_version(owner: type[Any], old: object) -> bool:
+    return 1 < getattr(owner, "version", 1) <= getattr(type(old), "version", 1)
+
+
+def _code_of(hook: Any) -> CodeType | None:
+    return getattr(inspect.unwrap(getattr(hook, "__func__", hook)), "__code__", None)
+
+
+def _reads_version(code: CodeType | None, is_portable: bool) -> bool:
     """Return whether it reads the `version` of `cls` or `old`. That of a stored item, as in `row.version`, is data."""
-    code = getattr(inspect.unwrap(getattr(hook, "__func__", hook)), "__code__", None)
-    if code is None:
-        return False
-    operands: list[object] = []
-    for each in dis.get_instructions(code):
-        if each.opname.startswith("LOAD_") and each.argval != "__class__":
-            operands += each.argval if "FAST" in each.opname and isinstance(each.argval, tuple) else [each.argval]
-    parameters = code.co_varnames[: code.co_argcount]
-    return any(owner in parameters and name == "version" for owner, name in pairwise(operands))
+    parameters = code.co_varnames[: code.co_argcount] if code else ()
+    return any(owner in parameters and name == "version" for owner, name in pairwise(_operands(code, is_portable)))
+
+
+def _operands(code: CodeType | None, is_portable: bool) -> Iterator[object]:
+    """Yield what the code loads. `is_portable` gives the view of Python 3.12 on every version.
+
+    Earlier versions compile a comprehension as a function, and later ones merge a load with the preceding store.
+    """
+    for each in dis.get_instructions(code) if code else ():
+        value = each.argval
+        if is_portable and isinstance(value, CodeType) and value.co_name in _COMPREHENSIONS:
+            yield from _operands(value, is_portable)
+        elif is_portable and each.opname == "STORE_FAST_LOAD_FAST":
+            yield value[1]
+        elif each.opname.startswith("LOAD_") and value != "__class__":
+            yield from value if "FAST" in each.opname and isinstance(value, tuple) else [value]
 
 
 def _run(cls: type[Any], old: object) -> Any:

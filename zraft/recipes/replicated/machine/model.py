@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import decimal
 import inspect
+import logging
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
@@ -26,6 +27,8 @@ from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Schema
 from zraft.recipes.replicated.machine.state import FieldState, SnapshotState
 from zraft.recipes.replicated.machine.values import MAX_ARGUMENT_DEPTH, Codec, is_extended, is_too_deep
+
+log = logging.getLogger(__name__)
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -277,16 +280,29 @@ class Model:
             return []
         return [*unstorable_fields(self.cls()), *unstored_attributes(self.cls, self.commands.values())]
 
-    def migrate(self, old: object) -> Any:
+    def is_hook_general(self, old: object) -> bool | None:
+        """Return the decision about an inherited `migrate` that an upgrade from `old` must record, if any."""
+        return migration.decide(self.cls, old)
+
+    def migrate(self, old: object, is_hook_general: bool | None = None) -> Any:
         """Return the state of this version that follows `old`, which may be changed."""
-        return self._isolated(migration.migrate, self.cls, old).state
+        migrated = self._isolated(migration.migrate, self.cls, old, is_hook_general)
+        if migrated.is_hook_skipped:
+            log.warning(
+                "%s (version %d) inherits a `migrate` that was written for an earlier upgrade, so it was skipped and "
+                "the fields were copied: give each later version its own `migrate`",
+                self.name,
+                self.version,
+            )
+        return migrated.state
 
     def try_migration(self, old: object) -> bool:
         """Migrate copies of a state, and return whether the upgrade needs the extended format."""
-        state, is_as_released = self._isolated(migration.migrate, self.cls, deepcopy(old))
+        is_hook_general = self.is_hook_general(old)
+        state, is_as_released, _ = self._isolated(migration.migrate, self.cls, deepcopy(old), is_hook_general)
         data = self.encode(state)
         self.decode(data)
-        again = self.migrate(deepcopy(old))
+        again = self._isolated(migration.migrate, self.cls, deepcopy(old), is_hook_general).state
         if self.encode(again) != data and again != state:  # a snapshot of an equal state may have another order
             raise TypeError(f"two migrations to {self.name} differ: make `migrate` and the new defaults deterministic")
         return is_extended(data) or not is_as_released

@@ -34,6 +34,7 @@ class CommandEntry(NamedTuple):
     """Calls from one replica, with the position and running hash that it had when it sent them.
 
     `skips` decides that earlier calls have failed. Each is given as the number of entries back, and its index there.
+    `is_hook_general` is the decision of an upgrade about an inherited `migrate` (see `migration`).
     """
 
     position: int
@@ -42,8 +43,11 @@ class CommandEntry(NamedTuple):
     upgrade_to: int = 0
     is_extended: bool = False
     skips: Sequence[tuple[int, int]] = ()
+    is_hook_general: bool | None = None
 
     def encode(self) -> bytes:
+        if self.is_hook_general is not None:  # too many fields for 0.6.0 and earlier, which must not apply it
+            return pack(list(self._replace(skips=list(self.skips))))
         basic = [self.position, self.running_hash, self.calls, self.upgrade_to]
         return EXTENDED + pack([*basic, list(self.skips)]) if self.is_extended else pack(basic)
 

@@ -134,7 +134,7 @@ class Replica:
             self.is_extended, self.needs_extension = True, False
         if entry.upgrade_to:
             model = self._model(entry.upgrade_to)
-            self.state, self.model = model.migrate(self.state), model
+            self.state, self.model = model.migrate(self.state, entry.is_hook_general), model
         outcomes = [self._run(call, index) for index, call in enumerate(entry.calls)]
         fingerprints = [each.fingerprint(is_basic_format=not self.is_extended) for each in outcomes]
         self.running_hash = digest(b"".join([self.running_hash, *fingerprints]))

@@ -56,6 +56,7 @@ class CallBatch:
     deadline: float
     upgrade_to: int = 0
     is_extended: bool = False
+    is_hook_general: bool | None = None
     calls: list[bytes] = field(default_factory=list)
     size: int = 0
     key: bytes = b""
@@ -115,10 +116,17 @@ class Appender:
         has_room = batch.size + len(call) <= BATCH_BYTES
         return is_compatible and has_room and abs(deadline - batch.deadline) < GRACE_SECONDS
 
-    async def checkpoint(self, version: int, deadline: float, upgrade_to: int = 0, extend: bool = False) -> None:
+    async def checkpoint(
+        self,
+        version: int,
+        deadline: float,
+        upgrade_to: int = 0,
+        extend: bool = False,
+        is_hook_general: bool | None = None,
+    ) -> None:
         """Append an entry without calls, at which replicas take a checkpoint after the upgrade, if any."""
         with self.lock:
-            self._queue.append(batch := CallBatch(version, deadline, upgrade_to, extend))
+            self._queue.append(batch := CallBatch(version, deadline, upgrade_to, extend, is_hook_general))
         self._reader.changed.notify()
         await self._wait(batch)
 
@@ -211,7 +219,14 @@ class Appender:
             replica, in_history = reader.replica, reader.in_history()
             model = reader.models[batch.upgrade_to] if batch.upgrade_to else replica.model
             extend = not replica.is_extended and (batch.is_extended or replica.needs_extension)
-            entry = CommandEntry(replica.position, replica.running_hash, batch.calls, batch.upgrade_to, extend).encode()
+            entry = CommandEntry(
+                replica.position,
+                replica.running_hash,
+                batch.calls,
+                batch.upgrade_to,
+                extend,
+                is_hook_general=batch.is_hook_general,
+            ).encode()
             attachments = self._checksums.attachments() if batch.calls else []
         with self.lock:
             reader.check()

@@ -163,9 +163,10 @@ class Engine:
                     break
                 started = reader.waiting.now()
                 extend = new.try_migration(replica.state)  # a committed migration that fails stops every replica
+                is_hook_general = new.is_hook_general(replica.state)
                 deadline += reader.waiting.now() - started
             with suppress(Superseded):
-                await self._appender.checkpoint(version, deadline, new.version, extend)
+                await self._appender.checkpoint(version, deadline, new.version, extend, is_hook_general)
         await self._wait_for_checkpoint(lambda: reader.manifest.version == new.version)
 
     async def checkpoint(self) -> None:
