@@ -8,6 +8,7 @@ import re
 import socket
 import time
 from contextlib import suppress
+from urllib.request import urlopen
 
 import msgpack
 import pytest
@@ -203,6 +204,22 @@ def test_roles_are_enforced_after_a_frontend_crash(cluster, clients):
         "it serves again", lambda: (ask(dealer, RequestKind.PING, seconds=0.5) or [None])[0] == ResponseStatus.OK
     )
     assert ask(dealer, RequestKind.WRITE, b"x")[0] == ResponseStatus.FORBIDDEN
+
+
+def test_an_unreadable_access_list_is_a_problem_until_it_is_readable_again(cluster):
+    def is_reported():
+        with urlopen(cluster.nodes["n1"].config["http"].replace("tcp", "http") + "/metrics", timeout=30) as response:
+            return re.search(rb'zraft_problem\{.*"access_list_invalid".*\} 1', response.read())
+
+    path = cluster.folder / "keys/clients"
+    kept = path.rename(path.with_name("kept"))
+    path.mkdir()  # unlike a mode, this stops root too
+    try:
+        eventually("the problem is reported", is_reported)
+    finally:
+        path.rmdir()
+        kept.rename(path)
+    eventually("the problem has cleared", lambda: not is_reported())
 
 
 def test_the_json_port_has_the_configured_role(cluster):

@@ -17,6 +17,7 @@ import hashlib
 import logging
 import os
 import re
+import stat
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -28,6 +29,8 @@ from zraft.auth.redaction import contains_secret, redact
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
 from zraft.protocol.kinds import ROLES, Role
+from zraft.system.commands import shell_path
+from zraft.system.ownership import copy_access, create_file
 from zraft.system.platforms import IS_UNIX
 
 CLUSTER_FILE = "cluster.key"
@@ -314,15 +317,19 @@ def _parse_restricted(words: list[str], where: str) -> AccessEntry:
 
 
 def write_file(path: Path, text: str, is_secret: bool, owner_of: Path | None = None) -> None:
-    """Replace the file at `path` atomically. If permitted, it gets the owner and group of the file `owner_of`."""
+    """Replace the file at `path` atomically, keeping its owner and mode. A new file gets the owner of `owner_of`.
+
+    A symbolic link is replaced, not followed: root would write wherever the directory's owner has pointed it.
+    """
     temporary = path.with_name(f".{path.name}.new")
+    model, max_mode = (path, 0o777) if os.path.exists(path) else (owner_of, 0o640)
+    target = os.path.realpath(path) if os.path.islink(path) else None
     try:
         temporary.unlink(missing_ok=True)
-        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644)
+        handle = create_file(temporary, os.O_WRONLY | os.O_EXCL, 0o600 if is_secret or model else 0o644)
         try:
             with os.fdopen(handle, "w", encoding="utf-8", errors="surrogateescape") as file:
-                if owner_of is not None:
-                    _copy_owner(owner_of.stat(), handle)
+                former = None if model is None or copy_access(model, handle, max_mode) else model.stat()
                 file.write(text)
                 file.flush()
                 os.fsync(file.fileno())
@@ -331,12 +338,12 @@ def write_file(path: Path, text: str, is_secret: bool, owner_of: Path | None = N
             temporary.unlink(missing_ok=True)
     except OSError as error:
         raise ConfigError(f"{redact(path)}: cannot write this file: {error.strerror}") from None
-
-
-def _copy_owner(source: os.stat_result, handle: int) -> None:
-    with suppress(OSError):  # only root can give a file away, and then the group's permission must not be copied either
-        os.fchown(handle, source.st_uid, source.st_gid)
-        os.fchmod(handle, 0o600 | source.st_mode & 0o040)
+    if former is not None:
+        name, owner = shell_path(path), f"{former.st_uid}:{former.st_gid}"
+        remedy = f"chown {owner} {name} && chmod {former.st_mode & max_mode:o} {name}"
+        log.warning("a program that cannot read the new %s keeps using the old one: as root, run %s", path, remedy)
+    if target is not None:
+        log.warning("%s was a link to %s, which is unchanged: copy the new file there if it is in use", path, target)
 
 
 def write_cluster_key(directory: Path, pair: KeyPair) -> None:
@@ -349,5 +356,18 @@ def write_credentials(path: Path, name: str, pair: KeyPair, cluster: str) -> Non
 
 def warn_if_world_readable(path: Path) -> None:
     """Log a warning if the file is world-readable. On Windows, the mode always says so."""
-    if IS_UNIX and path.stat().st_mode & 0o004:
+    if _permits_everyone(path, stat.S_IROTH):
         log.warning("%s can be read by every user on this host: run chmod o= %s", path, path)
+
+
+def warn_if_world_writable(path: Path) -> None:
+    """Log a warning if every user can change the file, or replace it in its directory."""
+    for each in (path, path.parent):
+        if _permits_everyone(each, stat.S_IWOTH) and not _permits_everyone(each, stat.S_ISVTX):
+            log.warning("%s can be changed by every user on this host: run chmod o-w %s", path, shell_path(each))
+
+
+def _permits_everyone(path: Path, permission: int) -> bool:
+    with suppress(OSError):  # it may have been replaced since it was read
+        return IS_UNIX and bool(path.stat().st_mode & permission)
+    return False

@@ -21,6 +21,7 @@ from zraft.errors import ZraftError
 from zraft.node.config import Config
 from zraft.node.offline import settle
 from zraft.storage.disk import RealDisk
+from zraft.system.ownership import create_file
 from zraft.system.paths import exists
 from zraft.version import __version__
 
@@ -154,7 +155,7 @@ def above_standard_streams(descriptor: int) -> int:
 
 
 def _open(path: Path) -> int:
-    return above_standard_streams(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
+    return above_standard_streams(create_file(path, os.O_RDWR))
 
 
 @contextmanager

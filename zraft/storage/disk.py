@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Protocol, TypeVar
 
 from zraft.storage.sync import sync_all, sync_data
+from zraft.system.ownership import create_directory, create_file
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
@@ -96,7 +97,8 @@ def closing_file(disk: Disk, handle: int) -> Iterator[int]:
 
 
 def _open(path: str, flags: int) -> int:
-    return _with_descriptor(path, lambda: os.open(path, flags, 0o600))  # owner only: the files contain user data
+    call = create_file if flags & os.O_CREAT else os.open
+    return _with_descriptor(path, lambda: call(path, flags, 0o600))  # owner only: the files contain user data
 
 
 def _with_descriptor(path: str, call: Callable[[], Result]) -> Result:
@@ -127,7 +129,7 @@ class RealDisk:
         parent = os.path.dirname(path)
         self.make_directory(parent)
         try:
-            os.mkdir(path)
+            _with_descriptor(path, lambda: create_directory(path))
         except FileExistsError:
             if not os.path.isdir(path):
                 raise
