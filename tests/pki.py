@@ -31,6 +31,7 @@ class Pki:
         certificate, key = self.folder / f"{serial}.pem", self.folder / f"{serial}-key.pem"
         issued.cert_chain_pems[0].write_to_path(certificate)
         issued.private_key_pem.write_to_path(key)
+        key.chmod(0o600)
         return certificate, key
 
     def context(self, pair: tuple[Path, Path] | None) -> ssl.SSLContext:

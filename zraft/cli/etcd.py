@@ -55,6 +55,8 @@ class _SecurityOptions(NamedTuple):
     cert_file: Path | None
     private_key_file: Path | None
     trusted_ca_file: Path | None
+    cipher_suites: str | None
+    tls_min_version: str | None
     client_cert_auth: bool | None
     credentials_dir: Path | None
     auth_token_ttl: float | None
@@ -68,7 +70,8 @@ class _SecurityOptions(NamedTuple):
             return "--anonymous-user cannot be combined with --client-cert-auth"
         if self.client_cert_auth and not self.trusted_ca_file:
             return "--client-cert-auth requires --trusted-ca-file"
-        if listen.scheme == "http" and (self.cert_file or self.private_key_file or self.trusted_ca_file):
+        tls = self.cert_file, self.private_key_file, self.trusted_ca_file, self.cipher_suites, self.tls_min_version
+        if listen.scheme == "http" and any(tls):
             return "the TLS options require --listen https://HOST:PORT"
         if listen.scheme == "https" and not (self.cert_file and self.private_key_file):
             return "https requires --cert-file and --key-file"
@@ -104,6 +107,12 @@ def _path(text: str) -> Path:
 @click.option(
     "--trusted-ca-file", type=Parsed("FILE", _path), help="Accept only clients with a certificate from these CAs (PEM)."
 )
+@click.option(
+    "--cipher-suites",
+    metavar="NAME,...",
+    help="Cipher suites for TLS 1.2, with etcd's names. Default: ECDHE with AES-GCM or ChaCha20.",
+)
+@click.option("--tls-min-version", metavar="[TLS1.2|TLS1.3]", help="Oldest accepted TLS version. Default: TLS1.2.")
 @click.option(
     "--client-cert-auth",
     type=bool,
@@ -170,6 +179,7 @@ def cli(
         raise Failure(problem, ExitStatus.USAGE)
     endpoints = session.endpoints()
     node = load_config(session.config).node if session.config else ""
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler_for(sys.stderr)])
     try:
         from zraft import AsyncClient
         from zraft.etcd.auth.authentication import AuthPolicy
@@ -179,8 +189,12 @@ def cli(
         certificates = None
         if security.cert_file and security.private_key_file:
             from zraft.etcd.transport.certificates import Certificates
+            from zraft.etcd.transport.ciphers import CipherPolicy
 
-            certificates = Certificates(security.cert_file, security.private_key_file, security.trusted_ca_file)
+            ciphers = CipherPolicy(security.cipher_suites or "", security.tls_min_version or "")
+            certificates = Certificates(
+                security.cert_file, security.private_key_file, security.trusted_ca_file, ciphers
+            )
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("zraft"):
             raise
@@ -190,7 +204,6 @@ def cli(
         line = f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}"
         echo(systemd.for_stream(sys.stderr, line, logging.INFO), err=True)
 
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler_for(sys.stderr)])
     log = logging.getLogger("zraft.etcd")
     log.setLevel(logging.INFO)
     raise_limit()  # each connection needs a file descriptor

@@ -12,7 +12,9 @@ from typing import NamedTuple
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from zraft.auth.files import warn_if_world_readable
 from zraft.errors import ConfigError
+from zraft.etcd.transport.ciphers import CipherPolicy
 from zraft.etcd.transport.tls import describe_ssl_error
 
 ALPN = ("http/1.1", "h2")
@@ -37,8 +39,11 @@ class Certificates:
     context: ssl.SSLContext
     validity: dict[str, Validity]
 
-    def __init__(self, certificate: Path, key: Path, ca: Path | None = None) -> None:
+    def __init__(
+        self, certificate: Path, key: Path, ca: Path | None = None, ciphers: CipherPolicy | None = None
+    ) -> None:
         self._certificate, self._key, self._ca = certificate, key, ca
+        self._ciphers = ciphers or CipherPolicy()
         self._loaded: list[bytes] = []
         self._load()
 
@@ -64,6 +69,7 @@ class Certificates:
             for path, certificates in bundles.items():
                 _check_layout(path, certificates)
             self.context = self._new_context()
+            warn_if_world_readable(self._key)
             if self._loaded:
                 log.info("reloaded the TLS files; %s expires on %s", self._certificate, chain[0].not_valid_after_utc)
             self._loaded = contents
@@ -71,7 +77,7 @@ class Certificates:
 
     def _new_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        self._ciphers.apply(context)
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.set_alpn_protocols(ALPN)
         try:
