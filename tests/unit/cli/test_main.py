@@ -96,6 +96,14 @@ def test_get_writes_binary_values_unchanged_except_to_a_terminal(client, termina
     assert (result.stdout, result.exit_code) == ("", 2) and "get --raw KEY >FILE" in result.stderr
 
 
+def test_get_escapes_control_characters_only_on_a_terminal(client, terminal):
+    value = client.data[b"k"] = "é\tb\r\nfailed\x1b[2K\rpassed\x9b\u202e".encode() + b"\xff"
+    assert run("get", "k").stdout_bytes == value + b"\n"
+    terminal("client_commands.key_values")
+    assert run("get", "k").stdout == "é\tb\nfailed\\x1b[2K\\rpassed\\x9b\\u202e\\xff\n"
+    assert run("get", "--raw", "k").stdout_bytes == value
+
+
 def test_watch_prints_changes_until_it_is_interrupted(client):
     result = run("watch", "k")
     assert (result.exit_code, result.stderr) == (130, "zraft-cli: interrupted\n")

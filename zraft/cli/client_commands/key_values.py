@@ -132,6 +132,7 @@ def get_command(session: CliSession, raw: bool, revision: int | None, stale: boo
     """Print the value of KEY. Exits with status 1 if the key does not exist.
 
     A newline is appended unless the value contains a NUL byte. Use --raw to save a value to a file unchanged.
+    On a terminal, control characters are escaped.
 
     With -o json, a key that expires also has its `lease`, the lease's `ttl` and the seconds `left`.
 
@@ -149,8 +150,10 @@ def get_command(session: CliSession, raw: bool, revision: int | None, stale: boo
     is_text = b"\0" not in entry.value
     if raw:
         click.echo(entry.value, nl=False)
-    elif is_text or not sys.stdout.isatty():
+    elif not sys.stdout.isatty():
         click.echo(entry.value, nl=is_text)
+    elif is_text:
+        click.echo(output.printable_text(entry.value))
     else:
         hint = f"the value is binary ({len(entry.value):,} bytes); save it with `zraft-cli get --raw KEY >FILE`"
         raise Failure(hint, ExitStatus.USAGE)

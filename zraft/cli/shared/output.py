@@ -108,6 +108,12 @@ def printable_value(data: bytes) -> str:
     return "".join(char if char in JOINERS or unicodedata.category(char) == "Zs" else _escape(char) for char in text)
 
 
+def printable_text(data: bytes) -> str:
+    """Like `printable_value`, but keep line breaks and tabs, which cannot hide or overwrite anything."""
+    lines = re.split(rb"\r?\n", data)
+    return "\n".join("\t".join(map(printable_value, line.split(b"\t"))) for line in lines)
+
+
 def escape_lines(text: str) -> str:
     """Escape all unprintable characters except newlines."""
     return "\n".join(map(_escape, text.split("\n")))
