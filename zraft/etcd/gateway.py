@@ -21,7 +21,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
 
 from zraft import AsyncClient
 from zraft.errors import ConfigError
@@ -36,6 +35,7 @@ from zraft.etcd.transport.front import Factory, Front
 from zraft.etcd.transport.rpc import RpcServer
 from zraft.etcd.transport.tls import RejectionLog, TlsConnection
 from zraft.etcd.transport.web import Web
+from zraft.net.http_log import http_logger
 from zraft.system.hangup import handling_hangups
 
 if TYPE_CHECKING:  # a gateway without TLS starts faster without importing cryptography
@@ -53,15 +53,6 @@ BACKLOG = 1024
 LOG_INTERVAL_SECONDS = 60.0
 
 log = logging.getLogger(__name__)
-
-
-def _is_safe_to_log(record: logging.LogRecord) -> bool:
-    """aiohttp quotes malformed requests, which can contain a password or a token. The client gets that error too."""
-    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
-
-
-_http_log = logging.getLogger("zraft.etcd.http")
-_http_log.addFilter(_is_safe_to_log)
 
 
 class Gateway:
@@ -165,7 +156,7 @@ class Gateway:
             application,
             handler_cancellation=True,
             access_log=None,
-            logger=_http_log,
+            logger=http_logger("zraft.etcd.http"),
             auto_decompress=False,  # it would ignore the size limits
             shutdown_timeout=timeout_seconds,
         )
@@ -190,6 +181,11 @@ class Gateway:
         if self._identities is not None and self._certificates is None:
             log.warning("passwords and tokens are sent unencrypted: use --listen https://HOST:PORT")
         if self._certificates is not None and self._certificates.context.verify_mode == ssl.CERT_REQUIRED:
+            if self._identities is None:
+                log.warning(
+                    "every client with a trusted certificate acts with the gateway's credentials; "
+                    "give each its own with --client-cert-auth and --credentials-dir"
+                )
             return
         if all(ipaddress.ip_address(address).is_loopback for address in addresses):
             return

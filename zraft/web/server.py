@@ -10,6 +10,7 @@ from functools import partial
 from aiohttp import web
 
 from zraft import __version__
+from zraft.net.http_log import http_logger
 from zraft.system.hangup import handling_hangups
 from zraft.web import assets, data, tour
 from zraft.web.api import CLIENT, ConsoleClient, json_errors
@@ -64,6 +65,7 @@ async def serve(
             runner = web.AppRunner(
                 create_app(client, endpoints, policy),
                 access_log=None,  # it would record the token
+                logger=http_logger("zraft.web.http"),
                 max_line_size=MAX_LINE_BYTES,
                 shutdown_timeout=SHUTDOWN_SECONDS,
             )
