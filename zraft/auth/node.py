@@ -19,6 +19,7 @@ from zraft.auth.files import (
     parse_clients,
     read_cluster_key,
     read_text,
+    warn_if_world_writable,
 )
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, ServerSecurity
@@ -124,4 +125,5 @@ class NodeAuth:
             raise ConfigError(
                 f"{self._path}: does not match this node's {self._key_source}: copy both files and restart the node"
             )
+        warn_if_world_writable(self._path)
         return clients

@@ -17,6 +17,7 @@ from zraft.errors import ConfigError
 
 PASSWORD_SUFFIX = ".password"
 MAX_PASSWORD_BYTES = 1024
+MIN_ADVISED_CHARACTERS = 8
 
 ALGORITHM = "scrypt-16384-8-5"
 COST = {"n": 16_384, "r": 8, "p": 5}

@@ -94,3 +94,12 @@ def test_client_credentials_in_the_auth_dir_log_a_warning(auth_dir, caplog):
     caplog.clear()
     NodeAuth(auth_dir).warn_of_client_credentials()
     assert not caplog.records
+
+
+@pytest.mark.parametrize(
+    ("name", "mode", "warnings"), [("clients", 0o664, 0), ("clients", 0o666, 1), (".", 0o777, 1), (".", 0o1777, 0)]
+)
+def test_an_access_list_that_everyone_can_change_causes_one_warning(auth_dir, caplog, name, mode, warnings):
+    (auth_dir / name).chmod(mode)
+    assert not NodeAuth(auth_dir).refresh()
+    assert caplog.text.count("clients can be changed by every user") == warnings

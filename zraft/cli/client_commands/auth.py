@@ -200,6 +200,7 @@ def set_password_command(context: click.Context, directory: Path, name: str, if_
     is the same.
     """
     from zraft.auth.directory import set_password
+    from zraft.auth.passwords import MIN_ADVISED_CHARACTERS
 
     if context.args:  # click's own error would print the password
         raise Failure("expected only DIR and NAME: enter the password at the prompt or on stdin", ExitStatus.USAGE)
@@ -207,6 +208,8 @@ def set_password_command(context: click.Context, directory: Path, name: str, if_
     path = set_password(directory, name, password, if_changed)
     if password != password.strip():  # Windows' `echo secret | ...` adds a space
         click.echo("warning: the password begins or ends with whitespace, which clients must send too", err=True)
+    if len(password) < MIN_ADVISED_CHARACTERS:
+        click.echo(f"warning: a password of under {MIN_ADVISED_CHARACTERS} characters is easy to guess", err=True)
     context.obj.print([str(path)], path)
 
 

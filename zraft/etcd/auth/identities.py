@@ -12,7 +12,7 @@ from typing import NamedTuple
 from weakref import WeakSet
 
 from zraft import AsyncClient
-from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_named_credentials
+from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_named_credentials, warn_if_world_readable
 from zraft.auth.passwords import PASSWORD_SUFFIX, PasswordHash, read_password
 from zraft.errors import ConfigError, ZraftError
 from zraft.etcd.api import Api
@@ -91,7 +91,10 @@ class CredentialsDirectory:
         self._credentials[path.stem] = credentials
 
     def _load_password(self, path: Path) -> None:
-        self._passwords[path.stem] = read_password(path)
+        password = read_password(path)
+        if password != self._passwords.get(path.stem):
+            warn_if_world_readable(path)
+        self._passwords[path.stem] = password
 
     def _account(self, name: str) -> Account:
         """Return the existing account, unless its password has changed. A key rotation keeps its connections open."""

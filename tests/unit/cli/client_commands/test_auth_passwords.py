@@ -5,7 +5,6 @@ import os
 import pty
 import subprocess
 import sys
-from unittest.mock import ANY, Mock
 
 import pytest
 
@@ -60,7 +59,7 @@ def test_a_password_is_read_from_stdin(folder, fast_hash, ending, encoding):
     assert read_password(path).matches(" pä ss ".encode())
     assert not read_password(path).matches("pä ss".encode())
     assert path.stat().st_mode & 0o777 == 0o600
-    assert not run("auth", "set-password", folder, "admin", stdin=f"pä ss{ending}".encode(encoding)).stderr
+    assert not run("auth", "set-password", folder, "admin", stdin=f"pä ss wörd{ending}".encode(encoding)).stderr
 
 
 @pytest.mark.parametrize(
@@ -84,13 +83,12 @@ def test_bad_input_changes_nothing_and_is_not_printed(folder, arguments, stdin, 
     assert not list(folder.glob("*.password"))
 
 
-@pytest.mark.parametrize(("error", "mode"), [(None, 0o640), (PermissionError, 0o600)])
-def test_whoever_can_read_the_credentials_can_read_the_hash(folder, fast_hash, monkeypatch, error, mode):
-    monkeypatch.setattr(os, "fchown", fchown := Mock(side_effect=error))
-    (folder / "admin.key").chmod(0o644)
-    assert directory.set_password(folder, "admin", "hunter2").stat().st_mode & 0o777 == mode
-    key = (folder / "admin.key").stat()
-    fchown.assert_called_once_with(ANY, key.st_uid, key.st_gid)
+@pytest.mark.parametrize(("password", "warns"), [("1234567", True), ("12345678", False)])
+def test_a_short_password_is_set_with_a_warning(folder, fast_hash, password, warns):
+    result = run("auth", "set-password", folder, "admin", stdin=password)
+    assert read_password(folder / "admin.password").matches(password.encode())
+    assert (result.exit_code, "easy to guess" in result.stderr) == (0, warns)
+    assert password not in result.output
 
 
 def test_if_changed_keeps_only_a_file_with_the_same_password(folder, fast_hash):

@@ -1,0 +1,35 @@
+"""The gateway warns of unsafe set-ups, once, and still serves them."""
+
+import pytest
+
+from tests.pki import Pki
+from tests.unit.etcd.password_rig import Rig
+from zraft.etcd.auth.identities import CredentialsDirectory
+from zraft.etcd.gateway import Gateway
+from zraft.etcd.transport.certificates import Certificates
+
+
+@pytest.mark.parametrize("has_identities", [False, True])
+def test_client_certificates_without_identities(tmp_path, caplog, has_identities):
+    pki = Pki(tmp_path)
+    certificates = Certificates(pki.certificate, pki.key, pki.ca)
+    credentials = CredentialsDirectory(tmp_path, []) if has_identities else None
+    Gateway(None, "::1", 0, certificates=certificates, credentials=credentials)._warn_if_exposed(["::1"])
+    assert ("--credentials-dir" in caplog.text) != has_identities
+
+
+@pytest.mark.parametrize(("mode", "warnings"), [(0o640, 0), (0o644, 1)])
+def test_a_world_readable_private_key(tmp_path, caplog, mode, warnings):
+    pki = Pki(tmp_path)
+    pki.key.chmod(mode)
+    assert Certificates(pki.certificate, pki.key).reload() == []
+    assert caplog.text.count(f"{pki.key} can be read by every user") == warnings
+
+
+def test_a_world_readable_password(tmp_path, monkeypatch, caplog):
+    folder = Rig(tmp_path / "identities", monkeypatch).folder
+    (folder / "app.password").chmod(0o644)
+    credentials = CredentialsDirectory(folder, [])
+    assert credentials.reload() == [] and len(credentials.accounts) == 2
+    [warning] = caplog.messages
+    assert warning.startswith(f"{folder / 'app.password'} can be read by every user")
