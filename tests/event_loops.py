@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 UNIT_TESTS = Path(__file__).parent / "unit"
-ASYNCIO_ONLY = {"test_node_resources.py"}
-"""Heavy tests of the node, for which the loop of the clients makes no difference."""
+ASYNCIO_ONLY = {"test_node_resources.py", "test_random_requests.py"}
+"""Heavy tests, for which the loop of the clients makes no difference."""
 
 
 def pytest_generate_tests(metafunc):

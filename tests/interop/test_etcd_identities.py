@@ -119,6 +119,23 @@ def test_a_denied_watch_is_canceled_alone(secured: Gateways, pki: Pki, folder: P
     asyncio.run(scenario())
 
 
+def test_progress_covers_many_watches_under_separate_prefixes(secured: Gateways, pki: Pki) -> None:
+    async def scenario() -> None:
+        admin = Caller(secured, pki, "admin")
+        async with Caller(secured, pki, "app").watches() as stream:
+            for key in (b"%s/k%s" % (prefix, b"k" * length) for prefix in (b"app", b"shared") for length in range(10)):
+                revision = (await watch(stream, key)).header.revision
+            for _ in range(2):  # the second time, the gateway knows which range is denied
+                assert admin.call("kv/put", key=SHARED) == admin.call("kv/put", key=OUTSIDE) == OK
+                await stream.send_message(WatchRequest(progress_request={}))
+                changed, progress = await stream.recv_message(), await stream.recv_message()
+                assert (changed.watch_id, changed.events[0].kv.key, progress.watch_id) == (10, b"shared/k", -1)
+                assert progress.header.revision > changed.events[0].kv.mod_revision > revision
+                revision = progress.header.revision
+
+    asyncio.run(scenario())
+
+
 def test_added_replaced_and_removed_files_take_effect(secured: Gateways, pki: Pki, folder: Path) -> None:
     async def watch_during(change: Any) -> None:
         with pytest.raises(StreamTerminatedError):
