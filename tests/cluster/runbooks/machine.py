@@ -30,6 +30,7 @@ class Machine(Host):
         (root / "etc/systemd/system").mkdir(parents=True)
         programs = root / "bin"
         install_zraft(programs)
+        (programs / "zraft-node").unlink()  # the one on a real PATH is the installed version, which may be old
         # All processes have the user of the test.
         install(programs, "useradd", "")
         install(programs, "runuser", '[ "$1 $3" = "-u --" ] && exec "${@:4}"')
@@ -53,6 +54,7 @@ class Machine(Host):
         for name in ("zraft", "deploy"):
             (checkout / name).unlink(missing_ok=True)
             (checkout / name).symlink_to(code / name)
+        install_zraft(checkout / "bin", code)
         return checkout
 
     def copy_node_from(self, other):

@@ -11,23 +11,24 @@ GUIDES = ("deployment", "membership", "backups", "recovery", "kubernetes", "quot
 _FENCED = re.compile(r"^ *```\w+\n(.*?)^ *```\n", re.DOTALL | re.MULTILINE)
 
 
-def _sections_of(guide):
-    parts = re.split(r"^#+ (.*)\n", (ROOT / f"docs/guides/{guide}.md").read_text("utf-8"), flags=re.MULTILINE)
+def _sections_of(page):
+    parts = re.split(r"^#+ (.*)\n", (ROOT / page).read_text("utf-8"), flags=re.MULTILINE)
     return list(zip(parts[1::2], parts[2::2], strict=True))
 
 
 def _read_sections():
-    sections = [section for guide in GUIDES for section in _sections_of(guide)]
+    sections = [section for guide in GUIDES for section in _sections_of(f"docs/guides/{guide}.md")]
     assert len(dict(sections)) == len(sections), "a repeated title would hide a section from the tests"
     return dict(sections)
 
 
 SECTIONS = _read_sections()
+CHANGELOG = dict(_sections_of("CHANGELOG.md"))
 
 
-def blocks(title):
+def blocks(title, sections=SECTIONS):
     """Return the indented code blocks between this heading and the next one."""
-    paragraphs = re.split(r"\n\n+", _FENCED.sub("", SECTIONS[title]))
+    paragraphs = re.split(r"\n\n+", _FENCED.sub("", sections[title]))
     matches = (re.match(r"(?: {4}.*\n)+", paragraph.strip("\n") + "\n") for paragraph in paragraphs)
     return [textwrap.dedent(match[0]) for match in matches if match]
 

@@ -80,7 +80,8 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
     wait_for(lambda: "already the leader" in operator.run(site.own, transfer).output, "n1 as the leader")
     refusal = operator.run(site.own, finalize)
     assert refusal.status == 1 and "n1, n3" in refusal.output
-    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(previous_release))
+    roll_back = re.sub(r".* --check .*\n", "", upgrade)
+    operator.once(m2, roll_back, PATH_OF_THE_CHECKOUT=m2.check_out(previous_release))
     for machine in machines:
         operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
     site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it

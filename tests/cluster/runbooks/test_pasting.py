@@ -14,8 +14,9 @@ from tests.cluster.runbooks.stand_in import install
 
 WAITING = [
     pytest.param(block, id=f"{title} {number}")
-    for title in manual.SECTIONS
-    for number, block in enumerate(manual.blocks(title), 1)
+    for sections in (manual.SECTIONS, manual.CHANGELOG)
+    for title in sections
+    for number, block in enumerate(manual.blocks(title, sections), 1)
     if "until zraft-cli health" in block
 ]
 
