@@ -486,6 +486,7 @@ class WriteSnapshot(NamedTuple):
     offset: int
     data: bytes
     is_last: bool
+    deletions: bytes = b""  # with the last chunk of a local snapshot: the summary to store beside it
 
 
 class SnapshotWritten(NamedTuple):
@@ -555,6 +556,7 @@ class SnapshotRead(NamedTuple):
     data: bytes
     size: int  # of the whole snapshot
     free_bytes: int = 0  # as in SnapshotSaved
+    deletions: bytes = b""  # with the applier's last chunk: as in WriteSnapshot, if the file exists
 
 
 class TakeSnapshot(NamedTuple):

@@ -1,4 +1,4 @@
-"""The watch of a quiet key resumes after evictions and restarts, but never across a jump that any version made."""
+"""The watch of a quiet range resumes after evictions and restarts, but never across a jump that any version made."""
 
 import pytest
 
@@ -74,3 +74,32 @@ def test_an_upgrade_helps_released_clients_before_it_is_finalized(releases):
         restart_from_snapshot(cluster)
         with interpreter(releases["0.5.0"], cluster) as evaluate:
             assert evaluate(f"client.watch('leader', since={since}).next(30).revision") == changed
+
+
+def test_a_prefix_resumes_after_a_restart_but_not_across_a_deletion_during_a_rollback(releases):
+    def first_key(since):
+        with cluster.client(timeout=30) as client:
+            return client.watch(prefix="services/", since=since).next(30).key
+
+    with Cluster(CURRENT_CODE, 1, history_bytes=HISTORY_BYTES) as cluster:
+        cluster.start()
+        with cluster.client(timeout=30) as client:
+            since = client.set("services/a", "")
+            for _ in range(2):  # more than a snapshot keeps
+                evict(client)
+            added = client.set("services/b", "")
+        restart_from_snapshot(cluster)
+        assert first_key(since) == b"services/b"
+
+        node = cluster.nodes["n1"]
+        node.kill()
+        node.code = releases["0.6.0"]
+        cluster.start()
+        with cluster.client(timeout=30) as client:
+            client.delete("services/a")
+            for _ in range(2):
+                evict(client)
+            client.set("services/c", "")
+        restart_from_snapshot(cluster)
+        with pytest.raises(Compacted):
+            first_key(added)

@@ -71,9 +71,11 @@ SCOPE = {
         recipes/test_failure_handling.py recipes/test_interrupted_recipes.py""",
     # the store
     "statemachine/store.py": """
-        statemachine/test_quiet_keys.py statemachine/test_history.py statemachine/test_machine.py
+        statemachine/test_quiet_ranges.py statemachine/test_history.py statemachine/test_machine.py
         statemachine/test_leases.py statemachine/test_level_3.py statemachine/test_quota.py statemachine/test_bulk.py
         statemachine/test_queue_index.py statemachine/test_naive_model.py""",
+    "statemachine/quiet_ranges.py statemachine/first_changes.py statemachine/deletions.py": """
+        statemachine/test_quiet_ranges.py statemachine/test_deletions.py actors/test_resumed_watches.py""",
     # queues
     "actors/applier/queue_waiters.py": "actors/test_queue_waiters.py actors/test_queue_waiters_under_faults.py",
     "recipes/queue/hints.py client/long_poll.py": "recipes/queue/test_hints.py",

@@ -126,7 +126,7 @@ class SnapshotWriter(Actor):
                 size = self.store.write(kind, message.data)
                 self.unfinished[kind] = (index, term, size)
                 if message.is_last:
-                    self.finish(sender, source, kind)
+                    self.finish(sender, source, kind, message.deletions)
                     return
             except (CorruptSnapshot, DiskFull, UnsupportedVersion) as error:
                 self.unfinished.pop(kind, None)
@@ -138,12 +138,14 @@ class SnapshotWriter(Actor):
                     return
         self.context.send(sender, SnapshotWritten(source, index, size))
 
-    def finish(self, sender: str, source: str, kind: Kind) -> None:
+    def finish(self, sender: str, source: str, kind: Kind, deletions: bytes) -> None:
         """Make a complete snapshot durable under its final name, and announce it."""
-        self.store.finish(kind)
+        index = self.store.finish(kind).header.index
         del self.unfinished[kind]
         self.saved_ms, self.error = self.context.now_ms(), ""
         self.context.kill_point()
+        if deletions:
+            self.store.save_deletions(index, deletions)
         saved = self.saved(source)
         log.info("saved a snapshot of the first %d entries, %d bytes", saved.index, saved.size)
         self.context.send("consensus", saved)
@@ -155,6 +157,8 @@ class SnapshotWriter(Actor):
         index = message.index or (newest.header.index if newest else 0)
         data, size = self.store.read(index, offset, message.max_bytes) if index else (b"", 0)
         response = SnapshotRead(message.reader, index if size else 0, offset, data, size, self.store.free_bytes)
+        if sender == "applier" and data and offset + len(data) == size:
+            response = response._replace(deletions=self.store.read_deletions(index))
         self.context.send(sender, response)
 
     def on_stop(self) -> None:

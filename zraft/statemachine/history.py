@@ -9,24 +9,24 @@ From level 3 on, a range delete or the end of a lease can make a *bulk revision*
 Watches receive it in fragments. If it would crowd out the rest of the history, its replaced records are dropped, and
 then its keys. It is then compacted only for the watches and reads that need what was dropped.
 
-A watch of one key can start in evicted history if the key was *quiet*: its record at `begin` is no newer than the
-watch's position, which proves that no evicted change touched it. An absent key or a range has no such proof, because a
-deletion leaves no record. Neither has a position before `origin`: it may come from another cluster, in which the key
-had another value.
+The deletions among the dropped changes are summarized, so that the watch of a quiet range can still start before them
+(see `quiet_ranges`).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterator, Sequence
-from itertools import chain, groupby, islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, groupby, islice, takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.query_schema import WatchDetails
+from zraft.statemachine.deletions import Deletions
+from zraft.statemachine.first_changes import FirstChanges
 from zraft.statemachine.key_blocks import KeyBlocks, has_key_in
 from zraft.statemachine.record import (
     FullEntry,
@@ -36,6 +36,7 @@ from zraft.statemachine.record import (
     lease_of,
     value_of,
 )
+from zraft.statemachine.work import STEP_KEYS, Work, finish
 from zraft.statemachine.write_set import Step
 
 HISTORY_BYTES = 32 * 1024 * 1024
@@ -228,8 +229,8 @@ class BulkIndex:
 
     def __init__(self, keys: Sequence[bytes]) -> None:
         blocks = (keys[at : at + BLOCK_KEYS] for at in range(0, len(keys), BLOCK_KEYS))
-        self._bounds = [(min(block), max(block)) for block in blocks]
-        self.size_bytes = sum(len(lowest) + len(highest) + 128 for lowest, highest in self._bounds)
+        self.bounds = [(min(block), max(block)) for block in blocks]
+        self.size_bytes = sum(len(lowest) + len(highest) + 128 for lowest, highest in self.bounds)
 
     def may_overlap(self, start: bytes, end: bytes | None) -> bool:
         """Whether the revision may have changed a key in [start, end)."""
@@ -246,7 +247,7 @@ class BulkIndex:
         """Return the first position of each block that overlaps [start, end)."""
         return [
             number * BLOCK_KEYS
-            for number, (lowest, highest) in enumerate(self._bounds)
+            for number, (lowest, highest) in enumerate(self.bounds)
             if highest >= start and (end is None or lowest < end)
         ]
 
@@ -256,9 +257,10 @@ class History:
 
     - `origin`: a revision after which there was no restore or other jump. It is at most `begin`, and not replicated;
     - `readable`: the revision after which all replaced records are available;
+    - `deletions`: those up to `retained`, and those of bulk revisions whose keys were dropped;
     - `added_bytes`: the cumulative size of all runs ever added;
     - `max_bytes`: the memory limit on this node;
-    - `scanned`: the cumulative work of `since`, in changes.
+    - `scanned`: the cumulative work for watches, in changes.
     """
 
     def __init__(self, begin: int = 0, max_bytes: int | None = None) -> None:
@@ -271,10 +273,9 @@ class History:
         self._head = 0
         self._bulk: dict[int, BulkIndex] = {}  # by revision, in ascending order
         self._blocks = KeyBlocks()
-        # For `first_run_with`: where each key's oldest run begins, among the runs up to `_indexed_through`.
-        self._first_changes: dict[bytes, int] = {}
-        self._indexed_through = 0
-        self._index_expiry = 0  # the revision whose eviction releases the index
+        self.deletions = Deletions(begin)
+        self._deleting: deque[Run] = deque()  # the runs with deletions that `deletions` does not cover yet
+        self._first_changes: FirstChanges | None = None
 
     def __len__(self) -> int:
         return len(self._runs) - self._head
@@ -289,6 +290,8 @@ class History:
         elif keys and not replaced:
             self.readable = last
         self._runs.append(run)
+        if not all(run.records):
+            self._deleting.append(run)
         self._free_bytes -= size_bytes + replaced_bytes
         if self._free_bytes < 0:
             self._evict_oldest()
@@ -299,6 +302,7 @@ class History:
         key_bytes = bytes_of(run.keys)  # `size_bytes` covers only the keys that the command spells out
         room_bytes = self.max_bytes * 7 // 8 - run.size_bytes - key_bytes
         if room_bytes < 0:
+            self.deletions.add_ranges(index.bounds, run.last)
             return Run(run.first, run.last, (), (), (), _ENTRY_BYTES + index.size_bytes, 0)
         if room_bytes < run.replaced_bytes:
             return run._replace(replaced=(), replaced_bytes=key_bytes)
@@ -325,6 +329,8 @@ class History:
         """
         if through > self.begin:
             self.begin = through
+            while self._deleting and self._deleting[0].last <= through:  # no watch can start before them
+                self._deleting.popleft()
             head = bisect_right(self._runs, through, self._head, key=_last)
             left = SAVED_WEIGHT  # an idle watch is sent a newer revision before it falls this far behind
             while head > self._head and left > 0:
@@ -343,14 +349,23 @@ class History:
             runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
         self._blocks.forget(self.retained)
-        if 0 < self._index_expiry <= self.retained:
-            self._forget_first_changes()
+        if self._first_changes is not None and self._first_changes.expiry <= self.retained:
+            self._first_changes = None
+        retained, dropped = self.retained, []
+        while self._deleting and self._deleting[0].last <= retained:
+            dropped.append(self._deleting.popleft())
+        finish(_summarize(dropped, self._bulk, self.deletions))
         self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.retained}
 
     @property
     def retained(self) -> int:
         """The revision after which all changes are in memory, including compacted ones."""
         return min(self.begin, self._runs[self._head].first - 1) if len(self) else self.begin
+
+    @property
+    def last(self) -> int:
+        """The revision of the newest change."""
+        return self._runs[-1].last if len(self) else self.begin
 
     def since(
         self,
@@ -374,7 +389,7 @@ class History:
         if revision >= present:
             return ChangeBatch(changes, revision)
         single_key = start if end == start + b"\0" else None
-        runs = self._runs_since(revision)
+        runs = self.runs_since(revision)
         for run in runs if present - revision <= BLOCK_REVISIONS else self._runs_with_keys_in(runs, start, end):
             keys = run.keys
             if run.last in self._bulk:
@@ -391,7 +406,7 @@ class History:
                     key = keys[at]
                     if number <= revision or key < start or (end is not None and key >= end):
                         continue
-                    change, size_bytes = _change_of(run, at, number, details, oldest)
+                    change, size_bytes = change_of(run, at, number, details, oldest)
                     if change is None:
                         continue
                     left_bytes -= size_bytes
@@ -437,7 +452,7 @@ class History:
         changes: list[Any] = []
         left_bytes = MAX_WATCH_BYTES
         for at in self._bulk[run.last].positions(run.keys, start, end, wanted.offset or 0):
-            change, size_bytes = _change_of(run, at, run.last, details, oldest)
+            change, size_bytes = change_of(run, at, run.last, details, oldest)
             if change is None:
                 continue
             if wanted.previous and not run.replaced:
@@ -454,7 +469,7 @@ class History:
 
         Raises `Rejected` if a bulk revision has dropped replaced records of that range.
         """
-        runs = list(self._runs_since(revision, len(self._runs)))
+        runs = list(self.runs_since(revision, len(self._runs)))
         for last, index in self._bulk.items():
             if last <= revision:
                 continue
@@ -467,7 +482,7 @@ class History:
                 raise Rejected(ResultCode.FORGOTTEN, last)
         return runs
 
-    def _runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
+    def runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
         """Return up to `limit` runs (by default `MAX_SCANNED_CHANGES`), from the first change after `revision`."""
         runs = self._runs
         position = len(runs) - 1  # an up-to-date watcher needs only the newest run
@@ -491,25 +506,17 @@ class History:
             keys += run.keys
         return keys
 
-    def first_run_with(self, key: bytes) -> Run | None:
-        """Return the oldest retained run that lists the key.
+    def first_changes_after(self, since: int) -> FirstChanges:
+        """Return an index that begins after `since`, which must precede `retained`. The caller must extend it."""
+        index = self._first_changes
+        if index is None or index.base <= since or index.through < self.retained:
+            index = self._first_changes = FirstChanges(self.retained, self.last)
+        return index
 
-        The index is built on demand, so that writes pay nothing and thousands of watches share one scan.
-        """
-        first_changes = self._first_changes
-        if key in first_changes and first_changes[key] <= self.retained:
-            self._forget_first_changes()
-        for run in self._runs[bisect_right(self._runs, self._indexed_through, self._head, key=_last) :]:
-            self.scanned += len(run.keys)
-            for changed in run.keys:
-                first_changes.setdefault(changed, run.first)
-            self._indexed_through = run.last
-        self._index_expiry = self._index_expiry or self._indexed_through
-        return self._runs_since(first_changes[key] - 1, 1)[0] if key in first_changes else None
-
-    def _forget_first_changes(self) -> None:
-        self._first_changes.clear()
-        self._indexed_through = self._index_expiry = 0
+    def summarize_through(self, revision: int) -> Work[Deletions]:
+        """Return what `deletions` would be if the changes up to `revision` were dropped now."""
+        runs = takewhile(lambda run: run.last <= revision, self._deleting.copy())
+        return _summarize(runs, self._bulk.copy(), self.deletions.copy())
 
     def saved(self, max_bytes: int | None = None) -> deque[Run]:
         """Return the runs to include in a snapshot, oldest first.
@@ -543,13 +550,30 @@ class History:
 
     def discard(self, count: int) -> int:
         """Free about `count` changes of a discarded history, and return the number freed."""
+        self._deleting.clear()
         freed = 0
         while len(self) and freed < count:
             freed += len(self._runs.pop().keys)
         return freed
 
 
-def _change_of(
+def _summarize(runs: Iterable[Run], bulk: Mapping[int, BulkIndex], deletions: Deletions) -> Work[Deletions]:
+    """Add the deletions of these runs to the summary, and return it."""
+    deleted: list[tuple[bytes, int]] = []
+    for first, last, keys, records, _, _, _ in runs:
+        if last in bulk:  # entering its keys one by one would take too long
+            deletions.add_ranges(bulk[last].bounds, last)
+            continue
+        deleted += [(key, min(first + at, last)) for at, key in enumerate(keys) if not records[at]]
+        if len(deleted) >= STEP_KEYS:
+            deletions.add_keys(deleted)
+            yield len(deleted)
+            deleted.clear()
+    deletions.add_keys(deleted)
+    return deletions
+
+
+def change_of(
     run: Run, at: int, revision: int, details: WatchDetails | None, oldest: int
 ) -> tuple[Change | FullChange | None, int]:
     """Return the change at position `at`, or None if `details` filters it out, and the size of its key and values."""

@@ -40,6 +40,7 @@ from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import History, WatchResult
 from zraft.statemachine.query_handlers import CountWaiters, encode_changes, start_query
+from zraft.statemachine.quiet_ranges import watch_changes
 from zraft.statemachine.quota import OverQuota, admit_set, result_cache_bytes
 from zraft.statemachine.record import KEY_BYTES
 from zraft.statemachine.sessions import Results, Session, Sessions
@@ -318,6 +319,12 @@ class StateMachine:
     ) -> WatchResult | None:
         """Return the changes to keys in [start, end) after revision `since`, or None if some were compacted."""
         return self._store.changes_since(since, start, end, details)
+
+    def watch_changes(
+        self, step: int, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
+    ) -> Work[WatchResult | None]:
+        """Like `changes_since`, but a quiet range needs no history. Proving that takes steps of about `step` keys."""
+        return watch_changes(self._store, step, since, start, end, details)
 
     def encode_changes(self, batch: WatchResult | None) -> bytes:
         """Encode the return value of `changes_since` as a watch result."""

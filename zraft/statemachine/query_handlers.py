@@ -8,13 +8,14 @@ from zraft.flow.costs import CALL_UNITS
 from zraft.protocol.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
 from zraft.protocol.permissions import Denied, Permissions, split_header
-from zraft.protocol.query_schema import MAX_AVAILABLE, Query, WatchDetails
+from zraft.protocol.query_schema import MAX_AVAILABLE, Query
 from zraft.protocol.txn_schema import Read, Transaction
 from zraft.protocol.wire.values import Packer
 from zraft.statemachine.authorization import authorize_query, may_read_queue, not_owner
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.history import WatchResult, Withheld
 from zraft.statemachine.pinned_view import PinnedView
+from zraft.statemachine.quiet_ranges import watch_changes
 from zraft.statemachine.record import fields_of, value_of
 from zraft.statemachine.store import Store
 from zraft.statemachine.usage import list_quotas, measure_usage
@@ -63,10 +64,8 @@ def _execute(
         if query == Query.TRANSACTION:
             view = PinnedView(store, store.revision)
             return (yield from view.run(_transact(view, step, arguments[0], store.revision), step))
-        if query == Query.WATCH:  # WATCH reports a future revision as compacted
-            return encode_changes(store, store.changes_since(*arguments) if arguments[0] <= store.revision else None)
-        if query == Query.CHANGES:
-            return _changes(store, *arguments)
+        if query in (Query.WATCH, Query.CHANGES):
+            return (yield from _changes(store, step, query, arguments))
         if query == Query.LEASE:
             return (yield from _lease(store, step, arguments[0], now_ms, permissions))
         if query == Query.CONTENDERS:
@@ -165,10 +164,12 @@ def _run(
     return holds, pack_array(*results)
 
 
-def _changes(store: Store, since: int, start: bytes, end: bytes | None, details: WatchDetails) -> bytes:
-    if since > store.revision:
-        raise Rejected(ResultCode.FUTURE, store.revision)
-    return encode_changes(store, store.changes_since(since, start, end, details))
+def _changes(store: Store, step: int, query: int, arguments: Arguments) -> Work[bytes]:
+    if arguments[0] <= store.revision:
+        return encode_changes(store, (yield from watch_changes(store, step, *arguments)))
+    if query == Query.WATCH:  # it reports a future revision as compacted
+        return encode_changes(store, None)
+    raise Rejected(ResultCode.FUTURE, store.revision)
 
 
 def _locks(store: Store, step: int, start: bytes, end: bytes | None, limit: int) -> Work[bytes]:

@@ -81,6 +81,8 @@ class StateDecoder:
         self._format = 0
         self._is_broken = False
         self._last_applied = self._log_time_ms = self._key_count = self._session_count = self._lease_count = 0
+        self.history_begin = 0
+        """The revision after which the snapshot has all changes. A small history may not keep them all."""
         self._state_hash = ""
         self._last_key: bytes | None = None
         self._last_lease = MIN_SIGNED - 1
@@ -188,7 +190,7 @@ class StateDecoder:
             _check_integer(name, number, 0, MAX_INTEGER)
         self._last_applied, self._log_time_ms, revision, self._key_count, self._session_count, begin, *rest = numbers
         _check_integer("history start", begin, 0, revision)
-        self._next_change = begin + 1
+        self.history_begin, self._next_change = begin, begin + 1
         store = self._store
         store.history = History(begin, store.history.max_bytes)
         store.revision = revision

@@ -102,11 +102,13 @@ class StateEncoder:
         runs = self._runs = store.history.saved(history_bytes)
         # Sessions are hashed as they are encoded, because hashing them all here would block too long.
         self._hashed_numbers = hashed_numbers(store, log_time_ms)
-        self._history_begin = runs[0].first - 1 if runs else store.revision
+        self.history_begin = runs[0].first - 1 if runs else store.revision
+        self.state_hash = ""
+        """That of the snapshot, once it is complete."""
         self._leases = store.leases.frozen_rows()
         self._quota_chunks = _quota_chunks(store)
         self._has_level_2 = store.level >= LEVEL_2
-        numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self._history_begin)
+        numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self.history_begin)
         level_2_numbers = (len(store.leases), store.level, store.oldest) if self._has_level_2 else ()
         state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
         self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_optional(store))
@@ -143,16 +145,16 @@ class StateEncoder:
         runs = take_runs(self._runs, MAX_CHUNK_ROWS, max_bytes)
         if runs:
             return encode_chunk(HISTORY, list(map(self._row_of, runs)))
-        end = encode_chunk(END, hash_state(self._hashed_numbers, self._rows.digest_sum))
+        self.state_hash = hash_state(self._hashed_numbers, self._rows.digest_sum)
         self._is_complete = True
         self.release()
-        return end
+        return encode_chunk(END, self.state_hash)
 
     def _row_of(self, run: Run) -> tuple[object, ...]:
         first, last, keys, records, replaced, size_bytes, _ = run
         if not self._has_level_2:
             return first, keys, records, size_bytes
-        before = [b"" if old is not None and mod_revision_of(old)[0] > self._history_begin else old for old in replaced]
+        before = [b"" if old is not None and mod_revision_of(old)[0] > self.history_begin else old for old in replaced]
         return first, last, keys, records, before, size_bytes
 
     def release(self) -> None:

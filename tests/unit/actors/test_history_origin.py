@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.actors.snapshot_scene import Scene
-from tests.unit.statemachine.driver import one
+from tests.unit.statemachine.driver import one, resumed
 from zraft.messages import Apply, Entry, EntryKind, TakeSnapshot
 from zraft.protocol.codec import Op, encode_command
 from zraft.protocol.levels import LEVEL_5
@@ -55,7 +55,7 @@ def test_a_watch_resumes_before_the_history_of_the_snapshot(scene):
     written = scene.applier.machine.revision
     machine = write_and_restart(scene)
     assert machine.history.begin > written
-    assert machine.changes_since(written, *one(QUIET)).changes == []
+    assert resumed(machine, written, *one(QUIET)).changes == []
 
 
 @pytest.mark.parametrize("fields", JUMPS.values(), ids=JUMPS)
@@ -64,8 +64,8 @@ def test_a_watch_resumes_at_a_jump_but_not_before_it(scene, fields):
     (jumped_to,) = fields.values()
     machine = write_and_restart(scene)
     assert machine.history.begin > jumped_to
-    assert machine.changes_since(jumped_to - 1, *one(QUIET)).changes == []
-    assert machine.changes_since(jumped_to - 2, *one(QUIET)) is None
+    assert resumed(machine, jumped_to - 1, *one(QUIET)).changes == []
+    assert resumed(machine, jumped_to - 2, *one(QUIET)) is None
 
 
 def test_an_unknown_origin_is_the_start_of_the_loaded_history(scene):

@@ -320,7 +320,7 @@ def test_an_out_of_range_offset_is_not_fatal(tmp_path):
     for offset in (size, size + 1, 1 << 40, (1 << 63) - 1):
         run_batch(actor, ("frontend", ReadSnapshot("1", 10, offset, 256 * 1024)))
         [(_, answer)] = context.taken()
-        assert answer[:-1] == ("1", 10, offset, b"", size)
+        assert answer[:5] == ("1", 10, offset, b"", size)
     run_batch(actor, ("frontend", ReadSnapshot("1", (1 << 63) - 1, 0, 9)))
     [(_, answer)] = context.taken()
     assert answer[:-1] == ("1", 0, 0, b"", 0)

@@ -4,6 +4,7 @@ from zraft.protocol.codec import Op, Query, decode_result, encode_command, encod
 from zraft.protocol.txn_schema import Transaction, fields_of_transaction
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
+from zraft.statemachine.work import finish
 
 
 def drain(frozen, max_bytes=64 * 1024):
@@ -12,6 +13,11 @@ def drain(frozen, max_bytes=64 * 1024):
 
 def chunks_of(machine, max_bytes=64 * 1024):
     return drain(machine.freeze(), max_bytes)
+
+
+def resumed(machine, since, start, end, details=None):
+    """Return the first result of a watch, which may start in dropped history."""
+    return finish(machine.watch_changes(3, since, start, end, details))
 
 
 def restored(chunks):

@@ -86,7 +86,7 @@ class Applier(Actor):
         self.term = 0  # of the last applied entry
         self.config = b""  # the data of the last applied CONFIG entry
         self.responses: list[ResponseRow] = []  # shared with `reads` and `taker`
-        self.watches = Watches()
+        self.watches = Watches(self.step_keys)
         self.reads = Reads(context, self.responses, self.step_keys, self.watches.queues.counts)
         self.watches_deferred = False  # for lack of credit
         self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses

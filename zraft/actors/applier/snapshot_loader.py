@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zraft.actors.applier.state_transfer import SnapshotLoadJob
+from zraft.actors.applier.state_transfer import SnapshotLoadJob, snapshot_id
 from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop, impossible
 from zraft.messages import SnapshotRead
@@ -74,6 +74,8 @@ class SnapshotLoader:
             raise impossible(
                 "the snapshot's state does not match its header", header=header, state=machine.last_applied
             )
+        identity = snapshot_id(header, machine.state_hash, loading.restoring.history_begin)
+        machine.history.deletions.load(message.deletions, identity)
         self.loading = None
         return LoadedSnapshot(machine, header, size, loading.began_ms, message.free_bytes)
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 from zraft.messages import ReadSnapshot, WriteSnapshot
+from zraft.statemachine.deletions import Deletions
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.statemachine.snapshot_encoder import StateEncoder
+from zraft.statemachine.work import Work
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 PIECE_BYTES = 128 * 1024
@@ -16,6 +20,11 @@ LOAD_BYTES = 1024 * 1024
 
 WINDOW_BYTES = 8 * PIECE_BYTES
 """The maximum amount of data sent to snapshot_writer but not yet acknowledged."""
+
+
+def snapshot_id(header: SnapshotHeader, state_hash: str, history_begin: int) -> bytes:
+    """Return what ties a summary of deletions to its snapshot. The configuration includes the cluster id."""
+    return f"{header.index} {state_hash} {history_begin} ".encode() + header.config
 
 
 class SnapshotWriteJob:
@@ -33,6 +42,9 @@ class SnapshotWriteJob:
         self, machine: StateMachine, header: SnapshotHeader, history_bytes: int, log_bytes: int, began_ms: int
     ) -> None:
         self.frozen: StateEncoder | None = machine.freeze(history_bytes)  # None once serialization is complete
+        # The deletions before the snapshot's history, or the work that summarizes them.
+        self.deletions: Deletions | Work[Deletions] = machine.history.summarize_through(self.frozen.history_begin)
+        self.header = header
         self.revision = machine.revision
         self.commands = machine.commands
         self.store_bytes = machine.store_bytes
@@ -54,13 +66,20 @@ class SnapshotWriteJob:
         """Serialize one slice. Return a message if a chunk is full or the snapshot is complete."""
         if self.frozen is None:
             return None
-        chunk = self.frozen.next_chunk()
+        if not isinstance(self.deletions, Deletions):
+            try:
+                next(self.deletions)
+                return None
+            except StopIteration as done:
+                self.deletions = cast(Deletions, done.value)
+        chunk, summary = self.frozen.next_chunk(), b""
         self.buffer += self.encoder.finish() if chunk is None else self.encoder.add(chunk)
         if chunk is None:
+            summary = self.deletions.encode(snapshot_id(self.header, self.frozen.state_hash, self.frozen.history_begin))
             self.frozen = None
         elif len(self.buffer) < PIECE_BYTES:
             return None
-        message = WriteSnapshot("", self.index, self.term, self.sent, self.buffer, self.frozen is None)
+        message = WriteSnapshot("", self.index, self.term, self.sent, self.buffer, self.frozen is None, summary)
         self.sent += len(self.buffer)
         self.buffer = b""
         return message

@@ -27,9 +27,9 @@ from zraft.messages import RequestRow, ResponseRow
 from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus, pack_partial
-from zraft.statemachine.history import SAVED_WEIGHT, ChangeBatch
+from zraft.statemachine.history import SAVED_WEIGHT, ChangeBatch, WatchResult
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.work import STEP_KEYS
+from zraft.statemachine.work import STEP_KEYS, Work
 
 PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
 """A watcher is sent the current revision after this many bytes of unrelated changes. The next leader may have only the
@@ -79,12 +79,14 @@ class Result(NamedTuple):
 class Watches:
     """Pending watch requests. Call `respond` to collect responses after applying entries, and at `next_ms`."""
 
-    def __init__(self) -> None:
+    def __init__(self, step_keys: int = STEP_KEYS) -> None:
+        self._step_keys = step_keys
         self.queues = QueueWaiters()
         self._requests: dict[int, WatchRequest] = {}  # by token
         self._streams: dict[int, Stream] = {}  # the same, for those that are streams
         # Requests whose keys may have changed. All others have no matching change up to revision `_seen`.
         self._unchecked = FairQueue(STEP_KEYS)
+        self._suspended: dict[int, Work[WatchResult | None]] = {}  # for those of them that take several steps
         # Token -> (deadline, limit for the history's `added_bytes`), in deadline order. It is set at the first check.
         self._deadlines: dict[int, tuple[int, int]] = {}
         self._waiting: WatchIndex[int] = WatchIndex()
@@ -167,10 +169,13 @@ class Watches:
             request = self._requests[token]
             query = request.since, request.start, request.end, request.details
             scanned = 0 if query in self._results else self._compute(machine, request, query)
-            result = self._results[query]
+            result = self._results.get(query)
             size = 0 if result is None else len(result.body)
             left_bytes, left_changes = left_bytes - size, left_changes - scanned
             self._unchecked.charge(token, CALL_UNITS + ROW_UNITS * scanned + size // BYTES_PER_UNIT)
+            if query not in self._results:
+                continue
+            self._suspended.pop(token, None)  # an identical request may have finished first
             if result is not None and not self._continues_after(token, result):
                 responses += self._finish(token, result)
                 continue
@@ -183,11 +188,18 @@ class Watches:
         return responses + self._respond_to_due(added_bytes, now_ms)
 
     def _compute(self, machine: StateMachine, request: WatchRequest, query: tuple[object, ...]) -> int:
-        """Add the request's result to `_results`, and return its cost in changes."""
+        """Add the request's result to `_results`, or else do one step toward it. Return the cost in changes."""
         if self._results_bytes > MAX_RESPONSE_BYTES:
             self._forget_results()
         scanned = machine.history.scanned
-        batch = machine.changes_since(request.since, request.start, request.end, request.details)
+        work = self._suspended.pop(request.token, None) or machine.watch_changes(self._step_keys, *request[1:])
+        try:
+            units = next(work)
+        except StopIteration as done:
+            batch: WatchResult | None = done.value
+        else:
+            self._suspended[request.token] = work
+            return units
         if batch is not None and not batch.changes and batch.revision >= machine.revision:
             self._results[query] = None
         else:
@@ -239,6 +251,7 @@ class Watches:
     def recheck_all(self) -> None:
         """Mark all requests for rechecking, because a newer snapshot is about to replace the state."""
         self._recheck_after(self._seen)
+        self._suspended.clear()
         self.queues.recheck_all()
 
     def _recheck_after(self, seen: int) -> None:
@@ -254,7 +267,7 @@ class Watches:
     def dismiss(self, leader: str) -> list[ResponseRow]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
         tokens = [*self._requests, *self.queues.clear()]
-        for waiting in (self._requests, self._streams, self._unchecked, self._deadlines):
+        for waiting in (self._requests, self._streams, self._unchecked, self._suspended, self._deadlines):
             waiting.clear()
         self._waiting = WatchIndex()
         self._forget_results()
@@ -299,6 +312,7 @@ class Watches:
         self._unchecked.discard(token)
         self._deadlines.pop(token, None)
         self._streams.pop(token, None)
+        self._suspended.pop(token, None)
         self._waiting.discard(token, request.start, request.end)
         return request
 

@@ -7,6 +7,9 @@ peer is verified before it is written. For local chunks, whose checksums were ju
 checked. A file is verified in full at startup. From then on every read is verified against checksums in memory, so
 damaged data never leaves the store.
 
+Beside a local snapshot is a summary of earlier deletions (`statemachine.deletions`), which has its own checksum. It is
+optional, so it may be missing, unreadable or cut short by a full disk.
+
 Local snapshots are evicted from the page cache. Otherwise a large one would waste memory and touch long-unused pages,
 which a virtual machine may first have to get back from its host.
 """
@@ -20,7 +23,7 @@ from contextlib import contextmanager, suppress
 from typing import Literal, NamedTuple
 
 from zraft.errors import StorageError, impossible
-from zraft.storage.checksums import BlockChecksums, read_readable
+from zraft.storage.checksums import BlockChecksums, read_file, read_readable
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import MISSING, CorruptSnapshot, DiskFull, UnsupportedVersion
 from zraft.storage.guard import DiskErrorGuard
@@ -35,8 +38,10 @@ SYNC_EVERY_BYTES = 4 * 1024 * 1024
 VERIFY_BYTES = 1024 * 1024
 KEPT_SNAPSHOTS = 2
 MAX_INDEX = 10**16 - 1
+MAX_DELETIONS_BYTES = 1024 * 1024
 
 _NAME = re.compile(r"[0-9]{16}\.snapshot")
+_PRUNED_NAME = re.compile(r"[0-9]{16}\.(snapshot|deletions)")
 
 
 class SnapshotInfo(NamedTuple):
@@ -213,6 +218,22 @@ class SnapshotStore:
                 self._discard(index, f"checksum mismatch after byte {offset}")
             return (b"", 0) if data is None else (data, size)
 
+    def save_deletions(self, index: int, data: bytes) -> None:
+        """Store the summary that belongs to a finished snapshot, if there is room. Raises `SyncFailed`."""
+        path = self._deletions_path(index)
+        with suppress(DiskFull), self._guard("writing", path, "it was not written"):
+            with closing_file(self._disk, self._disk.create(path)) as handle:
+                self._disk.write(handle, 0, [data])
+                self._disk.sync(handle)
+            self._disk.sync_directory(self._directory)
+
+    def read_deletions(self, index: int) -> bytes:
+        """Return the unverified summary of a snapshot, or b"" if there is none."""
+        try:
+            return read_file(self._disk, self._deletions_path(index), MAX_DELETIONS_BYTES) or b""
+        except OSError:
+            return b""
+
     def scrub(self) -> Iterator[None]:
         """Verify the valid snapshots, one slice per step. Each step may raise `SyncFailed`."""
         for index, checksums in sorted(self._checksums.items(), reverse=True):
@@ -245,6 +266,9 @@ class SnapshotStore:
 
     def _path(self, index: int) -> str:
         return snapshot_path(self._directory, index)
+
+    def _deletions_path(self, index: int) -> str:
+        return os.path.join(self._directory, f"{index:016d}.deletions")
 
     def _at(self, position: int) -> SnapshotInfo | None:
         """Return the valid snapshot at this position, counted from the newest."""
@@ -326,7 +350,7 @@ class SnapshotStore:
         self._check_until(KEPT_SNAPSHOTS, None)
         kept = sorted(self._valid, reverse=True)[:KEPT_SNAPSHOTS]
         for name in sorted(self._disk.list_directory(self._directory)):
-            if _NAME.fullmatch(name) and int(name[:16]) not in kept:
+            if _PRUNED_NAME.fullmatch(name) and int(name[:16]) not in kept:
                 self._disk.unlink(os.path.join(self._directory, name))
         self._valid = {index: self._valid[index] for index in kept}
         self._checksums = {index: self._checksums[index] for index in kept}
