@@ -79,7 +79,7 @@ def test_an_upgrade_helps_released_clients_before_it_is_finalized(releases):
 def test_a_prefix_resumes_after_a_restart_but_not_across_a_deletion_during_a_rollback(releases):
     def first_key(since):
         with cluster.client(timeout=30) as client:
-            return client.watch(prefix="services/", since=since).next(30).key
+            return client.watch("services/", prefix=True, since=since).next(30).key
 
     with Cluster(CURRENT_CODE, 1, history_bytes=HISTORY_BYTES) as cluster:
         cluster.start()

@@ -323,7 +323,7 @@ def test_an_out_of_range_offset_is_not_fatal(tmp_path):
         assert answer[:5] == ("1", 10, offset, b"", size)
     run_batch(actor, ("frontend", ReadSnapshot("1", (1 << 63) - 1, 0, 9)))
     [(_, answer)] = context.taken()
-    assert answer[:-1] == ("1", 0, 0, b"", 0)
+    assert answer[:5] == ("1", 0, 0, b"", 0)
     actor.on_stop()
 
 

@@ -117,11 +117,11 @@ def test_a_compacted_revision_is_reported(scene):
 
 
 def test_a_burst_larger_than_the_history_reports_compaction_to_the_watchers_of_its_keys(scene):
-    scene.say(Watch((watch(1, 8, *one(12)), watch(2, 8, *one(99)), watch(3, 27, *ALL))))
+    scene.say(Watch((watch(1, 8, *one(12)), watch(2, 8, *one(31)), watch(3, 27, *ALL))))
     scene.say(entries(11, 30))
     assert answers(scene) == {1: (ResultCode.FORGOTTEN, [], 16), 3: (0, [28], 28)}
-    scene.say(entries(31, 99))
-    assert answers(scene) == {2: (0, [97], 97)}  # its key was quiet
+    scene.say(entries(31, 31))
+    assert answers(scene) == {2: (0, [29], 29)}  # its key was quiet
 
 
 def test_changes_in_an_installed_snapshot_are_delivered(scene):

@@ -228,7 +228,7 @@ def test_a_bulk_delete_ends_only_the_watches_near_its_keys(monkeypatch, count):
     deleted = user.machine.revision
     assert watched(user.machine, since, (b"l", b"m")) == []
     batch = resumed(user.machine, since, *SERVICES, WatchDetails(offset=0))
-    assert [change[2] for change in batch.changes] == [deleted] * count if count == 15 else batch is None
+    assert (batch and batch.changes[0][:3]) == ((b"services/0", None, deleted) if count == 15 else None)
     evict(user)
     assert watched(user.machine, since, (b"l", b"m")) == []
     assert watched(user.machine, since, SERVICES) is None
