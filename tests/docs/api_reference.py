@@ -41,7 +41,8 @@ WITHOUT_CONSTRUCTOR = {
 NOTICE = notice("the docstrings")
 CONVENTIONS = """\
 Classes whose names start with `Async` are for asyncio, and only their differences are listed. Names from earlier
-releases still work as aliases, but are omitted here."""
+releases still work as aliases, but are omitted here. A method without a signature takes no arguments, and returns
+None."""
 
 COMMON_PARAMETERS = ("timeout", "fence", "revision", "stale", "keys_only", "prefix", "endpoint", "ttl")
 """The most frequent description of each is printed once, in the index, instead of under every method."""
@@ -115,9 +116,6 @@ EXAMPLES_IN_GUIDES = {
     "register_type", "start_node",
 }  # fmt: skip
 """The guide that their page links to has the same example, so only `help()` shows that of the docstring."""
-
-MIN_INDEXED_MEMBERS = 8
-"""A class with fewer members is short enough to read without an index."""
 
 SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises|Examples?):\n((?:\n*    .*)+)", re.MULTILINE)
 EXAMPLE = re.compile(r"\n\n(?:Examples?:\n)?    .*(?:\n+    .*)*")
@@ -349,6 +347,8 @@ def render_declaration(declaration: str) -> str:
     """Return a code block or, for a property, only the type, because the heading has its name."""
     if typed := re.fullmatch(r"\w+: (.*)", declaration):
         return f"**Type:** `{typed[1]}`"
+    if re.fullmatch(r"def \w+\(\) -> None", declaration):  # see `CONVENTIONS`
+        return ""
     return code(declaration) if declaration else ""
 
 
@@ -389,11 +389,11 @@ def render_contents(own: list[Section]) -> str:
 
 
 def render_members(owner: Section, everything: list[Section]) -> str:
-    """List the members of a large class, including those on other pages and those described under another class."""
+    """List the members of a class if some are on other pages, or are described under another class."""
     prefix = f"{owner.entry.name}."
     own = [each for each in everything if each.entry.name.startswith(prefix)]
     links = [each.link(each.entry.name.removeprefix(prefix), owner.file) for each in own]
-    is_needed = len(links) >= MIN_INDEXED_MEMBERS or any(each.is_shared for each in own)
+    is_needed = any(each.is_shared or each.file != owner.file for each in own)
     return wrap(f"**Members:** {', '.join(links)}") if is_needed else ""
 
 

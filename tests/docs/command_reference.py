@@ -9,13 +9,17 @@ from itertools import groupby
 
 import click
 
-from tests.docs.markdown import REFERENCE, WIDTH, anchor, notice, page, wrap
+from tests.docs.markdown import REFERENCE, anchor, notice, page, wrap
 from zraft.cli import bench, chaos, cluster, etcd, main, node, sim, web
 
 PAGE = REFERENCE / "commands.md"
 PROGRAMS = (main, node, cluster, web, etcd, chaos, bench, sim)
 TRIVIAL_EXAMPLES = ("Example: zraft-chaos", "Example: zraft-bench")
 """These one-line examples only fill in the usage, so they are left to `--help`."""
+EXAMPLES_IN_GUIDES = {
+    "zraft-cli elect", "zraft-cli get", "zraft-cli lock", "zraft-cli objects", "zraft-cli quota",
+}  # fmt: skip
+"""A guide has the same examples as these commands."""
 INTRODUCTION = """\
 Every program and command accepts `-h` or `--help`. The options that select the cluster, credentials, timeout and output
 format may come before or after the command name."""
@@ -47,7 +51,7 @@ def _sections(command: click.Command) -> Mapping[str, str]:
 
 
 def _index(program: str, command: click.Command) -> Iterator[str]:
-    yield wrap(f"- [{program}](#{program}): {command.get_short_help_str(WIDTH)}")
+    yield f"- [{program}](#{program})"
     for task, names in _sections(command).items():
         links = [f"[{name}](#{anchor(f'{program} {name}')})" for name in names.split()]
         yield wrap(f"- {task.lower()}: {', '.join(links)}", indent="  ")
@@ -62,10 +66,10 @@ def _section(path: str, command: click.Command, described_under: dict[str, str])
     for paragraph in inspect.cleandoc(command.help).split("\n\n"):
         if paragraph == f"Example: {path}" or paragraph.startswith(TRIVIAL_EXAMPLES):
             continue
-        if paragraph.startswith(("\b", "Example:")):
-            yield _code(paragraph.removeprefix("\b\n"))
-        else:
+        if not paragraph.startswith(("\b", "Example:")):
             yield wrap(paragraph)
+        elif path not in EXAMPLES_IN_GUIDES:
+            yield _code(paragraph.removeprefix("\b\n"))
     yield "\n".join(_options(path, options, described_under))
 
 

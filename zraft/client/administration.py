@@ -113,8 +113,7 @@ class AllOperations(Operations):
         """Add a node to the cluster. The node must already be running with `join: true`, or after `set-aside`.
 
         It joins as a learner, and becomes a voter once it has caught up. A membership change continues in the
-        background, even if the leader changes; use `members` to follow it. Only one change can be in progress at a
-        time.
+        background, even if the leader changes; use `members` to follow it.
 
         Args:
             node: The id of the new node.

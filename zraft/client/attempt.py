@@ -52,7 +52,7 @@ class Attempt:
             ttl: Delete the key after this time. Cannot be combined with `lease`.
 
         Raises:
-            InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
+            InvalidRequest: The key or value is too large, or `ttl` is out of range or combined with `lease`.
         """
         self._check_running()
         name, data = checked_key(key), checked_value(value)

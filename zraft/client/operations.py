@@ -124,9 +124,6 @@ class Operations:
             stale: Accept a response from any node. It may miss recent writes, but needs no leader.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
-        Returns:
-            The text, or None if the key does not exist.
-
         Raises:
             DecodeError: The value is not valid UTF-8.
         """

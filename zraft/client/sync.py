@@ -63,14 +63,9 @@ class Client(BaseClient):
     The client finds the leader and retries until the timeout. A write is applied at most once, however often it is
     retried.
 
-    Besides the errors listed for each method, any request can raise:
-
-    - `Unavailable`: it timed out and was not applied. This includes failed authentication and too many open files.
-    - `OutcomeUnknown`: it timed out, and may have been applied or may still be applied.
-    - `InvalidRequest`: it was rejected, for example because a value is too large.
-    - `PermissionDenied`: the client's role does not allow it, or its credentials were revoked while it was connected.
-    - `Unsupported`: it needs a newer version on the nodes.
-    - `Closed`: the client is closed.
+    Besides the errors listed for each method, any request can raise `OutcomeUnknown`, `InvalidRequest`,
+    `PermissionDenied`, `Unsupported`, `Closed` or `Unavailable`, which includes failed authentication and too many open
+    files.
 
     Args:
         endpoints: The ``tcp://host:port`` endpoints of one or more nodes, as a list or a comma-separated string. They

@@ -310,7 +310,7 @@ def put(
         An operation. Its result is the replaced `KeyValue` if `previous` is set and the key existed, otherwise None.
 
     Raises:
-        InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
+        InvalidRequest: The key or value is too large, or `ttl` is out of range or combined with `lease`.
     """
     given = None if value is None else checked_value(value)
     fields = new_tuple(txn_schema.Put, (checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous)))

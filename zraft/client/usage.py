@@ -22,7 +22,7 @@ class PrefixQuota(NamedTuple):
     Attributes:
         prefix: The quota covers the keys that begin with this.
         quota_bytes: The limit on their usage.
-        used_bytes: The size of these keys and their values, plus 256 bytes for each key, or 264 with a lease.
+        used_bytes: Their usage.
         is_counted: False while `used_bytes` lacks some of the keys that existed when the quota was set.
     """
 

@@ -378,9 +378,6 @@ class AsyncMirror(_Mirror):
     async def start(self) -> AsyncMirror:
         """Load the keys and start updating them, unless the mirror is already running.
 
-        Returns:
-            This mirror.
-
         Raises:
             Unavailable: The initial load timed out.
             Closed: The mirror was closed during the load.

@@ -305,11 +305,7 @@ class AsyncReplicated(_Replicated[T]):
         self._lifecycle = asyncio.Lock()
 
     async def start(self) -> AsyncReplicated[T]:
-        """Load the replica and start updating it, unless it is already started.
-
-        Returns:
-            This object.
-        """
+        """Load the replica and start updating it, unless it is already started."""
         async with self._lifecycle:
             if self._tasks is None:
                 context, tasks = copy_context(), Tasks()
