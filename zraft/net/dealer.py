@@ -10,7 +10,7 @@ import zmq
 import zmq.backend
 
 from zraft.net.addresses import parse_ip, split_endpoint
-from zraft.net.handshakes import Greeting, Handshakes
+from zraft.net.handshakes import REPEATED, Greeting, Handshakes
 from zraft.net.lookup import Lookup
 from zraft.net.options import Security, set_options
 from zraft.system.connections import Connections
@@ -61,7 +61,7 @@ class Dealer:
         self._connections: Connections | None = None  # only clients detect black holes
         self._descriptor = -1  # of the TCP connection on which a recent frame arrived
         self._knows_descriptor = False
-        self._greeting: Greeting | None = None  # a client asks once for each series of aborted handshakes
+        self._greeting: Greeting | None = None  # asked once for each series of aborted handshakes
         self._check_at = self._lookup_at = self._worked_at = 0.0
         self.socket: zmq.Socket[bytes] = context.socket(zmq.DEALER)
         try:
@@ -146,7 +146,8 @@ class Dealer:
         if self._handshakes is None:
             return ""
         self._handshakes.update()
-        if self._handshakes.aborted and self._is_client and self._greeting is None and self._address:
+        enough = 1 if self._is_client else REPEATED  # peers retry sooner, and often meet a node that starts or stops
+        if self._handshakes.aborted >= enough and self._greeting is None and self._address:
             self._greeting = Greeting(self._address, self._security is not None)
         mismatch = "" if self._greeting is None else self._greeting.error
         last_error = mismatch or self._handshakes.last_error
@@ -156,7 +157,7 @@ class Dealer:
 
     def _needs_counts(self, last_error: str) -> bool:
         """Return whether to count aborted handshakes, which is useful only until their cause is known."""
-        return not last_error and (self._security is not None or (self._is_client and self._greeting is None))
+        return not last_error and (self._security is not None or not self._is_client or self._greeting is None)
 
     def _has_to_reopen(self, now: float) -> bool:
         """Return whether to reconnect, because libzmq may have stopped retrying after a failed handshake."""

@@ -1,5 +1,7 @@
 """CURVE authentication on real sockets: accepted clients, failure messages and retries."""
 
+import socketserver
+import threading
 import time
 from contextlib import ExitStack
 
@@ -163,6 +165,30 @@ def test_a_link_recovers_when_the_peer_enables_or_disables_auth(make, key):
     first.close()
     second = make(Server, None if key is None else LISTENING, port)
     eventually(lambda: isinstance(exchange(second, dealer), tuple))
+
+
+@pytest.mark.parametrize(
+    ("mechanism", "key", "reason"),
+    [(b"CURVE", None, "requires authentication"), (b"NULL", KNOWN, "has authentication")],
+)
+def test_a_link_learns_of_a_disagreement_although_the_peer_always_closes_first(make, mechanism, key, reason):
+    """On a busy machine, the peer can see the mismatch before it has sent its own mechanism, every time."""
+
+    class Peer(socketserver.BaseRequestHandler):
+        def handle(self):
+            start = self.request.recv(64)
+            if len(start) > 10:  # libzmq sends only its signature at first
+                self.request.sendall(start + b"\x01" + mechanism.ljust(52, b"\0"))
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Peer) as peer:
+        dealer = make(Dealer, f"tcp://127.0.0.1:{peer.server_address[1]}", 10, False, key)
+        thread = threading.Thread(target=peer.serve_forever, args=[0.01])
+        thread.start()
+        try:
+            eventually(lambda: dealer.last_error().startswith(reason))
+        finally:
+            peer.shutdown()
+            thread.join()
 
 
 def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
