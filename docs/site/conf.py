@@ -19,7 +19,7 @@ release = __version__
 extensions = ["myst_parser", "sphinx_copybutton"]
 
 root_doc = "README"
-include_patterns = ["README.md", "CHANGELOG.md", "benchmarks/README.md", "docs/**.md"]
+include_patterns = ["README.md", "CHANGELOG.md", "SECURITY.md", "benchmarks/README.md", "docs/**.md"]
 exclude_patterns = [".*", "build", "var"]  # not even searched
 myst_heading_anchors = 4
 smartquotes = False  # they would turn -- into a dash

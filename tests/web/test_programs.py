@@ -70,7 +70,7 @@ def test_zraft_cluster_starts_and_stops_an_authenticated_console():
 def test_an_installed_wheel_serves_every_asset(stopped, tmp_path):
     source, installed = tmp_path / "source", tmp_path / "installed"
     shutil.copytree(CHECKOUT / "zraft", source / "zraft", ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("setup.cfg", "pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE"):
+    for name in ("setup.cfg", "pyproject.toml", "README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE"):
         shutil.copy(CHECKOUT / name, source)
     pip, offline = [sys.executable, "-m", "pip", "--quiet"], ["--no-index", "--no-deps", "--no-build-isolation"]
     subprocess.run([*pip, "wheel", *offline, "--wheel-dir", tmp_path, source], check=True)

@@ -2,6 +2,7 @@
 
 import base64
 import configparser
+import json
 import os
 import re
 import shlex
@@ -13,6 +14,8 @@ from pathlib import Path
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from tests.cluster.runbooks import manual
 from tests.dashboard import DASHBOARD, TARGETS, VARIABLES, query_of
@@ -160,6 +163,27 @@ def test_the_image_has_the_dependencies_of_every_program():
     setup.read(DEPLOY.parent / "setup.cfg")
     [extras] = re.findall(r"pip install .*/src\[(.*?)\]", (DEPLOY / "Containerfile").read_text())
     assert set(extras.split(",")) == set(setup["options.extras_require"]) - {"docs", "test"}
+
+
+def test_the_image_installs_only_hashed_pins_that_satisfy_the_package():
+    """docs/CONTRIBUTING.md has the command that regenerates them."""
+    lines = (DEPLOY / "requirements.txt").read_text().replace("\\\n", "").splitlines()
+    matches = {line: re.fullmatch(r"([\w-]+)==(\S+)( +--hash=sha256:[0-9a-f]{64})+", line) for line in lines}
+    assert [line for line, match in matches.items() if not match] == []
+    pins = {match[1]: match[2] for match in matches.values()}
+
+    setup = configparser.RawConfigParser()
+    setup.read(DEPLOY.parent / "setup.cfg")
+    extras = setup["options.extras_require"]
+    [build] = re.findall(r"^requires = (.*)", (DEPLOY.parent / "pyproject.toml").read_text(), re.MULTILINE)
+    wanted = [*(setup["options"]["install_requires"] + extras["etcd"] + extras["web"]).split(), *json.loads(build)]
+    for each in map(Requirement, wanted):
+        assert pins[canonicalize_name(each.name)] in each.specifier, each
+
+    pinned, package = re.findall(r"pip install .*", (DEPLOY / "Containerfile").read_text())
+    assert "--require-hashes --only-binary :all: -r /src/deploy/requirements.txt" in pinned
+    assert "--no-index --no-build-isolation" in package
+    assert "!deploy/requirements.txt" in (DEPLOY.parent / ".dockerignore").read_text().splitlines()
 
 
 def test_the_trial_publishes_only_the_client_port_and_only_on_loopback():
