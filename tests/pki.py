@@ -22,6 +22,7 @@ class Pki:
         self.ca = folder / "ca.pem"
         self._authority.cert_pem.write_to_path(self.ca)
         self.certificate, self.key = self.issue("gateway")
+        self.key.chmod(0o600)
         files = {"cert": self.certificate, "key": self.key, "trusted-ca": self.ca}
         self.options = ["--client-cert-auth", *(f"--{name}-file={path}" for name, path in files.items())]
 
@@ -31,7 +32,6 @@ class Pki:
         certificate, key = self.folder / f"{serial}.pem", self.folder / f"{serial}-key.pem"
         issued.cert_chain_pems[0].write_to_path(certificate)
         issued.private_key_pem.write_to_path(key)
-        key.chmod(0o600)
         return certificate, key
 
     def context(self, pair: tuple[Path, Path] | None) -> ssl.SSLContext:

@@ -45,6 +45,7 @@ def test_an_error_before_logging_is_configured(tmp_path, monkeypatch, program, a
 def test_the_gateway_starts_at_info_and_warns_at_warning(tmp_path):
     certificate = tmp_path / "server.pem"
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(certificate)
+    certificate.chmod(0o600)
     with closing(PortReservation()) as ports:
         node, port = f"{HOST}:{ports.take()}", ports.take()
         tls = ("--listen", f"https://{HOST}:{port}", "--cert-file", certificate, "--key-file", certificate)
