@@ -15,12 +15,13 @@ from zraft.etcd.feeds import Feeds
 from zraft.etcd.load import MANY_KEYS, Load, compute
 from zraft.etcd.locks import Locks
 from zraft.etcd.maintenance import Maintenance, MemberDirectory
+from zraft.etcd.old_reads import run_with_old_reads
 from zraft.etcd.ranges import range_response, read_of
 from zraft.etcd.reader import RangeReader
 from zraft.etcd.renewals import RenewalStream
 from zraft.etcd.store import GatewayStore, translated
 from zraft.etcd.transactions import (
-    HistoricalReads,
+    OldResults,
     check,
     check_put,
     delete_of,
@@ -206,19 +207,15 @@ class Api:
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
         check(request)
-        with RangeReader(self._store, self._load) as reader:
-            old_reads = HistoricalReads(lambda old: self._ask(reader.read, read_of(old), old.revision))
-            parts = await parts_of(request, old_reads)
-            try:
-                if is_serializable(request):
-                    done, header = await self._store.ask_serializable(
-                        lambda stale: self._client.txn(*parts, stale=stale)
-                    )
-                else:
-                    done = await self._ask(self._client.txn, *parts)
-                    header = self._header(done.revision)
-            except errors.EtcdError as error:
-                raise old_reads.original_error(error) from None
+        return await run_with_old_reads(request, self._run_txn, self._store, self._load)
+
+    async def _run_txn(self, request: pb.TxnRequest, old_reads: OldResults) -> pb.TxnResponse:
+        parts = parts_of(request, old_reads)
+        if is_serializable(request):
+            done, header = await self._store.ask_serializable(lambda stale: self._client.txn(*parts, stale=stale))
+        else:
+            done = await self._ask(self._client.txn, *parts)
+            header = self._header(done.revision)
         response = txn_response(done, header)
         fill_revisions(response.responses, done.revision)
         return response

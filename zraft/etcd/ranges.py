@@ -13,6 +13,9 @@ from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
 from zraft.protocol.txn_schema import Read
 from zraft.txn import Attribute, Comparison, Keys, entry
 
+_ENTRY_OVERHEAD_BYTES = 60
+"""What nodes charge for an entry of a transaction's response, at least, beyond its key and value."""
+
 _ORDERS: dict[int, Attribute[Any]] = {
     RangeRequest.VERSION: entry.version,
     RangeRequest.CREATE: entry.create_revision,
@@ -75,6 +78,11 @@ def range_response(request: RangeRequest, found: Entries, header: ResponseHeader
             more = True
     kvs = [key_value(each, with_value=not request.keys_only) for each in entries]
     return RangeResponse(header=header, kvs=kvs, more=more, count=found.total)
+
+
+def response_bytes(entries: Iterable[KeyValue]) -> int:
+    """Return how much these entries count toward the size limit of a transaction's response."""
+    return sum(len(key) + len(value) + _ENTRY_OVERHEAD_BYTES for key, value in entries)
 
 
 def key_value(found: KeyValue, with_value: bool = True) -> EtcdKeyValue:

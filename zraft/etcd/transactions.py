@@ -1,20 +1,17 @@
 """Translation of transactions, puts and deletes between etcd and zraft.
 
-An etcd transaction becomes one zraft transaction, so it stays atomic. Only its reads of past revisions run beforehand.
+An etcd transaction becomes one zraft transaction, so it stays atomic. `old_reads` performs its reads of past revisions.
 `check` rejects a malformed transaction with etcd's errors, and `parts_of` converts a valid one. The revision is known
 only after the commit, so `fill_revisions` adds it to the nested responses last.
 """
 
 from __future__ import annotations
 
-import os
-import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
 from zraft import Entries, txn
-from zraft.errors import LeaseNotFound
 from zraft.etcd import errors
 from zraft.etcd.ranges import key_value, keys_of, range_arguments, range_response
 from zraft.etcd.rpc_pb2 import (
@@ -30,7 +27,7 @@ from zraft.etcd.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from zraft.txn import Comparison, Keys, Operation, TxnResult
+from zraft.txn import Comparison, Operation, TxnResult
 
 MAX_OPERATIONS = 128
 """The maximum length of a list in a transaction. Nesting reduces it by the enclosing transaction's longest list."""
@@ -52,37 +49,12 @@ _OPERATORS: dict[int, Callable[[Any, Any], Any]] = {
 }
 
 
-class HistoricalReads:
-    """Prefetches a transaction's reads at past revisions, using the function `read`.
+OldResults = Mapping[bytes, Entries]
+"""The results of reads at past revisions, by `read_id`."""
 
-    zraft transactions can read only the current state. History is immutable, so reading it beforehand is equivalent.
-    """
 
-    def __init__(self, read: Callable[[RangeRequest], Any]) -> None:
-        self._read = read
-        self._errors: dict[int, errors.EtcdError] = {}
-        """Read errors by lease id. A failed read is replaced by a put with a nonexistent lease, so the transaction
-        fails only if it takes that branch.
-        """
-
-    async def operation(self, request: RangeRequest) -> Operation:
-        """Perform a historical read, and return the operation that replaces it in the transaction."""
-        try:
-            found: Entries = await self._read(request)
-        except errors.EtcdError as error:
-            if error.code == errors.Code.UNAVAILABLE:
-                raise
-            lease = -secrets.randbits(62) - 1
-            # A put that overlaps a delete is rejected. Only the empty key is outside all etcd ranges.
-            key = os.urandom(16) if self._errors else b""
-            self._errors[lease] = error
-            return txn.put(key, b"", lease=lease)
-        return Operation(txn.range(Keys(b"", b""), limit=0).fields, lambda result, revision: _range(request, found))
-
-    def original_error(self, error: errors.EtcdError) -> errors.EtcdError:
-        """Return the original read error if a placeholder put caused `error`, otherwise `error` itself."""
-        cause = error.__cause__
-        return self._errors.get(cause.lease, error) if isinstance(cause, LeaseNotFound) else error
+def read_id(request: RangeRequest) -> bytes:
+    return request.SerializeToString(deterministic=True)
 
 
 def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
@@ -127,12 +99,12 @@ class TxnParts(NamedTuple):
     otherwise: list[Operation]
 
 
-async def parts_of(request: TxnRequest, old_reads: HistoricalReads) -> TxnParts:
+def parts_of(request: TxnRequest, old_reads: OldResults) -> TxnParts:
     """Convert a request to arguments for zraft's `txn`. The results are `ResponseOp`s without revisions."""
     return TxnParts(
         list(map(_comparison, request.compare)),
-        [await _operation(each, old_reads) for each in request.success],
-        [await _operation(each, old_reads) for each in request.failure],
+        [_operation(each, old_reads) for each in request.success],
+        [_operation(each, old_reads) for each in request.failure],
     )
 
 
@@ -147,7 +119,7 @@ def _comparison(compare: Compare) -> Comparison:
     return comparison
 
 
-async def _operation(request: RequestOp, old_reads: HistoricalReads) -> Operation:
+def _operation(request: RequestOp, old_reads: OldResults) -> Operation:
     kind, empty = request.WhichOneof("request"), ResponseHeader()
     if kind == "request_put":
         return _map_result(put_of(request.request_put), lambda old: ResponseOp(response_put=put_response(old, empty)))
@@ -158,11 +130,13 @@ async def _operation(request: RequestOp, old_reads: HistoricalReads) -> Operatio
             lambda result: ResponseOp(response_delete_range=delete_response(deletion, result, empty)),
         )
     if kind == "request_txn":
-        nested = txn.txn(*await parts_of(request.request_txn, old_reads))
+        nested = txn.txn(*parts_of(request.request_txn, old_reads))
         return _map_result(nested, lambda done: ResponseOp(response_txn=txn_response(done, empty)))
     read = request.request_range
     if read.revision > 0:
-        return await old_reads.operation(read)
+        # The cluster only checks the permission. A result can be missing only where no client receives it.
+        found = old_reads.get(read_id(read), Entries((), 0, False, 0))
+        return _map_result(txn.range(keys_of(read.key, read.range_end), limit=0), lambda _: _range(read, found))
     return _map_result(txn.range(**range_arguments(read)), lambda found: _range(read, found))
 
 

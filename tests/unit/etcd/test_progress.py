@@ -10,7 +10,7 @@ from tests.unit.etcd.memory_client import with_api
 from tests.unit.etcd.watch_client import Stream
 from zraft import ChangeBatch
 from zraft.errors import Compacted, InvalidRequest, PermissionDenied
-from zraft.etcd import feeds, progress
+from zraft.etcd import errors, feeds, progress
 from zraft.etcd.watches import NO_WATCH
 from zraft.protocol.codec import Query, decode_query
 from zraft.protocol.kinds import RequestKind
@@ -47,6 +47,10 @@ class Polls:
         client._execute = recording
 
 
+def subscriptions(api):
+    return [each for (feed,) in api._feeds._feeds.values() for each in feed.subscriptions]
+
+
 async def watching_all(api, keys, *others):
     stream = Stream(api)
     for request in (*({"key": key} for key in keys), *others):
@@ -55,12 +59,13 @@ async def watching_all(api, keys, *others):
     return stream
 
 
-async def until_progress(stream):
+async def until_progress(stream, pause_seconds=0):
     """Request progress. Return its revision, and the (watch id, revision) of the events before it."""
     stream.send(progress_request={})
     events = []
     while (response := await stream.next()).watch_id != NO_WATCH:
         events += [(response.watch_id, event.kv.mod_revision) for event in response.events]
+        await asyncio.sleep(pause_seconds)
     return response.header.revision, sorted(events)
 
 
@@ -70,6 +75,7 @@ async def test_only_the_watches_with_changes_are_polled(client, api, monkeypatch
     await client.set("k/07", "before the watches")
     stream = await watching_all(api, KEYS, {"key": b"p/", "range_end": b"p0"}, {"key": b"x", "range_end": b"\0"})
     between = await client.set("k/00-unwatched", "")
+    polls.before_poll = lambda: [each.on_change() for each in subscriptions(api)]  # as when idle feeds report
     assert await until_progress(stream) == (between, [])
     assert polls.ranges == [(b"k/00", None)]
 
@@ -136,6 +142,33 @@ async def test_a_survey_does_not_hide_a_compacted_start(client, api, monkeypatch
     stream.send(progress_request={})
     asyncio.get_running_loop().call_later(0.05, started.set)
     assert [(await stream.next()).compact_revision for _ in KEYS] == [revision] * COUNT
+
+
+@with_api
+async def test_progress_follows_the_events_that_wait_for_a_slow_client(client, api):
+    stream = await watching_all(api, KEYS)
+    written = []
+    for _ in range(5):
+        written.append(await client.set(KEYS[0], ""))
+        while subscriptions(api)[0].revision < written[-1]:
+            await asyncio.sleep(0.005)
+    assert await until_progress(stream, pause_seconds=0.01) == (written[-1], [(0, each) for each in written])
+
+
+@with_api
+async def test_a_watch_that_fails_during_a_progress_request_is_canceled_after_it(client, api, monkeypatch):
+    def fail_an_advanced_watch():
+        if quiet.revision == revision:
+            api._feeds.detach(quiet)
+            quiet.error = errors.Compacted(revision)
+            quiet.on_change()
+
+    polls = Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    quiet, revision = subscriptions(api)[0], await client.set(KEYS[1], "")
+    polls.before_poll = fail_an_advanced_watch
+    assert await until_progress(stream) == (revision, [(1, revision)])
+    assert (await stream.next()).compact_revision == revision
 
 
 @pytest.mark.slow

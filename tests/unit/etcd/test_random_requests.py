@@ -1,17 +1,26 @@
-"""Random request sequences get the same responses from the gateway as from a real etcd."""
+"""Random request sequences get the same responses and events from the gateway as from a real etcd."""
 
+import asyncio
 import random
 import shutil
 import subprocess
-from contextlib import contextmanager
+from collections import Counter, defaultdict
+from contextlib import asynccontextmanager, contextmanager
+from urllib.parse import urlsplit
 
 import pytest
+from grpclib.client import Channel, StreamStreamMethod
 
-from tests.interop.etcd_probe import Probe, Stream, encode
+from tests.interop.etcd_probe import Probe
+from zraft.etcd.rpc_pb2 import ResponseHeader, WatchRequest, WatchResponse
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.thorough,
+    pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd"),
+]
 
 KEYS = (b"a", b"ab", b"b", b"c", b"d")
 ENDS = (None, None, b"\0", b"a", b"ac", b"b", b"c", b"e")
@@ -21,11 +30,12 @@ REVISIONS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max
 
 
 class RequestGenerator:
-    """Generates random requests. `revision` tracks the store's revision."""
+    """Generates random requests. `revision` and `compacted` track the store."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
         self.revision = 1
+        self.compacted = 0
 
     def maybe(self, chance, **fields):
         return fields if self.random.random() < chance else {}
@@ -72,14 +82,27 @@ class RequestGenerator:
             {"request_put": self.put()},
             {"request_put": self.put()},
             {"request_range": self.range()},
+            {"request_range": self.range()},
             {"request_delete_range": {**self.keys(ends), "prev_kv": True}},
             *([{"request_txn": self.txn(depth - 1)}] if depth else []),
         ]
+        if self.random.random() < 0.03:
+            failing = {"request_range": {"key": b"a", "revision": self.revision + 5}}
+            return [failing, {"request_delete_range": {"key": b"\0", "range_end": b"z"}}, failing]
         return self.random.sample(some, self.random.choice((0, 1, 1, 2, 3)))
 
     def txn(self, depth=2):
         compare = [self.compare() for _ in range(self.random.choice((0, 1, 1, 2)))]
         return {"compare": compare, "success": self.operations(depth), "failure": self.operations(depth)}
+
+    def watch(self):
+        """Return a watch that selects the puts of at least one key, or whose range is empty."""
+        fields = {"key": self.random.choice(KEYS), "range_end": self.random.choice(ENDS)}
+        fields |= self.maybe(0.5, prev_kv=True) | self.maybe(0.2, filters=["NODELETE"])
+        # Older versions of etcd lose the deletions at the revision of a compaction.
+        if (start := self.recent(40)) != self.compacted:
+            fields |= self.maybe(0.6, start_revision=start)
+        return fields
 
     def request(self):
         if self.random.random() < 0.01:
@@ -125,41 +148,137 @@ def etcd(directory):
 
 
 def normalize(answer):
-    """Remove server-specific fields, and error details, since a request may have several errors."""
+    """Remove server-specific fields."""
     if isinstance(answer, list):
         return [normalize(part) for part in answer]
     if not isinstance(answer, dict):
         return answer
     if "message" in answer:
-        return "an error"
+        return answer["message"]
     return {
         name: normalize(part) for name, part in answer.items() if name not in ("cluster_id", "member_id", "raft_term")
     }
 
 
-def changes_since(server, revision):
-    """Return the first responses of a watch on all keys from `revision`."""
-    request = {"key": b"\0", "range_end": b"\0", "prev_kv": True, "start_revision": revision}
-    watch = Stream(server.connect(None), "/v3/watch", encode({"create_request": request}))
-    answers = watch.take(1000, within_s=2)
-    watch.hang_up()
-    return normalize(answers[1:])
+class Server:
+    """A server, and what each watch of one gRPC stream has received from it."""
+
+    def __init__(self, url, stream):
+        self.probe = Probe(url)
+        self.received = defaultdict(list)
+        self._stream = stream
+        self._reached = {}  # the revision of each open watch's last event
+
+    async def control(self, request):
+        """Create or cancel a watch, and return the response."""
+        await self._stream.send_message(WatchRequest(**request))
+        while (response := await self._receive()) is None:
+            pass
+        if response.canceled:
+            self._reached.pop(response.watch_id, None)
+        else:
+            self._reached[response.watch_id] = 0
+        return response
+
+    async def wait_for_events(self, revision):
+        while any(reached < revision for reached in self._reached.values()):
+            assert await self._receive() is None
+
+    async def _receive(self):
+        """Return the next response if it answers a request. Otherwise record it, regardless of how it groups events."""
+        response = await self._stream.recv_message()
+        if response.compact_revision:
+            del self._reached[response.watch_id]
+            self.received[response.watch_id].append((response.canceled, response.compact_revision))
+        elif response.events:
+            self._reached[response.watch_id] = response.events[-1].kv.mod_revision
+            self.received[response.watch_id] += response.events
+        else:
+            return normalize_header(response)
+        return None
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_responses_match_etcd(tmp_path, gateway, seed):
-    draw = RequestGenerator(seed)
-    answered = 0
-    with etcd(tmp_path) as url:
-        servers = Probe(url), Probe(f"http://127.0.0.1:{gateway.port}")
-        for _ in range(1500):
+def normalize_header(response):
+    response.header.CopyFrom(ResponseHeader(revision=response.header.revision))
+    return response
+
+
+@asynccontextmanager
+async def connected(url):
+    async with Channel("127.0.0.1", urlsplit(url).port) as channel:
+        method = StreamStreamMethod(channel, "/etcdserverpb.Watch/Watch", WatchRequest, WatchResponse)
+        async with method.open(timeout=100) as stream:
+            await stream.send_request()
+            yield Server(url, stream)
+            await stream.cancel()
+
+
+class Comparison:
+    """Sends each request to etcd and to the gateway. `counts` shows what has been covered."""
+
+    def __init__(self, seed, theirs, ours):
+        self.counts = Counter()
+        self._draw = RequestGenerator(seed)
+        self._servers = theirs, ours
+        self._watch_ids = []
+
+    async def step(self):
+        draw = self._draw
+        chance = draw.random.random()
+        if chance < 0.05:
+            if not (response := await self._control({"create_request": draw.watch()})).canceled:
+                self._watch_ids.append(response.watch_id)
+        elif chance < 0.08 and self._watch_ids:
+            await self.compare_events()
+            watch_id = self._watch_ids.pop(draw.random.randrange(len(self._watch_ids)))
+            await self._control({"cancel_request": {"watch_id": watch_id}})
+            self.counts["canceled after compaction"] += isinstance(self._servers[0].received[watch_id][-1], tuple)
+        else:
             path, request = draw.request()
-            theirs, ours = (normalize(server.send(f"/v3/{path}", request).json) for server in servers)
-            assert ours == theirs, (path, request)
-            if theirs != "an error":
-                answered += 1
-                draw.revision = int(theirs.get("result", theirs)["header"]["revision"])
-                if not answered % 300:
-                    theirs, ours = (changes_since(server, draw.revision - 15) for server in servers)
-                    assert ours == theirs != []
-    assert answered > 500
+            if path == "kv/compaction":
+                await self.compare_events()  # or else timing would decide which watches it cancels
+            if self._send(path, request) and path == "kv/compaction":
+                draw.compacted = request["revision"]
+
+    async def compare_events(self):
+        """Write every key, so that each watch ends with a known event, and compare all that they have received."""
+        assert self._send("kv/txn", {"success": [{"request_put": {"key": key, "value": b"1"}} for key in KEYS]})
+        for server in self._servers:
+            await server.wait_for_events(self._draw.revision)
+        theirs, ours = (server.received for server in self._servers)
+        assert ours == theirs
+
+    async def _control(self, request):
+        theirs, ours = [await server.control(request) for server in self._servers]
+        assert ours == theirs, request
+        return theirs
+
+    def _send(self, path, request):
+        """Compare the responses to a request, and return whether it succeeded."""
+        theirs, ours = (normalize(server.probe.send(f"/v3/{path}", request).json) for server in self._servers)
+        if path == "kv/txn" and isinstance(theirs, str):
+            # Of several errors, either may be reported. But etcd looks for duplicate keys first.
+            assert isinstance(ours, str) and (ours == theirs or "duplicate key" not in ours), request
+            return False
+        assert ours == theirs, (path, request)
+        if isinstance(theirs, str):
+            return False
+        self.counts[path] += 1
+        self._draw.revision = int(theirs.get("result", theirs)["header"]["revision"])
+        return True
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))])
+def test_responses_and_events_match_etcd(tmp_path, gateway, seed):
+    async def compare(url):
+        async with connected(url) as theirs, connected(f"http://127.0.0.1:{gateway.port}") as ours:
+            comparison = Comparison(seed, theirs, ours)
+            for _ in range(1200):
+                await comparison.step()
+            await comparison.compare_events()
+            return comparison.counts
+
+    with etcd(tmp_path) as url:
+        counts = asyncio.run(compare(url))
+    assert counts["kv/txn"] > 200
+    assert all(counts[each] for each in ("kv/compaction", "lease/revoke", "canceled after compaction")), counts
