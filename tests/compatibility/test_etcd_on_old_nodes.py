@@ -46,6 +46,8 @@ def test_the_gateway_works_with_a_leader_of_either_version(releases):
             for leader in ("n2", "n1", "n2"):
                 await call(api, "maintenance/transfer-leadership", targetID=member_id_of(leader))
                 await use_every_service(api)
+                term = (await call(api, "maintenance/status")).raftTerm
+                assert (await call(api, "kv/range", key=b"k", serializable=True)).header.raft_term == term
                 revision = await client.set("leader", leader)
                 assert await throughout.revisions_until(revision) == [revision]
 

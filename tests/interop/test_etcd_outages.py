@@ -9,6 +9,7 @@ import pytest
 pytest.importorskip("google.protobuf")
 
 from tests.cluster.haproxy import balanced_cluster
+from tests.cluster.hidden import Hidden
 from tests.unit.etcd.memory_client import api_of, call
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft import AsyncClient
@@ -175,3 +176,34 @@ def test_the_first_response_of_a_replaced_cluster_has_its_id(path):
         assert await reported() == new != old
 
     run(scenario)
+
+
+def test_idle_gateways_learn_a_new_term_and_a_cut_off_one_reports_its_old_term():
+    async def read(api):
+        found = await call(api, "kv/range", key=b"leader", serializable=True)
+        return found.kvs[0].value, found.header.raft_term
+
+    async def scenario(old, others):
+        async with (
+            AsyncClient([old.endpoint], timeout=20) as cut_off_client,
+            AsyncClient([node.endpoint for node in others], timeout=20) as client,
+            AsyncClient(cluster.endpoints, timeout=20) as idle_client,
+        ):
+            cut_off, healthy, idle = map(api_of, (cut_off_client, client, idle_client))
+            await call(healthy, "kv/put", key=b"leader", value=b"old")
+            for api in (cut_off, idle):
+                await call(api, "kv/range", key=b"leader")
+            await asyncio.to_thread(cluster.isolate, old.name)
+            await call(healthy, "kv/put", key=b"leader", value=b"new")
+            term = (await call(healthy, "maintenance/status")).raftTerm
+            while (await call(idle, "cluster/member/list")).header.raft_term < term:
+                await asyncio.sleep(0.05)
+            for api in (healthy, idle):
+                value, reported = await read(api)
+                assert value == b"new" and reported >= term
+            value, reported = await read(cut_off)
+            assert value == b"old" and 0 < reported < term
+
+    with Hidden() as cluster:
+        cluster.start_hidden()
+        asyncio.run(asyncio.wait_for(scenario(cluster.leader(), cluster.followers()), 50))

@@ -78,8 +78,10 @@ class Maintenance:
             raise errors.timed_out()
         if "cluster_id" in report and not cluster_id_in(report):  # a new or restored cluster before its first election
             raise errors.no_leader()
-        if report["role"] == "leader" and report.get("revision") == 0:  # `ask` makes the revision nonzero
-            return {**report, "revision": await self._store.ask(self._store.client.revision)}
+        if report["role"] == "leader":
+            await self._store.catch_up_term(report)
+            if report.get("revision") == 0:  # `ask` makes the revision nonzero
+                return {**report, "revision": await self._store.ask(self._store.client.revision)}
         return report
 
     def _header(self, report: Mapping[str, Any]) -> pb.ResponseHeader:

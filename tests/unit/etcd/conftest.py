@@ -15,6 +15,12 @@ from tests.unit.etcd.memory_client import MemoryClient  # noqa: E402
 from zraft.etcd.gateway import Gateway  # noqa: E402
 
 
+@pytest.fixture(autouse=True)
+def no_term_polls(monkeypatch):
+    """Their requests would disturb the tests that count or intercept requests."""
+    monkeypatch.setattr("zraft.etcd.terms.POLL_SECONDS", 3600)
+
+
 @contextmanager
 def serving(**options):
     """Run a gateway on a free loopback port. It must leave no task behind when it stops."""

@@ -11,6 +11,7 @@ from tests.unit.client.machine_session import MachineSession
 from zraft import AsyncClient
 from zraft.client.core.link import Call
 from zraft.client.core.requests import Request, rejection
+from zraft.client.core.responders import Responders
 from zraft.client.core.streams import Streams
 from zraft.client.operations import At, Survey
 from zraft.errors import QuotaExceeded, ZraftError
@@ -20,7 +21,9 @@ from zraft.etcd.store import GatewayStore
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.rejections import Reason, reason_of
+from zraft.protocol.wire.clients import TermReport, pack_term_report
 
+TERM, CLUSTER_ID = 3, "00000000000000ff"
 MEMBERS = [
     {"id": name, "client": f"tcp://10.0.0.{n}:7101", "peer": f"tcp://10.0.0.{n}:7201", "role": "voter"}
     for n, name in enumerate(("n1", "n2", "n3"), start=1)
@@ -37,6 +40,8 @@ class MemoryClient(AsyncClient):
         self.session = MachineSession(HIGHEST_LEVEL, now_ms)
         self.machine = self.session.machine
         self.report = {}  # overrides fields of the node's status
+        self.responders = Responders()
+        self.frontend_id = 1
         self.streams = Streams(self.submit, self.cancel, SimpleNamespace(watch_error=lambda origin: None))
 
     async def _execute(self, step, *_):
@@ -48,8 +53,8 @@ class MemoryClient(AsyncClient):
                     "endpoint": MEMBERS[0]["client"],
                     "role": "leader",
                     "leader": "n1",
-                    "term": 3,
-                    "cluster_id": "00000000000000ff",
+                    "term": TERM,
+                    "cluster_id": CLUSTER_ID,
                     "commit_index": 9,
                     "last_applied": 9,
                     "revision": self.machine.revision,
@@ -60,6 +65,12 @@ class MemoryClient(AsyncClient):
         assert isinstance(step, Request) and not isinstance(step, At)
         if step.kind is RequestKind.STATUS:
             return (await self.status())[0]
+        node = self.responders.of(self.frontend_id)
+        node.served_at = asyncio.get_running_loop().time()
+        if step.kind is RequestKind.TERM:
+            node.term = self.report.get("term", TERM)
+            cluster_id = int(self.report.get("cluster_id", CLUSTER_ID), 16) or 1
+            return step.convert((0, pack_term_report(TermReport(cluster_id, 1, node.term))))
         if step.kind in (RequestKind.WRITE, RequestKind.COMMAND):
             result = self.session.write(step)
         else:
@@ -73,7 +84,7 @@ class MemoryClient(AsyncClient):
 
     def _running(self, loop):
         """Stand in for the runner and the core that watches use."""
-        return SimpleNamespace(loop=loop, works=lambda: True, act=lambda action: action(self))
+        return SimpleNamespace(loop=loop, works=lambda: True, act=lambda action: action(self), _core=self)
 
     def submit(self, request, deadline, on_done):
         """Respond to a read immediately, and a watch when it has changes."""

@@ -16,6 +16,7 @@ from zraft.protocol.kinds import RequestKind
 async def lag(client):
     """Serve stale reads from a follower that has only the first write."""
     follower = MemoryClient()
+    follower.responders = client.responders
     for each in (client, follower):
         await call(api_of(each), "kv/put", key=b"a", value=b"old")
     intercept(client, RequestKind.READ_HERE, follower._execute)
@@ -43,6 +44,7 @@ async def by_txn(api):
 @with_api
 async def test_a_read_sees_the_write_of_another_identity(client, api, read):
     await lag(client)
+    await read(api)  # it learns the term
     gateway = Gateway(client, "127.0.0.1", 0)
     await call(gateway._new_api(client), "kv/put", key=b"a", value=b"new")
     assert await read(gateway._new_api(client)) == b"new"

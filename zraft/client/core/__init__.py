@@ -5,7 +5,7 @@ connections, `calls` completes calls, and `session` numbers writes. `renumbering
 `carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are rotated.
 `streams` and `position` run the watches, `leases` renews leases, and `validity` decides when one is lost. `requests`,
 `values` and `endpoints` define what the core shares with its callers, and `connection_log` logs failed, lost and
-regained connections.
+regained connections. `responders` remembers which nodes have served the calls.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits

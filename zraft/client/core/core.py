@@ -41,6 +41,7 @@ from zraft.client.core.link import PING_AFTER_SECONDS, Call, Link, LinkState, On
 from zraft.client.core.outbox import HEADING_ID, Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.core.renumbering import PLACEHOLDER, PLACEHOLDER_RESULT, retry_rejected
 from zraft.client.core.requests import CLOSE_SESSION, OPEN_SESSION, READ_ANYTHING, Request, rejection
+from zraft.client.core.responders import Responders
 from zraft.client.core.route import RECONNECT_SECONDS, Random, Route, describe_timeout, last_error
 from zraft.client.core.session import ClientSession
 from zraft.client.core.streams import Streams
@@ -50,7 +51,7 @@ from zraft.flow.limits import RENEWAL_RESERVE
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import Reason, classify, reason_of, with_reason
-from zraft.protocol.wire.clients import LEADER_ONLY, ResponseStatus, split_partial, unpack_responses
+from zraft.protocol.wire.clients import LEADER_ONLY, ResponseStatus, split_partial, unpack_responses, unpack_term_report
 from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
@@ -89,6 +90,7 @@ class ClientCore:
         self.denials = Denials(self._route, self._calls, self._outbox, self._reconnect)
         self.leases = KeptLeases(self.submit)
         self.streams = Streams(self.submit, self.cancel, self._cluster)
+        self.responders = Responders()
         self._opening = False
         self._search_read: Call | None = None  # see _look_for_leader
         self._last_error = ""  # the most recent failure, for error messages
@@ -286,6 +288,7 @@ class ClientCore:
             self._route.on_silence_ended(link)
         previous_frame_at = link.heard_at
         link.on_frame(now)
+        link.responder = self.responders.of(frontend_id)
         if self._discovery.due_at == inf and self._cluster.is_agreed:
             self._discovery.due_at = now
         oldest_id = next(iter(link.pending), 0)
@@ -392,6 +395,8 @@ class ClientCore:
 
     def _on_ok(self, call: Call, link: Link, request_id: int, body: bytes, current: bool, now: float) -> None:
         kind = call.request.kind
+        if not call.pinned:
+            link.responder.served_at = now
         try:
             if kind.uses_keys:
                 result = decode_result(body)
@@ -403,6 +408,8 @@ class ClientCore:
                 value = call.request.convert(result)
             else:
                 value = call.request.convert((0, body))
+                if kind == RequestKind.TERM and (report := unpack_term_report(body)):
+                    link.responder.term = report.term
         except _MALFORMED as error:
             self._calls.give_up(call, f"{link.endpoint} sent a malformed response ({error})")
             return

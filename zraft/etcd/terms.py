@@ -1,0 +1,132 @@
+"""The Raft term in response headers.
+
+Clients such as Patroni reject a response whose term is below one that they have seen, and trust any other. A term that
+is too high therefore passes off stale data as current, and one that is too low locks a healthy gateway out. Responses
+of nodes carry no term, so the gateway polls for it, with one of its clients at a time.
+
+A node's term counts only once a linearizable read has then succeeded through the same node. A leader has reached that
+term, so no later leader has a lower one, whereas a cut-off candidate's term can be ahead of the cluster's for good. The
+revision of that read includes all writes of earlier terms.
+
+Invariants, for each cluster id:
+
+- The gateway's term never falls, and never exceeds that of the latest leader.
+- A stale result has a term only if it includes all writes of earlier terms, and its node has reached that term.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from zraft.client.adapters import AsyncAdapter, Responder
+from zraft.client.operations import Steps
+from zraft.client.requests import GET_REVISION, Request
+from zraft.errors import Closed, ZraftError
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import unpack_term_report
+
+POLL_SECONDS = 0.25
+
+CHECK_SECONDS = 1.0
+"""How long a response that needs no quorum waits for a term."""
+
+LOWEST_TERM = 1
+"""Stands in for an unknown term. Clients do not check a term of 0, and so would trust the response."""
+
+ASK_TERM = Request("term", RequestKind.TERM, lambda result: unpack_term_report(result[1]))
+
+
+class Term(NamedTuple):
+    """A term that a leader has reached, and a revision that includes all writes of earlier terms."""
+
+    number: int
+    revision: int
+
+
+_UNKNOWN = Term(LOWEST_TERM, 0)
+
+
+class Terms:
+    """The latest term of each cluster. The stores of a gateway's identities share it."""
+
+    def __init__(self) -> None:
+        self._known: dict[int, Term] = {}
+        self._wait_until: dict[int, float] = {}
+        self._adapters: deque[AsyncAdapter] = deque()
+        self._next: asyncio.TimerHandle | asyncio.Task[None] | None = None
+
+    def current(self, cluster_id: int) -> int:
+        return self._known.get(cluster_id, _UNKNOWN).number
+
+    async def of_stale(self, adapter: AsyncAdapter, cluster_id: int, revision: int, nodes: Sequence[Responder]) -> int:
+        """Return the term for a stale result at `revision`, which one of `nodes` has served."""
+        if _lowest_term(nodes) < self.current(cluster_id):
+            with suppress(ZraftError):  # the lower bound is safe
+                await adapter.send(ASK_TERM, CHECK_SECONDS)  # the response updates its node's term
+        term = self._known.get(cluster_id, _UNKNOWN)
+        return min(term.number, _lowest_term(nodes)) if revision >= term.revision else LOWEST_TERM
+
+    async def await_first(self, adapter: AsyncAdapter, cluster_id: int) -> None:
+        """Wait for a cluster's first term, but only briefly after the first attempt, since there may be no quorum."""
+        if cluster_id in self._known:
+            return
+        now = asyncio.get_running_loop().time()
+        left_seconds = self._wait_until.setdefault(cluster_id, now + CHECK_SECONDS) - now
+        if left_seconds > 0:
+            await self.check(adapter, left_seconds)
+
+    async def check(self, adapter: AsyncAdapter, timeout_seconds: float | None = None) -> None:
+        """Learn the cluster's term now. If that fails, the next poll tries again."""
+        try:
+            await adapter.run(self._steps(adapter), timeout_seconds)
+        except Closed:
+            self.leave(adapter)
+        except ZraftError:
+            pass  # the requests of clients report it
+
+    def _steps(self, adapter: AsyncAdapter) -> Steps[None]:
+        loop = asyncio.get_running_loop()
+        while True:
+            started_at = loop.time()
+            report = yield ASK_TERM
+            # This read also makes an idle client leave a cut-off node, and waits for the end of an election.
+            _, revision = yield GET_REVISION
+            if report is not None and len(adapter.responders_since(started_at)) == 1:
+                break
+        known = self._known.get(report.cluster_id)
+        if known is None or known.number < report.term:
+            self._known[report.cluster_id] = Term(report.term, revision)
+
+    def join(self, adapter: AsyncAdapter) -> None:
+        """Poll with this client too. They take turns, because the credentials of any one may be revoked."""
+        if adapter not in self._adapters:
+            self._adapters.append(adapter)
+        if self._next is None:
+            self._schedule()
+
+    def leave(self, adapter: AsyncAdapter) -> None:
+        if adapter in self._adapters:
+            self._adapters.remove(adapter)
+        if not self._adapters and self._next is not None:
+            self._next.cancel()
+            self._next = None
+
+    def _schedule(self) -> None:
+        self._next = asyncio.get_running_loop().call_later(POLL_SECONDS, self._start_poll)
+
+    def _start_poll(self) -> None:
+        self._next = asyncio.create_task(self._poll())
+
+    async def _poll(self) -> None:
+        self._adapters.rotate()
+        await self.check(self._adapters[0])
+        if self._adapters:
+            self._schedule()
+
+
+def _lowest_term(nodes: Sequence[Responder]) -> int:
+    return max(LOWEST_TERM, min((node.term for node in nodes), default=0))
