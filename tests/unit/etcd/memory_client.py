@@ -14,7 +14,7 @@ from zraft.client.core.requests import Request, rejection
 from zraft.client.core.responders import Responders
 from zraft.client.core.streams import Streams
 from zraft.client.operations import At, Survey
-from zraft.errors import QuotaExceeded, ZraftError
+from zraft.errors import QuotaExceeded, Unavailable, ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.store import GatewayStore
@@ -122,6 +122,16 @@ def call(api, path, needs_leader=False, **fields):
     """Start the unary method with this JSON path, and return its task."""
     method = api.methods[HTTP_PATHS[path]]
     return asyncio.create_task(method.handler(method.request(**fields), needs_leader))
+
+
+def intercept(client, kind, respond):
+    """Let `respond` handle the requests of one kind."""
+    execute = client._execute
+    client._execute = lambda step, *_: (respond if getattr(step, "kind", None) is kind else execute)(step)
+
+
+async def time_out(*args, **options):
+    raise Unavailable("timed out")
 
 
 def with_api(test):

@@ -4,10 +4,9 @@ import asyncio
 
 import pytest
 
-from tests.unit.etcd.memory_client import MemoryClient, api_of, call, with_api
+from tests.unit.etcd.memory_client import MemoryClient, api_of, call, intercept, time_out, with_api
 from tests.unit.etcd.watch_client import watching
 from zraft.client.adapters import AsyncAdapter
-from zraft.errors import Unavailable
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.gateway import Gateway
 from zraft.protocol.kinds import RequestKind
@@ -20,15 +19,6 @@ async def lag(client):
     for each in (client, follower):
         await call(api_of(each), "kv/put", key=b"a", value=b"old")
     intercept(client, RequestKind.READ_HERE, follower._execute)
-
-
-def intercept(client, kind, respond):
-    execute = client._execute
-    client._execute = lambda step, *_: (respond if getattr(step, "kind", None) is kind else execute)(step)
-
-
-async def time_out(*args, **options):
-    raise Unavailable("timed out")
 
 
 async def by_range(api, **fields):

@@ -5,8 +5,7 @@ from collections import Counter
 
 import pytest
 
-from tests.unit.etcd.memory_client import TERM, MemoryClient, call, with_api
-from tests.unit.etcd.test_serializable_reads import intercept, time_out
+from tests.unit.etcd.memory_client import TERM, MemoryClient, call, intercept, time_out, with_api
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft.client.adapters import AsyncAdapter
 from zraft.errors import Closed, PermissionDenied
