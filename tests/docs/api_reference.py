@@ -64,6 +64,8 @@ SELF_EVIDENT_PARAMETERS = (
     "key: The key to delete.",
     "keys: The keys to read.",
     "lease: The lease or its id.",
+    "lease: A lease to attach the key to.",
+    "lease: A lease to attach every key to.",
     "name: The key.",
     "name: The key to read.",
     "name: The new node's name.",
@@ -344,9 +346,11 @@ def code(text: str) -> str:
 
 
 def render_declaration(declaration: str) -> str:
-    """Return a code block or, for a property, only the type, because the heading has its name."""
+    """Return a code block or only a property's type or an exception's bases, because the heading has its name."""
     if typed := re.fullmatch(r"\w+: (.*)", declaration):
         return f"**Type:** `{typed[1]}`"
+    if derived := re.fullmatch(r"class \w+\(([A-Z][\w, ]*)\)", declaration):
+        return f"**Bases:** `{derived[1]}`"
     if re.fullmatch(r"def \w+\(\) -> None", declaration):  # see `CONVENTIONS`
         return ""
     return code(declaration) if declaration else ""

@@ -18,6 +18,7 @@ TRIVIAL_EXAMPLES = ("Example: zraft-chaos", "Example: zraft-bench")
 """These one-line examples only fill in the usage, so they are left to `--help`."""
 EXAMPLES_IN_GUIDES = {
     "zraft-cli elect", "zraft-cli get", "zraft-cli lock", "zraft-cli objects", "zraft-cli quota",
+    "zraft-cli export", "zraft-cli watch", "zraft-chaos damage", "zraft-chaos partition",
 }  # fmt: skip
 """A guide has the same examples as these commands."""
 INTRODUCTION = """\

@@ -138,8 +138,7 @@ class AllOperations(Operations):
 
         Args:
             node: The id of the member.
-            peer: The endpoint at which other nodes now reach it.
-            client: The endpoint at which clients now reach it.
+            peer, client: Its new endpoints, as for `add_member`.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:

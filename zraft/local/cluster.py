@@ -65,7 +65,7 @@ class Cluster:
     """A cluster of node processes named n1, n2 and so on, listening on free local ports.
 
     Call `start` to run the nodes. As a context manager, the cluster kills them on exit. Methods that take a node name
-    raise `NodeNotFound` if there is no such node.
+    raise `NodeNotFound` if there is no such node, and waits raise `NotInTime` after `seconds`.
 
     Args:
         nodes: The number of nodes.
@@ -425,9 +425,6 @@ class Cluster:
 
         Args:
             seconds: The timeout.
-
-        Raises:
-            NotInTime: The wait timed out.
         """
 
         def agreed() -> Node | None:
@@ -448,9 +445,6 @@ class Cluster:
 
         Args:
             seconds: The timeout.
-
-        Raises:
-            NotInTime: The wait timed out.
         """
         return self.leader(seconds).name
 
@@ -469,9 +463,6 @@ class Cluster:
         Args:
             node: The `Node` to wait for.
             seconds: The timeout.
-
-        Raises:
-            NotInTime: The wait timed out.
         """
 
         def follows() -> bool:
@@ -490,7 +481,6 @@ class Cluster:
             The status of each member, by name.
 
         Raises:
-            NotInTime: The wait timed out.
             AssertionError: The members have different states at the same log index.
         """
 

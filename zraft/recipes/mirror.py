@@ -353,7 +353,7 @@ def _is_being_cancelled() -> bool:
 
 
 class AsyncMirror(_Mirror):
-    """`Mirror` for `AsyncClient`: ``async with AsyncMirror(client, "config/") as config``.
+    """`Mirror` for `AsyncClient`.
 
     Reads raise `InvalidRequest` until it is entered or started. `on_change` may be an async function.
     """

@@ -34,7 +34,7 @@ def quote_key(key: bytes | str) -> str:
 
 
 class KeyValue(tuple[bytes, bytes]):
-    """A key and its value. It unpacks and compares as a pair: ``for key, value in client.range(b"")``.
+    """A key and its value. It unpacks and compares as a pair.
 
     Attributes:
         create_revision: The revision at which the key was created.

@@ -33,7 +33,7 @@ class Lock(BlockingLockBase):
 
 
 class AsyncLock(AsyncLockBase):
-    """`Lock` for `AsyncClient`: ``async with AsyncLock(client, "nightly-report") as lock``."""
+    """`Lock` for `AsyncClient`."""
 
 
 class _Semaphore(LockBase):

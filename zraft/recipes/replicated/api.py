@@ -281,7 +281,7 @@ def _store_checksums() -> None:
 
 
 class AsyncReplicated(_Replicated[T]):
-    """`Replicated` for `AsyncClient`: ``async with AsyncReplicated(client, "seats", Seats) as seats``.
+    """`Replicated` for `AsyncClient`.
 
     ``await seats.call.book("12A", "alice")`` and ``await seats.call(Seats.book, "12A", "alice")`` are equivalent, but
     type checkers verify only the second. `stale` queries are not awaited. A canceled command may still be applied.
