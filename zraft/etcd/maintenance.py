@@ -25,7 +25,12 @@ ALARM_MARGIN_BYTES = 2 * 1024 * 1024
 """NOSPACE is active when the largest request may not fit. A store rejects writes before it reaches its quota."""
 
 REFRESH_SECONDS = 5.0
-"""How long members are cached. They are refreshed in the background, because that takes a second without a leader."""
+"""How long members are cached."""
+
+REFRESH_WAIT_SECONDS = 0.5
+"""Clients replace their endpoints with the list, so a request waits for a refresh. Without a leader, that takes a
+second, and continues in the background.
+"""
 
 
 class Maintenance:
@@ -117,6 +122,7 @@ class MemberDirectory:
         elif now > self._fetched_at + REFRESH_SECONDS and (self._refresh is None or self._refresh.done()):
             self._fetched_at = now
             self._refresh = asyncio.create_task(self._refetch())
+            await asyncio.wait([self._refresh], timeout=REFRESH_WAIT_SECONDS)
         return self._known
 
     async def _refetch(self) -> None:

@@ -123,3 +123,20 @@ async def test_status_does_not_wait_for_a_leader(client, api, leader):
     client.report = {"role": "follower", "leader": None}
     api._store.adapter.send = leader
     assert (await call(api, "maintenance/status")).errors == ["etcdserver: no leader"]
+
+
+@with_api
+async def test_an_expired_member_list_is_returned_only_if_the_cluster_is_slow(client, api, monkeypatch):
+    async def names():
+        return [member.name for member in (await call(api, "cluster/member/list")).members]
+
+    monkeypatch.setattr("zraft.etcd.maintenance.REFRESH_SECONDS", -1)
+    monkeypatch.setattr("zraft.etcd.maintenance.REFRESH_WAIT_SECONDS", 60)
+    assert await names() == ["n1", "n2", "n3"]
+    client.report = {"members": MEMBERS[:1]}
+    api._store.refresh_ids = AsyncMock()  # it would give a background refresh the time to finish
+    assert await names() == ["n1"]
+    monkeypatch.setattr("zraft.etcd.maintenance.REFRESH_WAIT_SECONDS", 0)
+    api._store.reports = never
+    assert await names() == ["n1"]
+    api._members._refresh.cancel()
