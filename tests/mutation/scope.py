@@ -64,6 +64,7 @@ SCOPE = {
     "etcd/auth/authentication.py": "etcd/test_logins.py etcd/test_passwords.py etcd/test_identities.py",
     "etcd/batches.py etcd/watches.py": """
         etcd/test_batches.py etcd/test_shared_streams.py etcd/test_watches.py etcd/test_concurrency.py""",
+    "etcd/terms.py": "etcd/test_terms.py",
     # locks
     "recipes/locks/acquisition.py": """
         recipes/test_grants_with_writes.py recipes/locks/test_fallbacks.py recipes/locks/test_final_loss.py
