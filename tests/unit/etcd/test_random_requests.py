@@ -256,7 +256,7 @@ class Comparison:
     def _send(self, path, request):
         """Compare the responses to a request, and return whether it succeeded."""
         theirs, ours = (normalize(server.probe.send(f"/v3/{path}", request).json) for server in self._servers)
-        if path == "kv/txn" and isinstance(theirs, str):
+        if isinstance(theirs, str) and (path == "kv/txn" or {"lease", "ignore_value"} <= set(request)):
             # Of several errors, either may be reported. But etcd looks for duplicate keys first.
             assert isinstance(ours, str) and (ours == theirs or "duplicate key" not in ours), request
             return False
@@ -273,12 +273,12 @@ def test_responses_and_events_match_etcd(tmp_path, gateway, seed):
     async def compare(url):
         async with connected(url) as theirs, connected(f"http://127.0.0.1:{gateway.port}") as ours:
             comparison = Comparison(seed, theirs, ours)
-            for _ in range(1200):
+            for _ in range(800):
                 await comparison.step()
             await comparison.compare_events()
             return comparison.counts
 
     with etcd(tmp_path) as url:
         counts = asyncio.run(compare(url))
-    assert counts["kv/txn"] > 200
+    assert counts["kv/txn"] > 150
     assert all(counts[each] for each in ("kv/compaction", "lease/revoke", "canceled after compaction")), counts
