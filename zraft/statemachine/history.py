@@ -18,7 +18,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain, groupby, islice, takewhile
+from itertools import chain, groupby, islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -274,7 +274,8 @@ class History:
         self._bulk: dict[int, BulkIndex] = {}  # by revision, in ascending order
         self._blocks = KeyBlocks()
         self.deletions = Deletions(begin)
-        self._deleting: deque[Run] = deque()  # the runs with deletions that `deletions` does not cover yet
+        self._deleting: deque[Run] = deque()  # the retained runs that have deletions, or whose keys were dropped
+        self._last_summary = (begin, self.deletions)  # the latest argument and result of `summarize_through`
         self._first_changes: FirstChanges | None = None
 
     def __len__(self) -> int:
@@ -290,7 +291,7 @@ class History:
         elif keys and not replaced:
             self.readable = last
         self._runs.append(run)
-        if not all(run.records):
+        if not all(run.records) or (keys and not run.keys):
             self._deleting.append(run)
         self._free_bytes -= size_bytes + replaced_bytes
         if self._free_bytes < 0:
@@ -514,9 +515,21 @@ class History:
         return index
 
     def summarize_through(self, revision: int) -> Work[Deletions]:
-        """Return what `deletions` would be if the changes up to `revision` were dropped now."""
-        runs = takewhile(lambda run: run.last <= revision, self._deleting.copy())
-        return _summarize(runs, self._bulk.copy(), self.deletions.copy())
+        """Return what `deletions` would be if the changes up to `revision` were dropped now.
+
+        It continues from the previous result if possible, because the history can span many snapshots.
+        """
+        done, summary = self._last_summary
+        if not self.retained <= done <= revision:
+            done, summary = self.retained, self.deletions
+        start, stop = (bisect_right(self._deleting, each, key=_last) for each in (done, revision))
+        work = _summarize(list(islice(self._deleting, start, stop)), self._bulk.copy(), summary.copy())
+        return self._remember_summary(revision, work)
+
+    def _remember_summary(self, revision: int, work: Work[Deletions]) -> Work[Deletions]:
+        summary = yield from work
+        self._last_summary = revision, summary
+        return summary
 
     def saved(self, max_bytes: int | None = None) -> deque[Run]:
         """Return the runs to include in a snapshot, oldest first.

@@ -96,11 +96,9 @@ class _Proof:
 
     def _scan_first_changes(self) -> Work[None]:
         history = self._history
-        index, needed = history.first_changes_after(self._since), history.last
-        while index.through < needed:
-            if index.through < history.retained:  # eviction has overtaken the index
-                self.quiet_until = self._since
-                return
+        needed = history.last
+        # If eviction overtakes the index, a new one begins. The changes in between are then dropped like all others.
+        while self._is_possible and (index := history.first_changes_after(self._since)).through < needed:
             count = index.extend(history.runs_since(index.through, self._step), self._step)
             yield from self._spend(max(1, count))
         for keys in self._slices_of(index.order):

@@ -147,6 +147,20 @@ def test_a_large_range_is_checked_in_small_steps():
     assert max(steps) < 6
 
 
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["in the records", "in the index"])
+@pytest.mark.parametrize("missed", range(5))
+def test_no_key_is_skipped_between_two_steps(missed, is_replaced):
+    user = User(5)
+    keys = [b"services/a" + bytes(length) for length in range(5)]  # each directly follows the previous one
+    since = max(put(user, key) for key in keys)
+    put(user, b"other")
+    put(user, keys[missed])
+    evict(user)
+    for key in keys if is_replaced else []:
+        put(user, key)
+    assert finish(user.machine.watch_changes(2, since, *SERVICES)) is None
+
+
 @pytest.mark.parametrize("key", [b"services/10", b"services/39"], ids=["scanned", "not yet scanned"])
 @pytest.mark.parametrize("op", [Op.SET, Op.DELETE])
 def test_a_change_during_the_proof_is_delivered(key, op):
@@ -179,6 +193,50 @@ def test_a_proof_fails_if_it_is_overtaken(event, steps):
     else:
         user.machine.start_epoch(0, base_revision=1_000)
     assert finish(work) is None
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["change retained", "change evicted"])
+def test_a_proof_outlasts_the_eviction_of_other_keys_that_it_was_indexing(is_evicted):
+    user = User(5)
+    since = put(user, b"services/a")
+    evict(user)
+    deleted = user.do(Op.DELETE, b"services/a")[-1]
+    put(user, b"other")
+    work = user.machine.watch_changes(2, since, *SERVICES)
+    next(work)
+    index = user.machine.history.first_changes_after(since)
+    while user.machine.history.retained < (deleted if is_evicted else index.through + 1):
+        put(user, b"other")
+    batch = finish(work)
+    assert (batch and [change[2] for change in batch.changes]) == (None if is_evicted else [deleted])
+
+
+def test_a_snapshot_summarizes_only_the_deletions_since_the_previous_one(monkeypatch):
+    monkeypatch.setattr(history, "HISTORY_BYTES", 200_000)
+    monkeypatch.setattr(history, "STEP_KEYS", 1)
+    user = User(5)
+    keys = [b"job/%d" % number for number in range(10)]
+    for count, key in enumerate(keys, 1):
+        put(user, key)
+        deleted = user.do(Op.DELETE, key)[-1]
+        assert sum(user.machine.history.summarize_through(deleted)) == 1
+        summary = finish(user.machine.history.summarize_through(deleted))
+        assert [each for each in keys if summary.may_include(*one(each), 0)] == keys[:count]
+    earlier = finish(user.machine.history.summarize_through(deleted - 1))
+    assert [key for key in keys if earlier.may_include(*one(key), 0)] == keys[:-1]
+
+
+@pytest.mark.parametrize("count", [1, 50], ids=["evicted", "bulk without keys"])
+def test_a_snapshot_summarizes_what_was_dropped_since_the_previous_one(monkeypatch, count):
+    monkeypatch.setattr(history, "MAX_CHANGED_KEYS", 10)
+    user = User(5)
+    for number in range(count):
+        since = put(user, b"services/%d" % number)
+    finish(user.machine.history.summarize_through(since))
+    user.transact((), (Delete(*SERVICES),))
+    if count == 1:
+        evict(user)
+    assert finish(user.machine.history.summarize_through(user.machine.revision)).may_include(*SERVICES, since)
 
 
 def test_the_start_must_follow_an_explicit_compaction():
