@@ -21,6 +21,8 @@ from zraft.raft.membership import Membership
 from zraft.statemachine import deletions, history
 from zraft.statemachine.deletions import Deletions
 from zraft.statemachine.record import value_of
+from zraft.storage.checksums import read_file
+from zraft.storage.disk import closing_file
 
 EPOCH = 9_000_017
 PREFIXES = b"abcd"
@@ -41,7 +43,8 @@ def small_limits(monkeypatch):
 class Node:
     """An applier with one session. `changes` has all (key, value, revision) since the jump to `origin`."""
 
-    def __init__(self):
+    def __init__(self, cluster_id=7):
+        self.cluster_id = cluster_id
         self.scene = Scene().begin()
         self.time_ms, self.changes, self.origin = 100, [], 0
         self.configure(epoch=EPOCH)
@@ -61,7 +64,7 @@ class Node:
                 self.changes.append((key, value_of(record) if record else None, min(first + at, last)))
 
     def configure(self, **fields):
-        self.apply(EntryKind.CONFIG, Membership(7, {}, level=LEVEL_5, **fields).encode())
+        self.apply(EntryKind.CONFIG, Membership(self.cluster_id, {}, level=LEVEL_5, **fields).encode())
 
     def do(self, op, *arguments):
         index = self.machine.last_applied + 1
@@ -109,6 +112,7 @@ def disturb(node, rng):
         node.transact(Put(key, value, Grant(0, 2_000)))
     elif kind == "wait":
         node.time_ms += 1_000
+        node.snapshot()  # the next one continues its summary
     elif kind == "puts":
         node.transact(*(Put(key, value) for key in rng.sample(KEYS, rng.choice([2, 3, 6]))))
     elif kind == "range":
@@ -207,6 +211,30 @@ def test_the_summary_of_another_snapshot_is_ignored_but_an_existing_key_needs_no
     node.restart()
     assert resumed(node.machine, node.since, *QUIET) is None
     assert resumed(node.machine, node.since, *one(KEYS[1])).changes == []
+
+
+@pytest.mark.parametrize("difference", [None, "history", "state", "cluster"])
+def test_a_summary_with_the_same_index_counts_only_for_an_identical_snapshot(monkeypatch, difference):
+    def with_snapshot(saved_weight, value, cluster_id):
+        monkeypatch.setattr(history, "SAVED_WEIGHT", saved_weight)
+        node = Node(cluster_id)
+        node.since = node.do(Op.SET, KEYS[0], value)
+        node.evict()
+        node.snapshot()
+        return node
+
+    node = with_snapshot(2_000, b"a", 7)
+    other = with_snapshot(
+        4_000 if difference == "history" else 2_000,
+        b"b" if difference == "state" else b"a",
+        8 if difference == "cluster" else 7,
+    )
+    (path,) = node.summaries()
+    disk = node.scene.disk
+    with closing_file(disk, disk.create(path)) as handle:
+        disk.write(handle, 0, [read_file(other.scene.disk, path)])
+    node.restart()
+    assert (resumed(node.machine, node.since, *QUIET) is None) == bool(difference)
 
 
 @pytest.mark.parametrize(
