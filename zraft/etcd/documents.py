@@ -17,8 +17,17 @@ from typing import Any, TypeVar
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from zraft.etcd.errors import HTTP_STATUS, EtcdError, invalid
+from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, invalid, too_many_operations
+from zraft.etcd.load import Load
+from zraft.etcd.transactions import MAX_OPERATIONS
 
+MAX_VALUES = 131_072
+"""The objects, arrays and commas in a body. Their number, rather than its size, decides how long it takes to parse."""
+
+MANY_VALUES = 512
+"""More take milliseconds to parse, so they are parsed in a thread."""
+
+_SPACE = re.compile(r"[ \t\r\n]*")
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 
 SomeMessage = TypeVar("SomeMessage", bound=Message)
@@ -31,6 +40,8 @@ log = logging.getLogger(__name__)
 
 class _Fraction(float):
     """A JSON number with a fraction or an exponent, which remembers how it was written."""
+
+    __slots__ = ("text",)
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -61,6 +72,31 @@ def _warn_once() -> None:
         "a client rounds the start revision of its watches, so they start earlier and repeat events: "
         "see 'Lua clients' in docs/guides/etcd.md"
     )
+
+
+async def read_first(text: str, schema: type[SomeMessage], load: Load) -> SomeMessage:
+    """Parse the request of a unary call, without blocking the event loop. Raises `EtcdError`."""
+    return await load.compute(_is_long(text, schema), lambda: next(read_all(text, schema)))
+
+
+async def read_stream(text: str, schema: type[SomeMessage], load: Load) -> Iterator[SomeMessage]:
+    """Validate all requests of a stream, without blocking the event loop, and return them. Raises `EtcdError`."""
+    # A message object takes hundreds of bytes, which the request buffers do not count.
+    encoded = (message.SerializeToString() for message in read_all(text, schema))
+    return map(schema.FromString, await load.compute(_is_long(text, schema), lambda: list(encoded)))
+
+
+def _is_long(text: str, schema: type[Message]) -> bool:
+    """Return whether parsing takes long. Raises `EtcdError` if it would take too long."""
+    if len(text) <= MANY_VALUES:
+        return False
+    count = sum(map(text.count, "{[,"))  # keys and values are base64, which has none of these
+    if count <= MAX_VALUES:
+        return count > MANY_VALUES
+    if schema.DESCRIPTOR.name == "TxnRequest":
+        raise too_many_operations()
+    problem = f"zraft-etcd: the request has more than {MAX_VALUES} JSON values: split it into several requests"
+    raise EtcdError(Code.RESOURCE_EXHAUSTED, problem)
 
 
 def read_all(text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
@@ -95,6 +131,8 @@ def _check_values(fields: dict[str, Any], schema: Any) -> None:
             continue
         if field.type == field.TYPE_INT64:
             fields[name] = _unrounded(field.name, value)
+        if field.type == field.TYPE_MESSAGE and isinstance(value, list) and len(value) > MAX_OPERATIONS:
+            raise too_many_operations()  # only a transaction has lists of messages
         for part in value if isinstance(value, list) else [value]:
             if field.type == field.TYPE_BYTES and isinstance(part, str) and not _BASE64.fullmatch(part):
                 raise invalid(f"keys and values must be base64, not {part[:60]!r}")
@@ -103,9 +141,8 @@ def _check_values(fields: dict[str, Any], schema: Any) -> None:
 
 
 def _skip_space(text: str, position: int) -> int:
-    while position < len(text) and text[position] in " \t\r\n":
-        position += 1
-    return position
+    space = _SPACE.match(text, position)
+    return space.end() if space else position
 
 
 def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -1,15 +1,16 @@
 """Schedules the range reads that take more than one page, which are called lists here.
 
 A response is one message, so a list is held in memory until it is complete. Its pages also share a connection with all
-other requests. Only a few lists are therefore read at a time, in order of arrival.
+other requests. Only a few lists are therefore read at a time. Identities take turns, each in order of arrival.
 """
 
 from __future__ import annotations
 
 import asyncio
-from itertools import islice
+from bisect import insort
 
 from zraft.client.pages import PAGE_BYTES, PAGE_SECONDS, next_page_bytes
+from zraft.etcd.shares import Budget, Share
 
 MAX_READING = 4
 MAX_QUEUED = 1024
@@ -19,17 +20,13 @@ MAX_HELD_BYTES = 64 * 1024 * 1024
 """Beyond this, only the oldest list of a queue continues. It never waits for the others, so there is no deadlock."""
 
 
-class ListQueue:
-    """The lists that are being read or are waiting, oldest first. `page_bytes` is the size of their next page."""
+class ListOrder:
+    """The lists of all identities that are being read or are waiting, in the order of their turns."""
 
     def __init__(self) -> None:
-        self.places: dict[ListPlace, None] = {}
+        self.places: list[ListPlace] = []
+        self.budget = Budget("queued range reads")
         self.held_bytes = 0
-        self.page_bytes = PAGE_BYTES // 4
-
-    @property
-    def is_full(self) -> bool:
-        return len(self.places) >= MAX_QUEUED
 
     @property
     def has_memory(self) -> bool:
@@ -37,7 +34,29 @@ class ListQueue:
 
     def readers(self) -> list[ListPlace]:
         """Return the lists that may request a page now."""
-        return list(islice(self.places, MAX_READING if self.has_memory else 1))
+        return self.places[: MAX_READING if self.has_memory else 1]
+
+
+class ListQueue:
+    """One identity's part of `order`. `page_bytes` is the size of the next page on its connection to the nodes."""
+
+    def __init__(self, order: ListOrder, identity: str | None) -> None:
+        self.order = order
+        self.share = Share(order.budget, identity)
+        self.page_bytes = PAGE_BYTES // 4
+
+    @property
+    def is_full(self) -> bool:
+        return not self.share.has_room(MAX_QUEUED)
+
+    @property
+    def has_memory(self) -> bool:
+        return self.order.has_memory
+
+    def next_turn(self) -> int:
+        """Return the turn after this identity's last list. The oldest list stays first, which bounds the memory."""
+        places = self.order.places
+        return next((each for each in reversed(places) if each.queue is self), places[0]).turn + 1 if places else 0
 
     def adapt_page_size(self, requested_bytes: int, seconds: float) -> None:
         """Keep pages short on a slow link, because the responses to small requests queue behind them."""
@@ -47,21 +66,24 @@ class ListQueue:
 
 
 class ListPlace:
-    """A request's place at the end of `queue`, and the memory that it holds, until it calls `leave`."""
+    """A request's place in `queue`, and the memory that it holds, until it calls `leave`."""
 
     def __init__(self, queue: ListQueue) -> None:
         self.queue = queue
         self.held_bytes = 0
         self._may_read = asyncio.Event()
-        queue.places[self] = None
+        self._order = queue.order
+        self.turn: int = queue.next_turn()
+        insort(self._order.places, self, key=lambda place: place.turn)
+        queue.share.add(1)
 
     @property
     def is_oldest(self) -> bool:
-        return next(iter(self.queue.places)) is self
+        return self._order.places[0] is self
 
     @property
     def may_read(self) -> bool:
-        return self in self.queue.readers()
+        return self in self._order.readers()
 
     async def wait_for_turn(self) -> None:
         while not self.may_read:
@@ -70,11 +92,12 @@ class ListPlace:
 
     def hold(self, size: int) -> None:
         """Set the memory that the request holds."""
-        self.queue.held_bytes += size - self.held_bytes
+        self._order.held_bytes += size - self.held_bytes
         self.held_bytes = size
-        for place in self.queue.readers():
+        for place in self._order.readers():
             place._may_read.set()
 
     def leave(self) -> None:
-        del self.queue.places[self]
+        self._order.places.remove(self)
+        self.queue.share.add(-1)
         self.hold(0)

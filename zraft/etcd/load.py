@@ -1,4 +1,7 @@
-"""The limits that bound the gateway's memory, and its time in the event loop. gRPC and JSON clients share them."""
+"""The limits that bound the gateway's memory, and its time in the event loop. gRPC and JSON clients share them.
+
+`shares.py` divides them among the identities.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,14 @@ import time
 import zlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable
+from enum import IntEnum
+from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from zraft.etcd.errors import Code, EtcdError, invalid
-from zraft.etcd.lists import ListQueue
+from zraft.etcd.lists import ListOrder, ListQueue
+from zraft.etcd.shares import Budget, Share
 
 if TYPE_CHECKING:
     from zraft.etcd.transport.certificates import Certificates
@@ -54,6 +60,9 @@ SLOW_READER_SECONDS = 5.0
 
 MANY_KEYS = 1000
 """A response with more keys takes milliseconds to build, so it is built in a thread."""
+
+MAX_THREADS = 2
+"""The long computations of one identity at a time. Those of others wait behind only these in the thread pool."""
 
 ENCODINGS = ("gzip", "deflate")
 
@@ -108,37 +117,102 @@ def incomplete_request() -> EtcdError:
     return EtcdError(Code.DEADLINE_EXCEEDED, "zraft-etcd: timeout while receiving the request")
 
 
-class Load:
-    """The resources in use, and all else that metrics report. Whoever adds to a gauge also subtracts from it."""
+class CallKind(IntEnum):
+    """An identity has a share of calls and connections for each kind, so its waiters cannot block its other calls."""
+
+    SHORT = 0
+    RENEWAL = 1  # a stream of lease renewals
+    WAITING = 2  # any other call that may never end
+
+
+class Usage:
+    """The resources that all identities use together, and all else that metrics report."""
 
     def __init__(self, certificates: Certificates | None = None) -> None:
         self.certificates = certificates
         self.reload_errors = 0  # the problems with TLS and identity files in the latest check
         self.connections = ConnectionTable()
-        self.streams = 0
-        self.requests = 0
-        self.received_bytes = 0
-        self.batched_bytes = 0
-        self.unsent_bytes = 0
-        self.encoding_bytes = 0
-        self.short_lists, self.long_lists = ListQueue(), ListQueue()
+        self.streams = Budget("open calls")
+        self.requests = Budget("requests in progress")
+        self.received_bytes = Budget("bytes of request buffers")
+        self.batched_bytes = Budget("bytes of batches")
+        self.unsent_bytes = Budget("bytes of response buffers")
+        self.encoding_bytes = Budget("bytes of responses to encode as JSON")
+        self.short_lists, self.long_lists = ListOrder(), ListOrder()
         self.handled: Counter[tuple[str, int]] = Counter()  # by gRPC path and status code
+        self._loads: dict[str | None, Load] = {}
+
+    def of(self, identity: str | None) -> Load:
+        """Return the load of an identity, which must not be a name that a client can invent."""
+        if identity not in self._loads:
+            self._loads[identity] = Load(self, identity)
+        return self._loads[identity]
+
+
+class Load:
+    """The resources of one identity, or of all clients if that is None. Whoever adds to a share also releases it."""
+
+    def __init__(self, usage: Usage | None = None, identity: str | None = None) -> None:
+        self.usage = usage = usage or Usage()
+        self.requests = Share(usage.requests, identity)
+        self.received_bytes = Share(usage.received_bytes, identity)
+        self.batched_bytes = Share(usage.batched_bytes, identity)
+        self.unsent_bytes = Share(usage.unsent_bytes, identity)
+        self.encoding_bytes = Share(usage.encoding_bytes, identity)
+        self.short_lists = ListQueue(usage.short_lists, identity)
+        self.long_lists = ListQueue(usage.long_lists, identity)
+        self._identity = identity
+        self._streams = [Share(usage.streams, identity) for _ in CallKind]
+        self._connections = [Share(usage.connections.busy, identity) for _ in CallKind]
+        self._calls_by_connection: list[dict[asyncio.Transport, int]] = [{} for _ in CallKind]
+        self._threads = asyncio.Semaphore(MAX_THREADS)
         self._abandoned = 0
         self._overloaded_until = 0.0
 
-    def admits_stream(self, is_long: bool) -> bool:
-        return self.streams < MAX_STREAMS + (0 if is_long else MAX_REQUESTS)
+    def open_call(self, transport: asyncio.Transport, kind: CallKind) -> bool:
+        """Count a call and its connection until `close_call`, or return False to refuse it.
+
+        With tokens, a connection has no identity. It counts for those whose calls keep it from being closed as idle.
+        """
+        streams, calls = self._streams[kind], self._calls_by_connection[kind]
+        if self._identity is None:
+            if not streams.has_room(MAX_STREAMS if kind else MAX_STREAMS + MAX_REQUESTS):
+                return False
+        elif not streams.has_room(MAX_STREAMS, 0 if kind else MAX_REQUESTS) or not self._may_use(transport, kind):
+            return False
+        streams.add(1)
+        calls[transport] = calls.get(transport, 0) + 1
+        self._connections[kind].used = len(calls)  # the table counts the total, because calls share connections
+        self.usage.connections.mark_busy(transport)
+        return True
+
+    def _may_use(self, transport: asyncio.Transport, kind: CallKind) -> bool:
+        table, calls = self.usage.connections, self._calls_by_connection
+        if transport in calls[kind] or (kind is CallKind.SHORT and any(transport in each for each in calls)):
+            return True
+        return self._connections[kind].has_room(table.limit + table.is_busy(transport))
+
+    def close_call(self, transport: asyncio.Transport, kind: CallKind) -> None:
+        self._streams[kind].add(-1)
+        calls = self._calls_by_connection[kind]
+        calls[transport] -= 1
+        if not calls[transport]:
+            del calls[transport]
+            self._connections[kind].used = len(calls)
 
     def admits_request(self) -> bool:
-        return self.requests < MAX_REQUESTS
+        return self.requests.has_room(MAX_REQUESTS)
 
     def can_meet(self, timeout_seconds: float) -> bool:
         """Return False if a request with this timeout would probably expire in a queue."""
-        return (
+        if (
             timeout_seconds >= OVERLOAD_SECONDS
-            or self.requests < MAX_ABANDONED
+            or self.requests.used < MAX_ABANDONED
             or time.monotonic() > self._overloaded_until
-        )
+        ):
+            return True
+        self.requests.report("its clients give up on requests faster than the cluster completes them")
+        return False
 
     def abandon(self, handler: asyncio.Task[None], size: int) -> None:
         """Keep counting a request whose client gave up, because canceling it would not recall it from the nodes."""
@@ -146,12 +220,12 @@ class Load:
         def release(_: object) -> None:
             limit.cancel()
             self._abandoned -= 1
-            self.requests -= 1
-            self.received_bytes -= size
+            self.requests.add(-1)
+            self.received_bytes.add(-size)
 
         self._abandoned += 1
-        self.requests += 1
-        self.received_bytes += size
+        self.requests.add(1)
+        self.received_bytes.add(size)
         if self._abandoned >= MAX_ABANDONED:
             self._overloaded_until = time.monotonic() + OVERLOAD_SECONDS
         limit = handler.get_loop().call_later(OVERLOAD_SECONDS, handler.cancel)
@@ -159,15 +233,15 @@ class Load:
 
     def can_receive(self, size: int) -> bool:
         """Return whether a call may hold `size` bytes of requests."""
-        return size <= SMALL_BYTES or self.received_bytes <= MAX_RECEIVED_BYTES
+        return size <= SMALL_BYTES or _has_bytes(self.received_bytes, MAX_RECEIVED_BYTES)
 
     def can_batch(self, size: int) -> bool:
         """Return whether a batch of `size` bytes may take another request."""
-        return size < SMALL_BYTES or self.batched_bytes < MAX_BATCHED_BYTES
+        return size < SMALL_BYTES or _has_bytes(self.batched_bytes, MAX_BATCHED_BYTES)
 
     def can_send(self, size: int) -> bool:
         """Return whether a response may be buffered. One may exceed the limit, so that any range can be read."""
-        return size <= SMALL_BYTES or self.unsent_bytes <= MAX_UNSENT_BYTES
+        return size <= SMALL_BYTES or _has_bytes(self.unsent_bytes, MAX_UNSENT_BYTES)
 
     async def wait_to_send(self, size: int) -> None:
         """Wait until a response may be buffered. Streams do so, because they cannot drop a response."""
@@ -176,7 +250,7 @@ class Load:
 
     async def wait_to_send_list(self, size: int) -> None:
         """Wait until a list may leave its queue, which no longer bounds its memory from then on."""
-        while not self.can_send(size) or self.encoding_bytes > MAX_ENCODING_BYTES:
+        while not self.can_send(size) or not _has_bytes(self.encoding_bytes, MAX_ENCODING_BYTES):
             await asyncio.sleep(POLL_SECONDS)
 
     def evict_if_slow(self, transport: asyncio.Transport, backlog: int, sent: int) -> bool:
@@ -188,6 +262,29 @@ class Load:
         )
         transport.abort()
         return True
+
+    async def compute(self, is_long: bool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call `function`, in a thread if `is_long`, so that it does not delay lease renewals."""
+
+        def release(work: asyncio.Future[T]) -> None:
+            self._threads.release()
+            if not work.cancelled():
+                work.exception()  # asyncio would log it if the caller is gone
+
+        if not is_long:
+            return function(*args, **kwargs)
+        if self._identity is None:
+            return await asyncio.to_thread(function, *args, **kwargs)
+        await self._threads.acquire()
+        work = asyncio.get_running_loop().run_in_executor(None, partial(function, *args, **kwargs))
+        work.add_done_callback(release)
+        await asyncio.wait([work])  # a thread cannot be canceled, so it counts until it ends
+        return work.result()
+
+
+def _has_bytes(share: Share, limit: int) -> bool:
+    """Buffers may be exactly full. Since one message can exceed their limit, they have an overdraft."""
+    return share.has_room(limit + 1, overdraft=limit)
 
 
 class ConnectionTable:
@@ -202,6 +299,7 @@ class ConnectionTable:
         # The connections to the nodes need file descriptors too.
         self.limit = min(limit, ceil(max_files * share_of_files)) if max_files > 0 else limit
         self.open: set[asyncio.Transport] = set()
+        self.busy = Budget("connections")
         self._pending: OrderedDict[asyncio.Transport, None] = OrderedDict()
         self._idle: OrderedDict[asyncio.Transport, None] = OrderedDict()
 
@@ -215,17 +313,25 @@ class ConnectionTable:
             oldest.abort()
 
     def remove(self, transport: asyncio.Transport) -> None:
+        self.busy.total -= self.is_busy(transport)
         self.open.discard(transport)
         self._pending.pop(transport, None)
         self._idle.pop(transport, None)
 
+    def is_busy(self, transport: asyncio.Transport) -> bool:
+        return transport in self.open and transport not in self._idle and transport not in self._pending
+
     def mark_established(self, transport: asyncio.Transport) -> None:
-        self._pending.pop(transport, None)
-        self.mark_idle(transport)
+        if transport in self._pending:
+            del self._pending[transport]
+            self._idle[transport] = None
 
     def mark_busy(self, transport: asyncio.Transport) -> None:
-        self._idle.pop(transport, None)
+        if transport in self._idle:
+            del self._idle[transport]
+            self.busy.total += 1
 
     def mark_idle(self, transport: asyncio.Transport) -> None:
-        if transport in self.open:
+        if self.is_busy(transport):
             self._idle[transport] = None
+            self.busy.total -= 1

@@ -20,6 +20,7 @@ from zraft.etcd.auth.authentication import AuthPolicy
 from zraft.etcd.auth.identities import CredentialsDirectory
 from zraft.etcd.errors import HTTP_STATUS
 from zraft.etcd.gateway import Gateway
+from zraft.etcd.shares import Budget, Share
 from zraft.etcd.transport.certificates import Certificates
 from zraft.net.curve import new_pair
 
@@ -78,8 +79,8 @@ class Rig:
         self.url = f"{'https' if pki else 'http'}://127.0.0.1:{self.gateway.port}"
         self.http = await self.exits.enter_async_context(aiohttp.ClientSession())
 
-    async def connect(self):
-        client = RawClient(consumes=True)
+    async def connect(self, consumes=True):
+        client = RawClient(consumes)
         await asyncio.get_running_loop().create_connection(lambda: client, "127.0.0.1", self.gateway.port)
         self.exits.callback(client.transport.abort)
         return client
@@ -128,6 +129,17 @@ class Rig:
         return [name for name, store in self.stores.items() if store.machine.revision != before[name]]
 
 
+def in_use(usage):
+    """Return the budgets of a gateway, and the shares of its identities, that are not at zero."""
+    budgets = [*vars(usage).values(), usage.connections.busy, usage.short_lists.budget, usage.long_lists.budget]
+    found = [(each.unit, each.total) for each in budgets if isinstance(each, Budget) and each.total]
+    for name, load in usage._loads.items():
+        shares = [*vars(load).values(), *load._streams, *load._connections]
+        shares += [load.short_lists.share, load.long_lists.share]
+        found += [(name, each.used) for each in shares if isinstance(each, Share) and each.used]
+    return found
+
+
 def with_rig(test):
     """Run an async test with a `Rig` as its first argument. It must leak no resource and log no traceback."""
     parameters = list(inspect.signature(test).parameters)[1:]
@@ -135,8 +147,7 @@ def with_rig(test):
     async def scenario(rig, arguments):
         async with rig.exits:
             await test(rig, **arguments)
-        load = rig.gateway.load
-        await until(lambda: (load.streams, load.requests, load.received_bytes, load.unsent_bytes) == (0, 0, 0, 0))
+        await until(lambda: not in_use(rig.gateway.load))
 
     @wraps(test)
     def run(**fixtures):

@@ -221,13 +221,13 @@ async def test_the_batches_of_all_streams_share_a_memory_limit(client, api, monk
         stream.send(ID=1)
     canceled, *served = [asyncio.create_task(receive(stream, 1000)) for stream in streams]
     await until(lambda: len(writes.calls) == len(streams))
-    assert 20_000 <= api._load.batched_bytes <= 20_000 + 2 * len(streams) * load.SMALL_BYTES
+    assert 20_000 <= api._load.batched_bytes.total <= 20_000 + 2 * len(streams) * load.SMALL_BYTES
     canceled.cancel()
     writes.released.set()
     await asyncio.gather(*served)
     idle = [asyncio.create_task(stream.next()) for stream in streams[1:]]
     await settle()
-    assert api._load.batched_bytes == 0
+    assert api._load.batched_bytes.total == 0
     assert not any(task.done() for task in idle)
     for task in idle:
         task.cancel()

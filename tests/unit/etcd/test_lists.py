@@ -28,7 +28,7 @@ class Link:
     """Counts the entries that `client` reads. While `is_open` is clear, it holds back those from the key k10 on."""
 
     def __init__(self, client, api):
-        self.queue = api._load.long_lists
+        self.queue = api._load.long_lists.order
         self.entries = self.stalled = self.most_bytes = 0
         self.is_open = asyncio.Event()
         self._execute, client._execute = client._execute, self.answer
@@ -84,7 +84,7 @@ async def test_lists_that_each_exceed_the_memory_limit_complete_one_by_one(clien
     link.is_open.set()
     await assert_complete([start_list(api) for _ in range(20)])
     assert link.most_bytes <= limit + (KEYS + PAGE_KEYS * lists.MAX_READING) * ENTRY_BYTES
-    assert (link.queue.held_bytes, link.queue.places) == (0, {})
+    assert (link.queue.held_bytes, link.queue.places) == (0, [])
 
 
 @with_api
@@ -100,7 +100,7 @@ async def test_canceled_lists_make_room_in_a_full_queue(client, api, monkeypatch
     await until(lambda: link.stalled > lists.MAX_READING)
     link.is_open.set()
     await assert_complete([last])
-    assert (link.queue.held_bytes, link.queue.places) == (0, {})
+    assert (link.queue.held_bytes, link.queue.places) == (0, [])
 
 
 @with_api
@@ -122,12 +122,12 @@ async def test_a_list_keeps_its_place_until_there_is_room_for_its_response(clien
     monkeypatch.setattr(load, "POLL_SECONDS", 0)
     link = await filled(client, api)
     link.is_open.set()
-    setattr(api._load, gauge, load.MAX_UNSENT_BYTES + 1)
+    getattr(api._load, gauge).add(load.MAX_UNSENT_BYTES + 1)
     task = start_list(api)
     await until(lambda: link.entries == KEYS)
     assert not (await asyncio.wait([task], timeout=0.03))[0]
     assert link.queue.held_bytes >= KEYS * VALUE_BYTES
-    setattr(api._load, gauge, 0)
+    getattr(api._load, gauge).add(-load.MAX_UNSENT_BYTES - 1)
     await assert_complete([task])
 
 
@@ -161,7 +161,7 @@ async def test_a_first_page_that_times_out_is_queued_only_while_other_pages_arri
 
 
 def test_the_page_size_follows_the_speed_of_the_link():
-    queue = lists.ListQueue()
+    queue = lists.ListQueue(lists.ListOrder(), None)
     for bytes_per_s, expected in ((1e9, pages.PAGE_BYTES), (300e3, 128 * 1024), (1e3, pages.MIN_PAGE_BYTES)):
         for _ in range(10):
             queue.adapt_page_size(queue.page_bytes, queue.page_bytes / bytes_per_s)
@@ -171,10 +171,10 @@ def test_the_page_size_follows_the_speed_of_the_link():
 @pytest.mark.slow
 @with_rig
 async def test_a_json_list_counts_while_it_is_encoded_and_is_not_dropped_afterwards(rig, monkeypatch):
-    async def encode_while_the_buffers_fill(answer):
-        assert rig.gateway.load.encoding_bytes > KEYS * VALUE_BYTES
+    async def encode_while_the_buffers_fill(*arguments):
+        assert rig.gateway.load.encoding_bytes.total > KEYS * VALUE_BYTES
         monkeypatch.setattr(load, "MAX_UNSENT_BYTES", -1)
-        return await encode(answer)
+        return await encode(*arguments)
 
     encode = web._document
     await rig.start(anonymous="plain")
@@ -182,4 +182,4 @@ async def test_a_json_list_counts_while_it_is_encoded_and_is_not_dropped_afterwa
         await rig.stores["plain"].set(b"k%02d" % number, bytes(VALUE_BYTES))
     monkeypatch.setattr(web, "_document", encode_while_the_buffers_fill)
     assert await rig.json("kv/range", RangeRequest(key=b"k", range_end=b"l")) == OK
-    assert (len(rig.document["kvs"]), rig.gateway.load.encoding_bytes) == (KEYS, 0)
+    assert (len(rig.document["kvs"]), rig.gateway.load.encoding_bytes.total) == (KEYS, 0)

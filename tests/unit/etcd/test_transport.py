@@ -58,8 +58,8 @@ class Rig:
                 self.gate.set()
                 for transport in self.transports:
                     transport.abort()
-            await until(lambda: not used.connections.open and not used.streams)
-            await until(lambda: (used.requests, used.received_bytes, used.unsent_bytes) == (0, 0, 0))
+            await until(lambda: not used.connections.open and not used.streams.total)
+            await until(lambda: (used.requests.total, used.received_bytes.total, used.unsent_bytes.total) == (0, 0, 0))
 
     async def connect(self, consumes=True):
         client = RawClient(consumes)
@@ -139,7 +139,7 @@ async def test_requests_read_together_with_their_cancellation_return_their_windo
             client.session.reset_stream(stream)
             client.flush()
     assert await client.call(PUT, LARGE) == OK
-    assert (rig.load.streams, rig.load.received_bytes, client.goaways) == (0, 0, 0)
+    assert (rig.load.streams.total, rig.load.received_bytes.total, client.goaways) == (0, 0, 0)
 
 
 @scenario
@@ -174,10 +174,10 @@ async def test_flow_control_pauses_a_stream_in_both_directions(rig):
     client = await rig.connect(consumes=False)
     body = framed(WatchRequest(create_request={"key": bytes(100_000)})) * 50
     stream = client.start(WATCH, body)
-    await until(lambda: rig.load.unsent_bytes and not client.session.stream_remote_window_size(stream))
+    await until(lambda: rig.load.unsent_bytes.total and not client.session.stream_remote_window_size(stream))
     assert await rig.client.call(PUT, LARGE) == OK
-    assert rig.load.unsent_bytes < 100_000
-    assert rig.load.received_bytes < 2 * http2.STREAM_WINDOW_BYTES
+    assert rig.load.unsent_bytes.total < 100_000
+    assert rig.load.received_bytes.total < 2 * http2.STREAM_WINDOW_BYTES
     for each in (0, stream):
         client.session.set_local_window_size(2**30, stream_id=each)
     client.flush()
@@ -219,7 +219,7 @@ async def test_shutdown_completes_requests_and_ends_watches(rig):
     put, watch = rig.client.start(PUT, SMALL), rig.client.start(WATCH, CREATE)
     http_put = asyncio.create_task(rig.http_put())
     http_watch = await rig.send(post(b"watch", b'{"create_request":{"key":"YQ=="}}'))
-    await until(lambda: (rig.load.requests, rig.load.streams) == (2, 4))
+    await until(lambda: (rig.load.requests.total, rig.load.streams.total) == (2, 4))
     stopping = asyncio.create_task(rig.gateway.__aexit__())
     assert await rig.client.status(watch) == Code.UNAVAILABLE
     assert rig.client.goaways == 2
@@ -252,7 +252,7 @@ async def test_expired_requests_count_as_load_and_shed_only_short_timeouts(rig, 
     assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1H"}) == OK
     assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1M"}) == Code.RESOURCE_EXHAUSTED
     rig.gate.set()
-    await until(lambda: not rig.load.requests)
+    await until(lambda: not rig.load.requests.total)
     assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1M"}) == OK
 
 
@@ -310,11 +310,11 @@ async def test_a_slow_reader_is_disconnected_only_when_the_buffers_are_full(rig,
     assert await rig.client.call(PUT, LARGE) == OK
     slow = await rig.connect(consumes=False)
     slow.start(RANGE, GET)
-    await until(lambda: rig.load.unsent_bytes)
+    await until(lambda: rig.load.unsent_bytes.total)
     await asyncio.sleep(0.05)
     assert not slow.closed
     monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
-    await until(lambda: slow.closed and not rig.load.unsent_bytes)
+    await until(lambda: slow.closed and not rig.load.unsent_bytes.total)
 
 
 @scenario
@@ -324,11 +324,11 @@ async def test_full_response_buffers_drop_large_responses(rig, monkeypatch):
     assert await rig.client.call(PUT, LARGE) == OK
     slow = await rig.connect(consumes=False)
     slow.start(RANGE, GET)
-    await until(lambda: rig.load.unsent_bytes)
+    await until(lambda: rig.load.unsent_bytes.total)
     assert await rig.client.call(RANGE, GET) == Code.UNAVAILABLE
     assert await rig.client.call(RANGE, RangeRequest(key=b"absent")) == OK
     slow.transport.abort()
-    await until(lambda: not rig.load.unsent_bytes)
+    await until(lambda: not rig.load.unsent_bytes.total)
     assert await rig.client.call(RANGE, GET) == OK
 
 

@@ -51,7 +51,7 @@ async def test_a_client_can_keep_sending_on_a_watch_stream(rig):
     assert (await socket.receive_json())["result"]["canceled"]
     await socket.close()
     assert socket.close_code == aiohttp.WSCloseCode.OK
-    await until(lambda: not rig.gateway.load.streams)
+    await until(lambda: not rig.gateway.load.streams.total)
 
 
 @with_rig
@@ -140,9 +140,9 @@ async def test_a_client_that_stops_reading_is_counted_and_disconnected(rig, monk
     socket._conn.transport.pause_reading()
     for _ in range(8):
         await rig.stores["plain"].set(b"k", bytes(1_000_000))
-    await until(lambda: load.unsent_bytes)
+    await until(lambda: load.unsent_bytes.total)
     monkeypatch.setattr("zraft.etcd.load.MAX_UNSENT_BYTES", 0)
-    await until(lambda: not load.streams)
+    await until(lambda: not load.streams.total)
     assert "slow client" in caplog.text
 
 

@@ -6,7 +6,6 @@ import asyncio
 import hmac
 import os
 from collections import Counter
-from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple
 
@@ -16,8 +15,9 @@ from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS, Api, Method
 from zraft.etcd.auth.identities import CredentialsDirectory, Identities
 from zraft.etcd.auth.tokens import user_field
-from zraft.etcd.load import too_many_requests
+from zraft.etcd.load import CallKind, too_many_requests
 from zraft.etcd.probes import HEALTH_METHODS
+from zraft.etcd.shares import UNAUTHENTICATED
 from zraft.etcd.transport.tls import RejectionLog
 
 AUTHENTICATE, AUTH_STATUS = HTTP_PATHS["auth/authenticate"], HTTP_PATHS["auth/status"]
@@ -112,17 +112,25 @@ class Logins:
         return matches
 
 
+def _kind_of(path: str, method: Method) -> CallKind:
+    if path == HTTP_PATHS["lease/keepalive"]:
+        return CallKind.RENEWAL
+    return CallKind.WAITING if method.is_stream or method.waits else CallKind.SHORT
+
+
 class Authentication:
-    """Serves every client with the gateway's own credentials. `paths` has the gRPC paths of all methods."""
+    """Serves every client with the gateway's own credentials. `kinds` has the gRPC paths of all methods."""
+
+    public_identity: str | None = None
+    """The identity whose shares count the calls that have proved none."""
 
     def __init__(self, api: Api) -> None:
-        self.paths: Collection[str] = api.methods.keys()
-        self.long_paths = {path for path, method in api.methods.items() if method.is_stream or method.waits}
+        self.kinds = {path: _kind_of(path, method) for path, method in api.methods.items()}
         self._own_api = api
 
-    def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> Method:
-        """Return the method that serves a call. `token` may be empty. Raises `EtcdError` to reject the call."""
-        return self._own_api.methods[path]
+    def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> tuple[Method, str | None]:
+        """Return the method and the identity of a call. `token` may be empty. Raises `EtcdError` to reject the call."""
+        return self._own_api.methods[path], None
 
     def public_api(self, transport: asyncio.BaseTransport) -> Api:
         """Return the API for health checks and metrics. Raises `EtcdError` to reject them."""
@@ -135,6 +143,8 @@ class IdentityAuthentication(Authentication):
     A token is checked when its call starts. Expiry does not end a stream, because most clients would not resume it.
     """
 
+    public_identity = UNAUTHENTICATED
+
     def __init__(self, api: Api, identities: Identities, policy: AuthPolicy) -> None:
         super().__init__(api)
         self._identities = identities
@@ -143,15 +153,18 @@ class IdentityAuthentication(Authentication):
         self._logins = Logins()
         self._rejections = RejectionLog()
 
-    def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> Method:
+    def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> tuple[Method, str | None]:
         if path in PUBLIC_PATHS:
             method = self.public_api(transport).methods[path]
             if path == AUTHENTICATE and self._directory.has_passwords:
                 # `waits` keeps logins, which have their own limit, from using up the limit on requests.
-                return method._replace(handler=partial(self._authenticate, transport), waits=True)
-            return method
-        method = self._identities.api_of(self._identity(transport, token), transport).methods[path]
-        return method._replace(handler=partial(self._auth_status, method)) if path == AUTH_STATUS else method
+                method = method._replace(handler=partial(self._authenticate, transport), waits=True)
+            return method, UNAUTHENTICATED
+        identity = self._identity(transport, token)
+        method = self._identities.api_of(identity, transport).methods[path]
+        if path == AUTH_STATUS:
+            method = method._replace(handler=partial(self._auth_status, method))
+        return method, identity
 
     def public_api(self, transport: asyncio.BaseTransport) -> Api:
         if self._policy.uses_certificates:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Protocol, cast
 
 import ngh2
 
-from zraft.etcd.load import MAX_REQUESTS, MAX_STREAMS, SLOW_READER_SECONDS, SMALL_BYTES, Load
+from zraft.etcd.load import MAX_REQUESTS, MAX_STREAMS, SLOW_READER_SECONDS, SMALL_BYTES, ConnectionTable, Load
 from zraft.etcd.transport.authority import AuthorityRepair, MalformedInput
 
 STREAM_WINDOW_BYTES = 1024 * 1024
@@ -53,25 +53,25 @@ class Stream(Protocol):
 class Http2Connection(asyncio.Protocol):
     """The server side of an HTTP/2 connection. It is a member of `registry` while it is open.
 
-    `long_paths` has the methods whose calls may never end.
+    `accept` returns None to refuse a stream.
     """
 
     def __init__(
         self,
-        accept: Callable[[Http2Connection, int, dict[bytes, bytes]], Stream],
-        load: Load,
+        accept: Callable[[Http2Connection, int, dict[bytes, bytes]], Stream | None],
+        connections: ConnectionTable,
         registry: set[Http2Connection],
-        long_paths: Container[str],
     ) -> None:
         self._accept = accept
-        self._load = load
+        self._connections = connections
         self._registry = registry
-        self._long_paths = long_paths
         self._loop = asyncio.get_running_loop()
         self._session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._repair = AuthorityRepair()
         self._streams: dict[int, Stream] = {}
         self._draining: dict[int, asyncio.Event] = {}
+        self._senders: dict[int, Load] = {}  # the streams that may have unsent data
+        self._backlogs: dict[Load, int] = {}  # the unsent bytes of each identity
         self._closed = self._paused = self._will_flush = self._will_flush_later = False
         self._unsent_bytes = self._written_bytes = self._paused_input_bytes = 0
         self._reader_check: asyncio.TimerHandle | None = None
@@ -126,8 +126,8 @@ class Http2Connection(asyncio.Protocol):
             if size > SMALL_BYTES or not self._will_flush_later:
                 self._flush_soon()
 
-    def send(self, stream_id: int, headers: Headers, data: bytes, trailers: Headers) -> None:
-        """Queue the parts of a response that are not empty. Trailers end the stream."""
+    def send(self, stream_id: int, headers: Headers, data: bytes, trailers: Headers, load: Load) -> None:
+        """Queue the parts of a response that are not empty. Trailers end the stream. `load` counts the data."""
         try:
             if headers and trailers and not data:
                 self._session.send_response(stream_id, [*headers, *trailers], end_stream=True)
@@ -136,7 +136,8 @@ class Http2Connection(asyncio.Protocol):
                     self._session.send_response(stream_id, headers)
                 if data:
                     self._session.send_data(stream_id, data)
-                    self._count_unsent(self._unsent_bytes + len(data))
+                    self._senders[stream_id] = load
+                    self._add_unsent(load, len(data))
                 if trailers:
                     self._session.send_trailers(stream_id, trailers)
         except (ngh2.StreamProtocolError, ngh2.ConnectionStateError):
@@ -177,13 +178,10 @@ class Http2Connection(asyncio.Protocol):
                 self._receive(event.stream_id, b"", True)
 
     def _open(self, event: ngh2.RequestReceived) -> None:
-        headers = dict(event.headers)
-        if not self._load.admits_stream(headers.get(b":path", b"").decode("latin-1") in self._long_paths):
+        if (stream := self._accept(self, event.stream_id, dict(event.headers))) is None:
             self._session.reset_stream(event.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
             return
-        self._streams[event.stream_id] = self._accept(self, event.stream_id, headers)
-        self._load.streams += 1
-        self._load.connections.mark_busy(self.transport)
+        self._streams[event.stream_id] = stream
         if event.end_stream:
             self._receive(event.stream_id, b"", True)
 
@@ -195,11 +193,11 @@ class Http2Connection(asyncio.Protocol):
 
     def _close(self, stream_id: int) -> None:
         if stream := self._streams.pop(stream_id, None):
-            self._load.streams -= 1
+            self._senders.pop(stream_id, None)
             self._draining.pop(stream_id, None)
             stream.close()
             if not self._streams:
-                self._load.connections.mark_idle(self.transport)
+                self._connections.mark_idle(self.transport)
 
     def _linger(self) -> None:
         """Let the client close first. Input to a closed socket causes a TCP reset, which discards unsent responses."""
@@ -252,11 +250,29 @@ class Http2Connection(asyncio.Protocol):
 
     def _check_reader(self, backlog: int) -> None:
         self._reader_check = None
-        if self._load.evict_if_slow(self.transport, min(backlog, self._unsent_bytes), self._written_bytes):
+        backlog = min(backlog, self._unsent_bytes)
+        if any(load.evict_if_slow(self.transport, backlog, self._written_bytes) for load in self._backlogs):
             self._release()
         else:
             self._update_backlog()
 
+    def _add_unsent(self, load: Load, size: int) -> None:
+        load.unsent_bytes.add(size)
+        self._backlogs[load] = self._backlogs.get(load, 0) + size
+        self._unsent_bytes += size
+
     def _count_unsent(self, size: int) -> None:
-        self._load.unsent_bytes += size - self._unsent_bytes
-        self._unsent_bytes = size
+        """Set the unsent bytes. Only if several identities have some, their streams are measured one by one."""
+        backlogs, self._backlogs, self._unsent_bytes = self._backlogs, {}, 0
+        for load, earlier in backlogs.items():
+            load.unsent_bytes.add(-earlier)
+        if not size:
+            self._senders.clear()
+        elif len(backlogs) == 1:
+            self._add_unsent(next(iter(backlogs)), size)
+        else:
+            for stream_id, load in list(self._senders.items()):
+                if queued := self._session.queued_body_size(stream_id):
+                    self._add_unsent(load, queued)
+                else:
+                    del self._senders[stream_id]

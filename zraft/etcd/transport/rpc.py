@@ -9,18 +9,19 @@ import string
 import struct
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from functools import partial
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError, Message
 
-from zraft.etcd.api import MAX_REQUEST_BYTES
+from zraft.etcd.api import MAX_REQUEST_BYTES, Method
 from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
+    CallKind,
     Load,
+    Usage,
     decompress,
     incomplete_request,
     response_dropped,
@@ -53,16 +54,43 @@ log = logging.getLogger("zraft.etcd.rpc")  # not guaranteed, but kept for existi
 
 
 class RpcServer:
-    def __init__(self, authentication: Authentication, load: Load) -> None:
-        self.authentication = authentication
-        self.load = load
+    def __init__(self, authentication: Authentication, usage: Usage) -> None:
+        self._authentication = authentication
+        self._usage = usage
         self.loop = asyncio.get_running_loop()
         self.long_calls: dict[asyncio.Task[None], RpcCall] = {}  # streams and lock waiters, which may never end
         self._connections: set[Http2Connection] = set()
 
     def connection(self) -> Http2Connection:
         """Return the protocol for a new connection."""
-        return Http2Connection(partial(RpcCall, self), self.load, self._connections, self.authentication.long_paths)
+        return Http2Connection(self._accept, self._usage.connections, self._connections)
+
+    def _accept(self, connection: Http2Connection, stream_id: int, headers: dict[bytes, bytes]) -> RpcCall | None:
+        """Start a call, or return None if its identity has too many. Even a failed call is open until it is closed."""
+        authentication = self._authentication
+        path = ""  # stays empty for unknown methods, which must not create metric labels
+        method: Method | EtcdError
+        try:
+            path = self._path_of(headers)
+            token = headers.get(b"token") or headers.get(b"authorization", b"")
+            method, identity = authentication.method(connection.transport, path, token.decode("latin-1"))
+            kind = authentication.kinds[path]
+        except EtcdError as error:
+            method, identity, kind = error.with_traceback(None), authentication.public_identity, CallKind.SHORT
+        load = self._usage.of(identity)
+        if not load.open_call(connection.transport, kind):
+            return None
+        call = RpcCall(self, connection, stream_id, headers, path, load, kind)
+        call.begin(method, headers.get(b"grpc-timeout"))
+        return call
+
+    def _path_of(self, headers: dict[bytes, bytes]) -> str:
+        if not _is_grpc(headers):
+            raise EtcdError(Code.INVALID_ARGUMENT, "zraft-etcd serves only gRPC over HTTP/2: use HTTP/1.1 for JSON")
+        path = headers.get(b":path", b"").decode("latin-1")
+        if path not in self._authentication.kinds:
+            raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {path[1:]}")
+        return path
 
     async def shut_down(self, timeout_seconds: float) -> None:
         """Send clients elsewhere, end the long calls, and wait for the others to complete."""
@@ -87,16 +115,25 @@ class RpcCall:
     """
 
     def __init__(
-        self, server: RpcServer, connection: Http2Connection, stream_id: int, headers: dict[bytes, bytes]
+        self,
+        server: RpcServer,
+        connection: Http2Connection,
+        stream_id: int,
+        headers: dict[bytes, bytes],
+        path: str,
+        load: Load,
+        kind: CallKind,
     ) -> None:
         self._server = server
-        self._load = server.load
+        self._load = load
+        self._kind = kind
         self._connection = connection
         self._id = stream_id
-        self._path = ""  # stays empty for unknown methods, which must not create metric labels
+        self._path = path
         self._needs_leader = headers.get(b"hasleader") == b"true"
         self._encoding = headers.get(b"grpc-encoding", b"identity")
-        self._unsent_headers: Headers = _HEADERS
+        # A plain HTTP client would take 200 for success.
+        self._unsent_headers: Headers = _HEADERS if path or _is_grpc(headers) else ((b":status", b"415"),)
         self._buffer = bytearray()
         self._held_bytes = self._unacknowledged_bytes = 0
         self._half_closed = self._ended = self._has_slot = self._is_executing = False
@@ -104,23 +141,19 @@ class RpcCall:
         self._task: asyncio.Task[None] | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._receive_timeout: asyncio.TimerHandle | None = None
-        try:
-            self._begin(headers)
-        except EtcdError as error:
-            self.fail(error)
 
-    def _begin(self, headers: dict[bytes, bytes]) -> None:
-        if not headers.get(b"content-type", b"").startswith(b"application/grpc"):
-            self._unsent_headers = ((b":status", b"415"),)  # a plain HTTP client would take 200 for success
-            raise EtcdError(Code.INVALID_ARGUMENT, "zraft-etcd serves only gRPC over HTTP/2: use HTTP/1.1 for JSON")
-        path = headers.get(b":path", b"").decode("latin-1")
-        if path not in self._server.authentication.paths:
-            raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {path[1:]}")
-        self._path = path
-        token = headers.get(b"token") or headers.get(b"authorization", b"")
-        self._method = self._server.authentication.method(self._connection.transport, path, token.decode("latin-1"))
-        if timeout := headers.get(b"grpc-timeout"):
-            self._timeout_seconds = _seconds(timeout)
+    def begin(self, method: Method | EtcdError, timeout: bytes | None) -> None:
+        """Prepare to serve `method`, or fail with the reason why there is none."""
+        if isinstance(method, EtcdError):
+            self.fail(method)
+            return
+        self._method = method
+        if timeout:
+            try:
+                self._timeout_seconds = _seconds(timeout)
+            except EtcdError as error:
+                self.fail(error)
+                return
             self._deadline = self._server.loop.call_later(self._timeout_seconds, self._expire)
         if self._method.is_stream:
             self._readable = asyncio.Event()
@@ -193,7 +226,7 @@ class RpcCall:
             await self._readable.wait()
 
     def _hold(self, size: int) -> None:
-        self._load.received_bytes += size - self._held_bytes
+        self._load.received_bytes.add(size - self._held_bytes)
         self._held_bytes = size
 
     def _acknowledge(self) -> None:
@@ -210,7 +243,7 @@ class RpcCall:
             self._task.add_done_callback(self._server.long_calls.pop)
         elif self._load.admits_request() and self._load.can_meet(self._timeout_seconds):
             self._task = create_task(self._run(request))
-            self._load.requests += 1
+            self._load.requests.add(1)
             self._has_slot = True
         else:
             self._task = create_task(self._reject())
@@ -260,7 +293,7 @@ class RpcCall:
 
     def _send(self, data: bytes, trailers: Headers) -> None:
         if not self._ended:
-            self._connection.send(self._id, self._unsent_headers, data, trailers)
+            self._connection.send(self._id, self._unsent_headers, data, trailers, self._load)
             self._unsent_headers = ()
 
     # ---- the end -------------------------------------------------------------------------------------------------
@@ -276,6 +309,7 @@ class RpcCall:
 
     def close(self) -> None:
         self._end(Code.CANCELLED)
+        self._load.close_call(self._connection.transport, self._kind)
 
     def _end(self, code: int) -> None:
         if self._ended:
@@ -292,8 +326,12 @@ class RpcCall:
         self._hold(0)
         self._acknowledge()
         if self._has_slot:
-            self._load.requests -= 1
-        self._load.handled[self._path, code] += 1
+            self._load.requests.add(-1)
+        self._load.usage.handled[self._path, code] += 1
+
+
+def _is_grpc(headers: dict[bytes, bytes]) -> bool:
+    return headers.get(b"content-type", b"").startswith(b"application/grpc")
 
 
 def _seconds(timeout: bytes) -> float:

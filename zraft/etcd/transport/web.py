@@ -12,15 +12,16 @@ from google.protobuf.message import Message
 
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
-from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_all
+from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_first, read_stream
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     ENCODINGS,
     RECEIVE_TIMEOUT_SECONDS,
     SLOW_READER_SECONDS,
     SMALL_BYTES,
+    CallKind,
     Load,
-    compute,
+    Usage,
     decompress,
     incomplete_request,
     response_dropped,
@@ -32,6 +33,9 @@ from zraft.etcd.transport.websocket import WebSocket, is_websocket, offered_toke
 MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_RESPONSE_BYTES = 64 * 1024
 """A larger response takes milliseconds to encode as JSON, so it is encoded in a thread."""
+
+MESSAGES_PER_TURN = 64
+"""A stream with a backlog lets other calls run after this many requests or responses."""
 
 PREFIXES = ("/v3/", "/v3beta/")
 
@@ -45,11 +49,11 @@ _COMPRESSIONS = (*ENCODINGS, "br", "zstd")
 class Web:
     """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all."""
 
-    def __init__(self, authentication: Authentication, origins: Collection[str], load: Load) -> None:
+    def __init__(self, authentication: Authentication, origins: Collection[str], usage: Usage) -> None:
         self._authentication = authentication
         self._origins = origins
-        self._load = load
-        self._probes = Probes(load).routes
+        self._usage = usage
+        self._probes = Probes(usage).routes
         self._long_calls: set[asyncio.Task[Any]] = set()  # streams and lock waiters, which may never end
 
     def application(self) -> web.Application:
@@ -76,7 +80,7 @@ class Web:
             }
         if (transport := request.transport) is None:
             return _text(400, "the client has disconnected")
-        self._load.connections.mark_busy(transport)
+        self._usage.connections.mark_busy(transport)
         try:
             return await self._dispatch(transport, request, allowed)
         except EtcdError as error:
@@ -84,7 +88,7 @@ class Web:
         except ConnectionError:
             return _text(400, "the client has disconnected")
         finally:
-            self._load.connections.mark_idle(transport)
+            self._usage.connections.mark_idle(transport)
 
     async def _dispatch(
         self, transport: asyncio.Transport, request: web.Request, headers: dict[str, str]
@@ -111,43 +115,57 @@ class Web:
     async def _call(
         self, transport: asyncio.Transport, request: web.Request, path: str, headers: dict[str, str]
     ) -> web.StreamResponse:
-        call = _Call(request, headers, self._load)
+        code: int = Code.CANCELLED
         try:
-            method = self._authentication.method(transport, path, _token(request))
-            if is_websocket(request):
-                with self._admitted(path, method):
-                    return await call.websocket(method)
-            text = await call.receive(MAX_PUBLIC_BYTES if path in PUBLIC_PATHS else MAX_BODY_BYTES)
-            with self._admitted(path, method):
-                return await (call.stream(method, text) if method.is_stream else call.unary(method, text))
+            method, identity = self._authentication.method(transport, path, _token(request))
+            call = _Call(request, headers, self._usage.of(identity))
+            try:
+                return await self._serve(transport, request, path, method, call)
+            finally:
+                code = call.code
         except EtcdError as error:
-            call.code = error.code
+            code = error.code
             raise
         finally:
-            self._load.received_bytes -= call.received_bytes
-            self._load.handled[path, call.code] += 1
+            self._usage.handled[path, code] += 1
+
+    async def _serve(
+        self, transport: asyncio.Transport, request: web.Request, path: str, method: Method, call: _Call
+    ) -> web.StreamResponse:
+        load, kind = call.load, self._authentication.kinds[path]
+        if kind is CallKind.RENEWAL and not is_websocket(request):
+            kind = CallKind.SHORT  # it ends with its body
+        if not load.open_call(transport, kind):
+            raise too_many_requests()
+        try:
+            if is_websocket(request):
+                with self._executing(method, load):
+                    return await call.websocket(method)
+            text = await call.receive(MAX_PUBLIC_BYTES if path in PUBLIC_PATHS else MAX_BODY_BYTES)
+            with self._executing(method, load):
+                return await (call.stream(method, text) if method.is_stream else call.unary(method, text))
+        finally:
+            load.received_bytes.add(-call.received_bytes)
+            load.close_call(transport, kind)
 
     @contextmanager
-    def _admitted(self, path: str, method: Method) -> Iterator[None]:
-        load, task = self._load, asyncio.current_task()
+    def _executing(self, method: Method, load: Load) -> Iterator[None]:
+        task = asyncio.current_task()
         assert task is not None
         is_long = method.is_stream or method.waits
-        has_stream = load.admits_stream(path in self._authentication.long_paths)
-        if not has_stream or not (is_long or load.admits_request()):
-            raise too_many_requests()
-        load.streams += 1
         if is_long:
             self._long_calls.add(task)
+        elif load.admits_request():
+            load.requests.add(1)
         else:
-            load.requests += 1
+            raise too_many_requests()
         try:
             yield
         finally:
-            load.streams -= 1
             if is_long:
                 self._long_calls.discard(task)
             else:
-                load.requests -= 1
+                load.requests.add(-1)
 
 
 class _Call:
@@ -158,7 +176,7 @@ class _Call:
         self.received_bytes = 0
         self._request = request
         self._headers = headers
-        self._load = load
+        self.load = load
         self._needs_leader = request.headers.get("Grpc-Metadata-Hasleader") == "true"
 
     async def receive(self, limit: int) -> str:
@@ -184,13 +202,13 @@ class _Call:
         return body.decode("utf-8", "replace")
 
     def _hold(self, size: int) -> None:
-        self._load.received_bytes += size - self.received_bytes
+        self.load.received_bytes.add(size - self.received_bytes)
         self.received_bytes = size
-        if not self._load.can_receive(size):
+        if not self.load.can_receive(size):
             raise too_many_requests()
 
     async def unary(self, method: Method, text: str) -> web.StreamResponse:
-        message = next(read_all(text, method.request))
+        message = await read_first(text, method.request, self.load)
         document = await self._encode(await method.handler(message, self._needs_leader))
         self.code = 0
         if len(document) <= SMALL_BYTES:
@@ -203,13 +221,13 @@ class _Call:
     async def _encode(self, message: Message) -> bytes:
         """Check for room first. A list has just waited for it, and must not be dropped once it is encoded."""
         size = message.ByteSize()
-        if not self._load.can_send(size):
+        if not self.load.can_send(size):
             raise response_dropped()
-        self._load.encoding_bytes += size
+        self.load.encoding_bytes.add(size)
         try:
-            return await _document(message)
+            return await _document(message, self.load)
         finally:
-            self._load.encoding_bytes -= size
+            self.load.encoding_bytes.add(-size)
 
     async def stream(self, method: Method, text: str) -> web.StreamResponse:
         """Stream one response per HTTP chunk, because clients parse each chunk as a JSON document.
@@ -217,7 +235,7 @@ class _Call:
         The HTTP status is deferred until the first response.
         """
         is_watch = method.request.DESCRIPTOR.name == "WatchRequest"
-        requests = _each(list(read_all(text, method.request)), keep_open=is_watch)
+        requests = _each(await read_stream(text, method.request, self.load), keep_open=is_watch)
         response = web.StreamResponse(headers={"Content-Type": "application/json", **self._headers})
         try:
             await self._respond(method, requests, lambda document: self._write(response, document + b"\n"))
@@ -240,7 +258,7 @@ class _Call:
 
         async def respond() -> None:
             try:
-                await self._respond(method, socket.requests(method.request), send)
+                await self._respond(method, socket.requests(method.request, self.load), send)
             except EtcdError as error:
                 self.code = error.code
                 await send(dump_stream_error(error))
@@ -251,10 +269,10 @@ class _Call:
     async def _respond(
         self, method: Method, requests: AsyncIterator[Message], send: Callable[[bytes], Awaitable[None]]
     ) -> None:
-        async with aclosing(method.handler(requests, self._needs_leader)) as responses:
-            async for message in responses:
-                await self._load.wait_to_send(message.ByteSize())
-                await send(b'{"result":%b}' % await _document(message))
+        async with aclosing(method.handler(_paced(requests), self._needs_leader)) as responses:
+            async for message in _paced(responses):
+                await self.load.wait_to_send(message.ByteSize())
+                await send(b'{"result":%b}' % await _document(message, self.load))
         self.code = 0
 
     async def _write(self, response: web.StreamResponse, data: bytes) -> None:
@@ -265,13 +283,13 @@ class _Call:
     @contextmanager
     def _sending(self, size: int) -> Iterator[None]:
         """Count a response until the client has read it, and disconnect a client that is too slow."""
-        self._load.unsent_bytes += size
+        self.load.unsent_bytes.add(size)
         self._check_reader_later(size)
         try:
             yield
         finally:
             self._reader_check.cancel()
-            self._load.unsent_bytes -= size
+            self.load.unsent_bytes.add(-size)
 
     def _check_reader_later(self, backlog: int) -> None:
         self._reader_check = asyncio.get_running_loop().call_later(SLOW_READER_SECONDS, self._check_reader, backlog)
@@ -279,7 +297,7 @@ class _Call:
     def _check_reader(self, backlog: int) -> None:
         if (transport := self._request.transport) is not None:
             left = transport.get_write_buffer_size()
-            if not self._load.evict_if_slow(transport, backlog, backlog - left):
+            if not self.load.evict_if_slow(transport, backlog, backlog - left):
                 self._check_reader_later(left)
 
 
@@ -295,8 +313,18 @@ async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:
         await asyncio.Event().wait()
 
 
-async def _document(message: Message) -> bytes:
-    return await compute(message.ByteSize() > LONG_RESPONSE_BYTES, dump_message, message)
+async def _paced(messages: AsyncIterator[Message]) -> AsyncIterator[Message]:
+    """Yield `messages`. Reading a backlog and writing to a fast client never suspend a task by themselves."""
+    count = 0
+    async for message in messages:
+        yield message
+        count += 1
+        if count % MESSAGES_PER_TURN == 0:
+            await asyncio.sleep(0)
+
+
+async def _document(message: Message, load: Load) -> bytes:
+    return await load.compute(message.ByteSize() > LONG_RESPONSE_BYTES, dump_message, message)
 
 
 def _json(document: bytes, status: int, headers: dict[str, str]) -> web.Response:

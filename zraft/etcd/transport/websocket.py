@@ -10,7 +10,8 @@ from contextlib import suppress
 from aiohttp import WSMsgType, web
 from google.protobuf.message import Message
 
-from zraft.etcd.documents import read_all
+from zraft.etcd.documents import read_stream
+from zraft.etcd.load import Load
 
 MAX_MESSAGE_BYTES = 32 * 1024
 """Enough for a watch with the longest keys. aiohttp buffers partial messages where `Load` cannot count them."""
@@ -61,13 +62,13 @@ class WebSocket:
             task.result()
         await self.response.close()
 
-    async def requests(self, schema: type[Message]) -> AsyncIterator[Message]:
+    async def requests(self, schema: type[Message], load: Load) -> AsyncIterator[Message]:
         """Yield the client's requests. Raises `EtcdError` for an invalid one."""
         while True:
             text = await self._received.get()
             self._queued_bytes -= len(text) + _MESSAGE_OVERHEAD_BYTES
             self._was_taken.set()
-            for request in read_all(text, schema):
+            for request in await read_stream(text, schema, load):
                 yield request
 
     async def send(self, document: bytes) -> None:
