@@ -27,7 +27,7 @@ from zraft.errors import ConfigError
 from zraft.etcd.api import Api
 from zraft.etcd.auth.authentication import Authentication, AuthPolicy, IdentityAuthentication
 from zraft.etcd.auth.identities import CredentialsDirectory, Identities
-from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Load
+from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Usage
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.probes import HEALTH_METHODS, Probes
 from zraft.etcd.store import GatewayStore
@@ -86,7 +86,7 @@ class Gateway:
         metrics: tuple[str, int] | None = None,
     ) -> None:
         self.port = port
-        self.load = Load(certificates)
+        self.load = Usage(certificates)
         self._client = client
         self._host = host
         self._gateways = gateways or {}
@@ -107,7 +107,7 @@ class Gateway:
     async def __aenter__(self) -> Gateway:
         server = await self._bind(self._accept, self._host, self.port)
         self.port = server.sockets[0].getsockname()[1]
-        self._api = self._new_api(self._client)
+        self._api = self._new_api(self._client, None)
         authentication = (
             IdentityAuthentication(self._api, self._identities, self._policy)
             if self._identities
@@ -137,10 +137,10 @@ class Gateway:
         if self._identities is not None:
             await self._identities.close()
 
-    def _new_api(self, client: AsyncClient) -> Api:
+    def _new_api(self, client: AsyncClient, identity: str | None) -> Api:
         store = GatewayStore(client, self._node, self._reported)
         members = MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http")
-        api = Api(store, members, self.load)
+        api = Api(store, members, self.load.of(identity))
         api.methods |= HEALTH_METHODS
         return api
 

@@ -174,31 +174,36 @@ class Load:
 
         With tokens, a connection has no identity. It counts for those whose calls keep it from being closed as idle.
         """
-        streams, calls = self._streams[kind], self._calls_by_connection[kind]
+        streams = self._streams[kind]
         if self._identity is None:
             if not streams.has_room(MAX_STREAMS if kind else MAX_STREAMS + MAX_REQUESTS):
                 return False
-        elif not streams.has_room(MAX_STREAMS, 0 if kind else MAX_REQUESTS) or not self._may_use(transport, kind):
-            return False
+        else:
+            calls = self._calls_by_connection[kind]
+            count = calls.get(transport, 0)
+            if not streams.has_room(MAX_STREAMS, 0 if kind else MAX_REQUESTS):
+                return False
+            if not count and not self._may_use(transport, kind):
+                return False
+            calls[transport] = count + 1
         streams.add(1)
-        calls[transport] = calls.get(transport, 0) + 1
-        self._connections[kind].used = len(calls)  # the table counts the total, because calls share connections
         self.usage.connections.mark_busy(transport)
         return True
 
     def _may_use(self, transport: asyncio.Transport, kind: CallKind) -> bool:
-        table, calls = self.usage.connections, self._calls_by_connection
-        if transport in calls[kind] or (kind is CallKind.SHORT and any(transport in each for each in calls)):
+        """Return whether calls of this kind may use another connection. Short ones may join any of the identity's."""
+        table, calls, share = self.usage.connections, self._calls_by_connection, self._connections[kind]
+        if kind is CallKind.SHORT and (transport in calls[CallKind.WAITING] or transport in calls[CallKind.RENEWAL]):
             return True
-        return self._connections[kind].has_room(table.limit + table.is_busy(transport))
+        share.used = len(calls[kind])  # the table counts the total, because calls share connections
+        return share.has_room(table.limit + table.is_busy(transport))
 
     def close_call(self, transport: asyncio.Transport, kind: CallKind) -> None:
         self._streams[kind].add(-1)
-        calls = self._calls_by_connection[kind]
-        calls[transport] -= 1
-        if not calls[transport]:
-            del calls[transport]
-            self._connections[kind].used = len(calls)
+        if self._identity is not None:
+            calls = self._calls_by_connection[kind]
+            if count := calls.pop(transport) - 1:
+                calls[transport] = count
 
     def admits_request(self) -> bool:
         return self.requests.has_room(MAX_REQUESTS)

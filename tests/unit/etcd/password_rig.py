@@ -134,9 +134,10 @@ def in_use(usage):
     budgets = [*vars(usage).values(), usage.connections.busy, usage.short_lists.budget, usage.long_lists.budget]
     found = [(each.unit, each.total) for each in budgets if isinstance(each, Budget) and each.total]
     for name, load in usage._loads.items():
-        shares = [*vars(load).values(), *load._streams, *load._connections]
+        shares = [*vars(load).values(), *load._streams]
         shares += [load.short_lists.share, load.long_lists.share]
         found += [(name, each.used) for each in shares if isinstance(each, Share) and each.used]
+        found += [(name, calls) for calls in load._calls_by_connection if calls]
     return found
 
 

@@ -140,7 +140,7 @@ class Identities:
     """The identities in use."""
 
     def __init__(
-        self, directory: CredentialsDirectory, new_api: Callable[[AsyncClient], Api], connections: ConnectionTable
+        self, directory: CredentialsDirectory, new_api: Callable[[AsyncClient, str], Api], connections: ConnectionTable
     ) -> None:
         self.directory = directory
         self._new_api = new_api
@@ -155,7 +155,7 @@ class Identities:
             if (client := self.directory.clients.get(name)) is None:
                 self._rejections.add(transport, f"{self.directory.path} has no credentials for the name {name!r}")
                 raise permission_denied()
-            active = self._active[name] = _Active(client, self._new_api(client), WeakSet())
+            active = self._active[name] = _Active(client, self._new_api(client, name), WeakSet())
         active.transports.add(transport)
         return active.api
 
