@@ -19,6 +19,7 @@ from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
+    SMALL_BYTES,
     CallKind,
     Load,
     Usage,
@@ -165,11 +166,17 @@ class RpcCall:
         if self._ended or (self._task is not None and not self._method.is_stream):
             self._connection.acknowledge(self._id, len(data))
             return
-        self._buffer += data
-        self._half_closed = is_last
-        self._hold(self._held_bytes + len(data))
-        self._unacknowledged_bytes += len(data)
         try:
+            size = len(data) - _PREFIX.size
+            if 0 <= size <= SMALL_BYTES and not (self._kind or self._buffer) and _PREFIX.unpack_from(data) == (0, size):
+                # The usual case: a short call's whole request, so small that only the number of calls limits it.
+                self._connection.acknowledge(self._id, len(data))
+                self._start(self._decode(False, data[_PREFIX.size :]))
+                return
+            self._buffer += data
+            self._half_closed = is_last
+            self._hold(self._held_bytes + len(data))
+            self._unacknowledged_bytes += len(data)
             if not self._load.can_receive(self._held_bytes):
                 raise too_many_requests()
             if self._held_bytes > MAX_PUBLIC_BYTES and self._path in PUBLIC_PATHS:
@@ -322,9 +329,10 @@ class RpcCall:
             if pending is not None:
                 pending.cancel()
         self._task = None  # a canceled task refers to this call, and the cycle would keep the request in memory
-        self._buffer.clear()
-        self._hold(0)
-        self._acknowledge()
+        if self._held_bytes or self._unacknowledged_bytes:
+            self._buffer.clear()
+            self._hold(0)
+            self._acknowledge()
         if self._has_slot:
             self._load.requests.add(-1)
         self._load.usage.handled[self._path, code] += 1
