@@ -12,7 +12,7 @@ from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.feeds import Feeds
-from zraft.etcd.load import MANY_KEYS, Load, compute
+from zraft.etcd.load import MANY_KEYS, Load
 from zraft.etcd.locks import Locks
 from zraft.etcd.maintenance import Maintenance, MemberDirectory
 from zraft.etcd.old_reads import run_with_old_reads
@@ -187,7 +187,7 @@ class Api:
                 found = await self._ask(reader.read, read, revision)
                 header = self._header(found.revision)
             place = reader.place
-            response = await compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
+            response = await self._load.compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
             if place:  # the server would drop it while the response buffers are full
                 await self._load.wait_to_send_list(place.held_bytes)
             return response

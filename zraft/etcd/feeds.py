@@ -19,7 +19,7 @@ from zraft import Change
 from zraft.client.aio import AsyncWatch
 from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import ClusterReplaced, Compacted
-from zraft.etcd.load import MANY_KEYS, Load, compute
+from zraft.etcd.load import MANY_KEYS, Load
 from zraft.etcd.ranges import key_value
 from zraft.etcd.rpc_pb2 import Event, KeyValue, ResponseHeader, WatchResponse
 from zraft.etcd.store import GatewayStore
@@ -253,7 +253,7 @@ class Feeds:
                     source.request_progress()
                 changes = await ask(source.next_batch, None)
                 assert changes is not None  # there is no timeout
-                self._publish(feed, await compute(len(changes.changes) > MANY_KEYS, _batch_of, changes))
+                self._publish(feed, await self.load.compute(len(changes.changes) > MANY_KEYS, _batch_of, changes))
         finally:
             await source.close()
 

@@ -74,11 +74,6 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 
-async def compute(is_long: bool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Call `function`, in a thread if `is_long`, so that it does not delay lease renewals."""
-    return await asyncio.to_thread(function, *args, **kwargs) if is_long else function(*args, **kwargs)
-
-
 def decompress(data: bytes, encoding: str, limit: int) -> bytes:
     """Return a request of at most `limit` bytes, without ever allocating much more. Raises `EtcdError`."""
     if encoding not in ENCODINGS:

@@ -27,6 +27,7 @@ from zraft.etcd.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from zraft.protocol import limits
 from zraft.txn import Comparison, Operation, TxnResult
 
 MAX_OPERATIONS = 128
@@ -57,10 +58,14 @@ def read_id(request: RangeRequest) -> bytes:
     return request.SerializeToString(deterministic=True)
 
 
-def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
-    """Validate a transaction as etcd does before executing it. Raises `EtcdError`."""
-    longest = max(len(request.compare), len(request.success), len(request.failure))
-    if longest > max_operations:
+def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS, total: int = 0) -> int:
+    """Validate a transaction as etcd does before executing it, and add its elements to `total`. Raises `EtcdError`.
+
+    The nodes limit the total too, but converting a huge transaction for them would block the event loop.
+    """
+    lengths = len(request.compare), len(request.success), len(request.failure)
+    longest, total = max(lengths), total + sum(lengths)
+    if longest > max_operations or total > limits.MAX_OPERATIONS:
         raise errors.too_many_operations()
     if not all(compare.key for compare in request.compare):
         raise errors.no_key()
@@ -71,11 +76,12 @@ def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
         if kind is None:
             raise errors.key_not_found()
         if kind == "request_txn":
-            check(operation.request_txn, max_operations - longest)
+            total = check(operation.request_txn, max_operations - longest, total)
         elif kind == "request_put":
             check_put(operation.request_put)
         elif not getattr(operation, kind).key:
             raise errors.no_key()
+    return total
 
 
 def is_serializable(request: TxnRequest) -> bool:

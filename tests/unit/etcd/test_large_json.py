@@ -9,7 +9,9 @@ from tests.unit.etcd.http_client import http_request
 from tests.unit.etcd.password_rig import with_rig
 from zraft.etcd import documents
 from zraft.etcd.api import HTTP_PATHS
-from zraft.etcd.rpc_pb2 import LeaseKeepAliveResponse
+from zraft.etcd.errors import EtcdError
+from zraft.etcd.rpc_pb2 import LeaseKeepAliveResponse, TxnRequest
+from zraft.etcd.transactions import check
 from zraft.etcd.transport import web
 
 PUT = {"request_put": {"key": "YQ=="}}
@@ -52,6 +54,13 @@ def test_too_many_values_are_refused_before_parsing(gateway, monkeypatch, path, 
     response, answer = http_request(gateway, f"/v3/{path}", part * (documents.MAX_VALUES + 1))
     assert response.status == status
     assert message in answer["message"]
+
+
+def test_the_total_of_nested_operations_is_checked_before_they_are_translated():
+    nested = [{"request_txn": {"success": [{"request_range": {"key": b"a"}}] * 31}}] * 32
+    assert check(TxnRequest(success=nested)) == 1024
+    with pytest.raises(EtcdError, match=TOO_MANY):
+        check(TxnRequest(success=nested, compare=[{"key": b"a"}]))
 
 
 def test_only_a_request_with_many_values_is_converted_in_a_thread(gateway, conversions):
