@@ -187,7 +187,9 @@ class Api:
                 found = await self._ask(reader.read, read, revision)
                 header = self._header(found.revision)
             place = reader.place
-            response = await self._load.compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
+            response = await self._load.compute(
+                bool(place) or len(found) > MANY_KEYS, range_response, request, found, header
+            )
             if place:  # the server would drop it while the response buffers are full
                 await self._load.wait_to_send_list(place.held_bytes)
             return response
