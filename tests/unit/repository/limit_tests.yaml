@@ -77,6 +77,8 @@ The etcd gateway:
   unary requests: etcd/test_transport.py::test_excess_requests_are_rejected_but_probes_are_not
   requests in progress: etcd/test_transport.py::test_expired_requests_count_as_load_and_shed_only_short_timeouts
   a request: permanent
+  objects, arrays: etcd/test_large_json.py::test_too_many_values_are_refused_before_parsing
+  threads: etcd/test_shares.py::test_an_identity_has_few_threads_even_if_it_cancels_their_callers
   receiving: etcd/test_transport.py::test_incomplete_requests_time_out
   request buffers: etcd/test_transport.py::test_full_request_buffers_reject_only_large_requests
   response buffers: etcd/test_transport.py::test_full_response_buffers_drop_large_responses
