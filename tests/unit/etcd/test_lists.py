@@ -136,8 +136,9 @@ async def test_the_lists_of_one_transaction_do_not_wait_for_each_other(client, a
     monkeypatch.setattr(lists, "MAX_HELD_BYTES", 1)
     link = await filled(client, api)
     link.is_open.set()
-    read = {"request_range": {"key": b"k", "range_end": b"l", "revision": client.machine.revision}}
-    for done in await asyncio.gather(*(call(api, "kv/txn", success=[read] * 3) for _ in range(2))):
+    revision = client.machine.revision
+    reads = [{"request_range": {"key": b"k", "range_end": end, "revision": revision}} for end in (b"l", b"m", b"n")]
+    for done in await asyncio.gather(*(call(api, "kv/txn", success=reads) for _ in range(2))):
         assert [len(each.response_range.kvs) for each in done.responses] == [KEYS] * 3
     assert link.most_bytes > 2 * KEYS * VALUE_BYTES, "the earlier results still count"
 
