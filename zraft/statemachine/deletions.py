@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from operator import itemgetter
 
-import msgpack
+from zraft.protocol.wire.values import Packer, unpack_value
 
 MAX_PREFIXES = 4096
 MAX_PREFIX_BYTES = 128
@@ -62,14 +62,14 @@ class Deletions:
         return copy
 
     def encode(self, snapshot_id: bytes) -> bytes:
-        body: bytes = msgpack.packb([self.known_after, list(self._newest.items())])
+        body = Packer().pack([self.known_after, list(self._newest.items())])
         return _head(snapshot_id, body) + body
 
     def load(self, data: bytes, snapshot_id: bytes) -> None:
         """Add the deletions before a snapshot's history, unless `data` is damaged or is that of another snapshot."""
         body = data[len(_MAGIC) + _CHECKSUM_BYTES :]
         if data.startswith(_head(snapshot_id, body)):
-            self.known_after, entries = msgpack.unpackb(body)
+            self.known_after, entries = unpack_value(body)
             self._add(entries)
 
     def _add(self, entries: Iterable[tuple[bytes, int]]) -> None:
@@ -117,4 +117,4 @@ def _split(prefixes: list[bytes], length: int, max_groups: int) -> list[list[byt
 
 
 def _head(snapshot_id: bytes, body: bytes) -> bytes:
-    return _MAGIC + blake2b(msgpack.packb([snapshot_id, body]), digest_size=_CHECKSUM_BYTES).digest()
+    return _MAGIC + blake2b(Packer().pack([snapshot_id, body]), digest_size=_CHECKSUM_BYTES).digest()

@@ -6,13 +6,11 @@ It is built on demand, so that writes pay nothing and thousands of watches share
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from zraft.statemachine.key_order import KeyOrder
 from zraft.statemachine.record import mod_revision_of
-
-if TYPE_CHECKING:
-    from zraft.statemachine.history import Run
+from zraft.statemachine.write_set import Step
 
 
 class FirstChange(NamedTuple):
@@ -33,11 +31,11 @@ class FirstChanges:
         self.order = KeyOrder()
         self._offset = 0  # in the run that follows `through`
 
-    def extend(self, runs: Iterable[Run], limit: int) -> int:
+    def extend(self, runs: Iterable[Step], limit: int) -> int:
         """Index up to `limit` changes of the runs that follow `through`, and return their number."""
         added: list[bytes] = []
         left = limit
-        for first, last, keys, _, replaced, _, _ in runs:
+        for first, last, keys, replaced, _ in runs:
             stop = min(len(keys), self._offset + left)
             for at in range(self._offset, stop):
                 if keys[at] not in self.by_key:

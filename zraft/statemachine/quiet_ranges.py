@@ -28,6 +28,7 @@ from zraft.statemachine.key_order import KeyOrder
 from zraft.statemachine.record import mod_revision_of
 from zraft.statemachine.store import Store
 from zraft.statemachine.work import Work
+from zraft.statemachine.write_set import Step
 
 _PREFIXES_PER_UNIT = 2
 
@@ -99,7 +100,8 @@ class _Proof:
         needed = history.last
         # If eviction overtakes the index, a new one begins. The changes in between are then dropped like all others.
         while self._is_possible and (index := history.first_changes_after(self._since)).through < needed:
-            count = index.extend(history.runs_since(index.through, self._step), self._step)
+            runs = history.runs_since(index.through, self._step)
+            count = index.extend((Step(run.first, run.last, run.keys, run.replaced, ()) for run in runs), self._step)
             yield from self._spend(max(1, count))
         for keys in self._slices_of(index.order):
             for key in keys:

@@ -92,4 +92,6 @@ def test_the_largest_summary_can_be_read_back():
     summary = Deletions(0)
     summary.add_keys((b"%05d" % number + bytes(2 * MAX_PREFIX_BYTES), 1 << 62) for number in range(MAX_PREFIXES))
     assert len(summary) == MAX_PREFIXES
-    assert len(summary.encode(b"")) <= MAX_DELETIONS_BYTES
+    loaded = Deletions(9)
+    loaded.load(summary.encode(b"")[:MAX_DELETIONS_BYTES], b"")
+    assert len(loaded) == MAX_PREFIXES
