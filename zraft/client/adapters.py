@@ -19,7 +19,7 @@ from zraft.client.cluster_level import ClusterLevel
 from zraft.client.contention import Turns
 from zraft.client.core.leases import GuardedKey
 from zraft.client.core.position import Selection
-from zraft.client.core.responders import Responder as Responder
+from zraft.client.core.responders import Responders
 from zraft.client.core.validity import Loss
 from zraft.client.namespace import full_request
 from zraft.client.operations import Step, Steps
@@ -112,9 +112,10 @@ class AsyncAdapter(_Adapter[AsyncClient]):
         runner = self._client._runner
         return 0 if runner is None else runner._core.cluster_id
 
-    def responders_since(self, time: float) -> list[Responder]:
-        """Return the nodes that have served requests since `time`, on the event loop's clock."""
-        return self._client._running(asyncio.get_running_loop())._core.responders.since(time)
+    @property
+    def responders(self) -> Responders:
+        """The nodes that have served the client's requests."""
+        return (self._client._runner or self._client._running(asyncio.get_running_loop()))._core.responders
 
     def disable_discovery(self) -> None:
         """Use only the configured endpoints, so that a follower among them has to forward the requests."""

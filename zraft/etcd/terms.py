@@ -18,11 +18,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
 from contextlib import suppress
+from operator import attrgetter
 from typing import NamedTuple
 
-from zraft.client.adapters import AsyncAdapter, Responder
+from zraft.client.adapters import AsyncAdapter
 from zraft.client.operations import Steps
 from zraft.client.requests import GET_REVISION, Request
 from zraft.errors import Closed, ZraftError
@@ -48,6 +48,7 @@ class Term(NamedTuple):
 
 
 _UNKNOWN = Term(LOWEST_TERM, 0)
+_term_of: attrgetter[int] = attrgetter("term")
 
 
 class Terms:
@@ -62,18 +63,22 @@ class Terms:
     def current(self, cluster_id: int) -> int:
         return self._known.get(cluster_id, _UNKNOWN).number
 
-    async def of_stale(self, adapter: AsyncAdapter, cluster_id: int, revision: int, nodes: Sequence[Responder]) -> int:
-        """Return the term for a stale result at `revision`, which one of `nodes` has served."""
-        if _lowest_term(nodes) < self.current(cluster_id):
+    def is_known(self, cluster_id: int) -> bool:
+        return cluster_id in self._known
+
+    async def of_stale(self, adapter: AsyncAdapter, cluster_id: int, revision: int, mark: int) -> int:
+        """Return the term for a stale result at `revision`, which the client has requested after `mark`."""
+        nodes = adapter.responders.since(mark)
+        if min(map(_term_of, nodes), default=0) < self.current(cluster_id):
             with suppress(ZraftError):  # the lower bound is safe
                 await adapter.send(ASK_TERM, CHECK_SECONDS)  # the response updates its node's term
         term = self._known.get(cluster_id, _UNKNOWN)
-        return min(term.number, _lowest_term(nodes)) if revision >= term.revision else LOWEST_TERM
+        if not nodes or revision < term.revision:
+            return LOWEST_TERM
+        return min(term.number, *map(_term_of, nodes)) or LOWEST_TERM
 
     async def await_first(self, adapter: AsyncAdapter, cluster_id: int) -> None:
         """Wait for a cluster's first term, but only briefly after the first attempt, since there may be no quorum."""
-        if cluster_id in self._known:
-            return
         now = asyncio.get_running_loop().time()
         left_seconds = self._wait_until.setdefault(cluster_id, now + CHECK_SECONDS) - now
         if left_seconds > 0:
@@ -89,13 +94,12 @@ class Terms:
             pass  # the requests of clients report it
 
     def _steps(self, adapter: AsyncAdapter) -> Steps[None]:
-        loop = asyncio.get_running_loop()
         while True:
-            started_at = loop.time()
+            mark = adapter.responders.new_mark()
             report = yield ASK_TERM
             # This read also makes an idle client leave a cut-off node, and waits for the end of an election.
             _, revision = yield GET_REVISION
-            if report is not None and len(adapter.responders_since(started_at)) == 1:
+            if report is not None and len(adapter.responders.since(mark)) == 1:
                 break
         known = self._known.get(report.cluster_id)
         if known is None or known.number < report.term:
@@ -126,7 +130,3 @@ class Terms:
         await self.check(self._adapters[0])
         if self._adapters:
             self._schedule()
-
-
-def _lowest_term(nodes: Sequence[Responder]) -> int:
-    return max(LOWEST_TERM, min((node.term for node in nodes), default=0))

@@ -7,13 +7,12 @@ from zraft.protocol.wire.clients import TermReport, pack_term_report
 
 
 def terms_that_serve_a_read(script):
-    script.sent(after=0.01)
-    started_at = script.now
+    mark = script.core.responders.new_mark()
     script.get()
     script.response(script.next_attempt(), body=ok(None, 1))
     script.submit(ASK_CLUSTER, endpoint=B)
     script.response(script.next_attempt(), body=pack_term_report(TermReport(CLUSTER, 2, 9)))
-    return [each.term for each in script.core.responders.since(started_at)]
+    return [each.term for each in script.core.responders.since(mark)]
 
 
 def test_a_term_belongs_to_a_node_and_not_to_its_endpoint():
@@ -28,8 +27,8 @@ def test_a_term_belongs_to_a_node_and_not_to_its_endpoint():
 def test_restarts_do_not_accumulate_or_displace_a_node_in_use():
     responders = Responders()
     in_use = responders.of(0)
-    in_use.served_at = 1000
+    in_use.mark = 1000
     for frontend_id in range(1, 3 * MAX_RESPONDERS):
-        responders.of(frontend_id).served_at = frontend_id
+        responders.of(frontend_id).mark = frontend_id
     assert len(responders.since(0)) == MAX_RESPONDERS
     assert responders.of(0) is in_use

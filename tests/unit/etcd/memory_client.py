@@ -66,7 +66,7 @@ class MemoryClient(AsyncClient):
         if step.kind is RequestKind.STATUS:
             return (await self.status())[0]
         node = self.responders.of(self.frontend_id)
-        node.served_at = asyncio.get_running_loop().time()
+        node.mark = self.responders.mark
         if step.kind is RequestKind.TERM:
             node.term = self.report.get("term", TERM)
             cluster_id = int(self.report.get("cluster_id", CLUSTER_ID), 16) or 1

@@ -396,7 +396,7 @@ class ClientCore:
     def _on_ok(self, call: Call, link: Link, request_id: int, body: bytes, current: bool, now: float) -> None:
         kind = call.request.kind
         if not call.pinned:
-            link.responder.served_at = now
+            link.responder.mark = self.responders.mark
         try:
             if kind.uses_keys:
                 result = decode_result(body)

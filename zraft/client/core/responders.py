@@ -7,7 +7,6 @@ id in every response frame does.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from math import inf
 
 MAX_RESPONDERS = 64
 """Every restart of a frontend adds one, so those that have been unused for the longest are dropped."""
@@ -18,21 +17,27 @@ class Responder:
     """One incarnation of a node's frontend."""
 
     term: int = 0  # in its latest response to TERM, and so a lower bound
-    served_at: float = -inf  # when it last completed a call that was not addressed to a specific endpoint
+    mark: int = 0  # the latest mark when it last completed a call that was not addressed to a specific endpoint
 
 
 class Responders:
     def __init__(self) -> None:
+        self.mark = 0
         self._by_id: dict[int, Responder] = {}
 
     def of(self, frontend_id: int) -> Responder:
         responder = self._by_id.get(frontend_id)
         if responder is None:
             if len(self._by_id) >= MAX_RESPONDERS:
-                del self._by_id[min(self._by_id, key=lambda each: self._by_id[each].served_at)]
+                del self._by_id[min(self._by_id, key=lambda each: self._by_id[each].mark)]
             responder = self._by_id[frontend_id] = Responder()
         return responder
 
-    def since(self, time: float) -> list[Responder]:
-        """Return those that may have served a call that was submitted at `time`, and has completed."""
-        return [each for each in self._by_id.values() if each.served_at >= time]
+    def new_mark(self) -> int:
+        """Return a value that stands for the present moment in `since`."""
+        self.mark += 1
+        return self.mark
+
+    def since(self, mark: int) -> list[Responder]:
+        """Return those that may have served a call that was submitted after `mark`, and has completed."""
+        return [each for each in self._by_id.values() if each.mark >= mark]
