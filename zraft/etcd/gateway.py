@@ -31,6 +31,7 @@ from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Load, Totals
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.probes import HEALTH_METHODS, Probes
 from zraft.etcd.store import GatewayStore
+from zraft.etcd.terms import Terms
 from zraft.etcd.transport.front import Factory, Front
 from zraft.etcd.transport.rpc import RpcServer
 from zraft.etcd.transport.tls import RejectionLog, TlsConnection
@@ -93,6 +94,7 @@ class Gateway:
         self._origins = origins
         self._node = node
         self._reported: dict[int, int] = {}
+        self._terms = Terms()
         self._certificates = certificates
         self._identities = Identities(credentials, self._new_api, self.load.connections) if credentials else None
         self._policy = policy or AuthPolicy()
@@ -138,7 +140,7 @@ class Gateway:
             await self._identities.close()
 
     def _new_api(self, client: AsyncClient, identity: str | None) -> Api:
-        store = GatewayStore(client, self._node, self._reported)
+        store = GatewayStore(client, self._node, self._reported, self._terms)
         members = MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http")
         api = Api(store, members, self.load.of(identity))
         api.methods |= HEALTH_METHODS

@@ -36,8 +36,8 @@ async def test_a_read_sees_the_write_of_another_identity(client, api, read):
     await lag(client)
     await read(api)  # it learns the term
     gateway = Gateway(client, "127.0.0.1", 0)
-    await call(gateway._new_api(client), "kv/put", key=b"a", value=b"new")
-    assert await read(gateway._new_api(client)) == b"new"
+    await call(gateway._new_api(client, "writer"), "kv/put", key=b"a", value=b"new")
+    assert await read(gateway._new_api(client, "reader")) == b"new"
     assert await read(api) == b"old", "another gateway has reported nothing, and needs no leader"
 
 

@@ -9,8 +9,7 @@ from tests.unit.etcd.memory_client import TERM, MemoryClient, call, intercept, t
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft.client.adapters import AsyncAdapter
 from zraft.errors import Closed, PermissionDenied
-from zraft.etcd.store import GatewayStore
-from zraft.etcd.terms import Terms
+from zraft.etcd.gateway import Gateway
 from zraft.protocol.kinds import RequestKind
 
 READ = {"key": b"a", "serializable": True}
@@ -209,8 +208,8 @@ async def test_polls_continue_without_an_identity_that_has_ended(client, api, er
     async def fail(step):
         raise error("ended")
 
-    ended, terms = MemoryClient(), Terms()
-    stores = [GatewayStore(each, terms=terms) for each in (ended, client)]
+    ended, gateway = MemoryClient(), Gateway(client, "127.0.0.1", 0)
+    stores = [gateway._new_api(each, name)._store for name, each in (("ended", ended), ("active", client))]
     for store in stores:
         await store.refresh_ids()
     intercept(ended, RequestKind.TERM, fail)
@@ -221,4 +220,4 @@ async def test_polls_continue_without_an_identity_that_has_ended(client, api, er
     if error is not Closed:  # a closed client leaves by itself
         stores[0].close()
     await asyncio.sleep(0.01)
-    assert terms._next is None
+    assert gateway._terms._next is None
