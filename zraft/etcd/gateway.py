@@ -18,7 +18,7 @@ import ssl
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
@@ -27,7 +27,7 @@ from zraft.errors import ConfigError
 from zraft.etcd.api import Api
 from zraft.etcd.auth.authentication import Authentication, AuthPolicy, IdentityAuthentication
 from zraft.etcd.auth.identities import CredentialsDirectory, Identities
-from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Load, Totals, Usage
+from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Usage
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.probes import HEALTH_METHODS, Probes
 from zraft.etcd.store import GatewayStore
@@ -173,7 +173,7 @@ class Gateway:
         return self._servers[-1]
 
     async def _bind_metrics(self, host: str, port: int) -> None:
-        http1 = await self._http_server(Probes(cast(Load, Totals(self.load))).application(self._api))
+        http1 = await self._http_server(Probes(self.load).application(self._api))
         try:
             await self._bind(lambda: Front(http1, http1, self._probe_connections), host, port)
         except OSError as error:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from zraft.etcd.errors import Code, EtcdError, invalid
 from zraft.etcd.lists import ListOrder, ListQueue
@@ -142,17 +142,6 @@ class Usage:
         if identity not in self._loads:
             self._loads[identity] = Load(self, identity)
         return self._loads[identity]
-
-
-class Totals:
-    """A view of `usage` for metrics, in which each budget is its total."""
-
-    def __init__(self, usage: Usage) -> None:
-        self._usage = usage
-
-    def __getattr__(self, name: str) -> Any:
-        value = getattr(self._usage, name)
-        return value.total if isinstance(value, Budget) else value
 
 
 class Load:

@@ -16,7 +16,7 @@ from prometheus_client.registry import Collector
 from zraft.etcd.api import Api, Method
 from zraft.etcd.documents import dump
 from zraft.etcd.errors import Code, EtcdError, timed_out
-from zraft.etcd.load import Load
+from zraft.etcd.load import Usage
 from zraft.etcd.maintenance import VERSION
 
 CHECK_SECONDS = 1.0
@@ -58,7 +58,7 @@ HEALTH_METHODS = {
 class Probes(Collector):
     """`routes` holds the handlers by URL path."""
 
-    def __init__(self, load: Load) -> None:
+    def __init__(self, load: Usage) -> None:
         self._load = load
         self._has_leader = False
         self._registry = CollectorRegistry()
@@ -109,10 +109,10 @@ class Probes(Collector):
         for name, text, value in (
             ("etcd_server_has_leader", "Whether the cluster serves linearizable reads.", self._has_leader),
             ("zraft_etcd_connections", "Open client connections.", len(load.connections.open)),
-            ("zraft_etcd_streams", "Open calls, including watches.", load.streams),
-            ("zraft_etcd_pending_requests", "Unary requests that wait for the cluster.", load.requests),
-            ("zraft_etcd_request_buffer_bytes", "Size of the requests in progress.", load.received_bytes),
-            ("zraft_etcd_response_buffer_bytes", "Size of the responses not yet sent.", load.unsent_bytes),
+            ("zraft_etcd_streams", "Open calls, including watches.", load.streams.total),
+            ("zraft_etcd_pending_requests", "Unary requests that wait for the cluster.", load.requests.total),
+            ("zraft_etcd_request_buffer_bytes", "Size of the requests in progress.", load.received_bytes.total),
+            ("zraft_etcd_response_buffer_bytes", "Size of the responses not yet sent.", load.unsent_bytes.total),
             ("zraft_etcd_lists", "Large range reads, running or queued.", sum(len(each.places) for each in lists)),
             ("zraft_etcd_list_buffer_bytes", "Size of their pages so far.", sum(each.held_bytes for each in lists)),
             ("zraft_etcd_reload_errors", "Problems in the last check of TLS and identity files.", load.reload_errors),

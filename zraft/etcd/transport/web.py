@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import aclosing, contextmanager
-from typing import Any, cast
+from typing import Any
 
 from aiohttp import web
 from google.protobuf.message import Message
@@ -21,7 +21,6 @@ from zraft.etcd.load import (
     SMALL_BYTES,
     CallKind,
     Load,
-    Totals,
     Usage,
     decompress,
     incomplete_request,
@@ -54,7 +53,7 @@ class Web:
         self._authentication = authentication
         self._origins = origins
         self._usage = usage
-        self._probes = Probes(cast(Load, Totals(usage))).routes
+        self._probes = Probes(usage).routes
         self._long_calls: set[asyncio.Task[Any]] = set()  # streams and lock waiters, which may never end
 
     def application(self) -> web.Application:
