@@ -64,8 +64,6 @@ SELF_EVIDENT_PARAMETERS = (
     "key: The key to delete.",
     "keys: The keys to read.",
     "lease: The lease or its id.",
-    "lease: A lease to attach the key to.",
-    "lease: A lease to attach every key to.",
     "name: The key.",
     "name: The key to read.",
     "name: The new node's name.",
@@ -81,7 +79,6 @@ SELF_EVIDENT_PARAMETERS = (
     "new: The new value.",
     "node: The id of the learner.",
     "node: The id of the member.",
-    "node: The id of the new node.",
     "number: The signal, such as `signal.SIGHUP`.",
     "seconds: The duration of the stall.",
     "seconds: The timeout.",
@@ -405,6 +402,7 @@ def render_topic(topic: Topic, everything: list[Section]) -> str:
     own = [section for section in everything if section.file == topic.file and not section.is_shared]
     common = common_parameters(everything)
     omits_some = any(item[0] in common for section in own for item in parameter_items(section.entry.doc))
+    omits_some |= any(short in section.entry.declaration for section in own for short in COMMON_DECLARATIONS.values())
     see_also = f"the {topic.guide}" + (
         " and the [common parameters](../api.md#common-parameters)" if omits_some else ""
     )
