@@ -1,11 +1,13 @@
 """The gateway does not mistake the failure of the node behind a load balancer for an outage."""
 
+import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.unit.etcd.memory_client import MEMBERS, call, with_api
 from zraft.errors import Unavailable
+from zraft.etcd import store
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.gateway import Gateway
 
@@ -45,3 +47,22 @@ async def test_a_gateway_that_stops_during_an_outage_stops_looking_for_a_leader(
         await lose_node(client, gateway._api, MEMBERS[0]["client"], recovery_seconds=60)
         with pytest.raises(EtcdError, match="no leader"):
             await call(gateway._api, "kv/range", needs_leader=True, key=b"k")
+
+
+@pytest.mark.parametrize("returns", [True, False])
+@with_api
+async def test_an_open_stream_waits_longer_for_a_leader_than_a_call(client, api, monkeypatch, returns):
+    monkeypatch.setattr(store, "CHECK_LEADER_SECONDS", 0.01)
+    monkeypatch.setattr(store, "STREAM_GRACE_SECONDS", 20 if returns else 0.01)
+    await lose_node(client, api, MEMBERS[0]["client"], recovery_seconds=60)
+    stream = asyncio.create_task(api._store.leader.monitor())
+    with pytest.raises(EtcdError, match="no leader"):
+        await call(api, "kv/range", needs_leader=True, key=b"k")
+    if returns:
+        client.revision = AsyncMock()
+        while client.revision.await_count < 2 and not stream.done():  # the second read is the stream's next check
+            await asyncio.sleep(0.01)
+        assert stream.cancel()
+    else:
+        with pytest.raises(EtcdError, match="no leader"):
+            await stream
