@@ -11,13 +11,16 @@ from contextlib import contextmanager, suppress
 from typing import Protocol, TypeVar
 
 from zraft.storage.sync import sync_all, sync_data
-from zraft.system.ownership import create_directory, create_file
+from zraft.system.ownership import copy_access, create_directory, create_file
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     import fcntl
 
 MAX_FREE_BYTES = (1 << 63) - 1  # some file systems report more than fits into a message
+
+REPLACEMENT_SUFFIX = ".unfinished"
+"""Marks a file that will replace the one without this suffix, and so is created with that file's owner and mode."""
 
 OPEN_RETRY_SECONDS = 0.05
 LARGE_READ_BYTES = 16 * 1024 * 1024
@@ -164,7 +167,15 @@ class RealDisk:
         return handle
 
     def create(self, path: str) -> int:
-        return _open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+        replaced = path.removesuffix(REPLACEMENT_SUFFIX)
+        if replaced == path:
+            return _open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+        with suppress(FileNotFoundError):
+            os.unlink(path)  # a leftover could be a link to a file that must not change its owner
+        handle = _open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        with suppress(OSError):  # there may be nothing to replace yet
+            copy_access(replaced, handle)
+        return handle
 
     def open(self, path: str) -> int:
         return _open(path, os.O_RDWR)

@@ -8,7 +8,7 @@ from typing import Any
 from zlib import crc32
 
 from zraft.storage.checksums import read_file
-from zraft.storage.disk import Disk, closing_file
+from zraft.storage.disk import REPLACEMENT_SUFFIX, Disk, closing_file
 from zraft.storage.errors import corrupt
 
 _MAX_BYTES = 64 * 1024
@@ -31,7 +31,7 @@ def load_document(disk: Disk, path: str) -> dict[str, Any] | None:
 
 def save_document(disk: Disk, path: str, fields: dict[str, Any]) -> None:
     """Replace a file atomically and durably. Raises `OSError` on failure."""
-    unfinished = f"{path}.unfinished"
+    unfinished = path + REPLACEMENT_SUFFIX
     with closing_file(disk, disk.create(unfinished)) as handle:
         disk.write(handle, 0, [json.dumps({**fields, "crc32": _checksum(fields)}, indent=1).encode() + b"\n"])
         disk.sync(handle)

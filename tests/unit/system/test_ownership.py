@@ -12,6 +12,8 @@ from tests.unit.node.offline.old_cluster import NOBODY, force, make_node
 from zraft.auth import directory
 from zraft.auth.files import write_file
 from zraft.protocol.kinds import Role
+from zraft.storage.disk import RealDisk
+from zraft.storage.documents import load_document, save_document
 from zraft.system.ownership import create_directory, create_file
 
 ACL = "system.posix_acl_access"
@@ -156,6 +158,22 @@ def test_a_recovery_by_root_leaves_files_that_the_node_can_open(tmp_path, give_a
     (data_dir / "lock").unlink()
     _, old_data = force(data_dir)
     assert list(old_data.iterdir()) and owners(data_dir) == {(NOBODY, NOBODY)}
+
+
+@pytest.mark.parametrize("has_other_owner", [False, True])
+def test_a_replaced_data_file_keeps_its_owner_and_mode(tmp_path, umask, has_other_owner, request):
+    disk, path = RealDisk(), tmp_path / "meta"
+    save_document(disk, str(path), {"term": 1})
+    assert access(path)[2] == 0o600
+    path.chmod(0o660)
+    if has_other_owner:
+        request.getfixturevalue("give_away")(path)
+    (secret := tmp_path / "secret").write_text("secret")
+    (tmp_path / "meta.unfinished").symlink_to(secret)
+    before = access(path), access(secret)
+    save_document(disk, str(path), {"term": 2})
+    assert (access(path), access(secret)) == before
+    assert load_document(disk, str(path)) == {"term": 2} and secret.read_text() == "secret"
 
 
 def test_root_gives_away_nothing_that_exists(tmp_path, give_away):
