@@ -4,6 +4,7 @@ import pytest
 
 from tests.pki import Pki
 from tests.unit.etcd.password_rig import Rig
+from zraft.auth.passwords import write_password
 from zraft.etcd.auth.identities import CredentialsDirectory
 from zraft.etcd.gateway import Gateway
 from zraft.etcd.transport.certificates import Certificates
@@ -33,3 +34,12 @@ def test_a_world_readable_password(tmp_path, monkeypatch, caplog):
     assert credentials.reload() == [] and len(credentials.accounts) == 2
     [warning] = caplog.messages
     assert warning.startswith(f"{folder / 'app.password'} can be read by every user")
+
+
+def test_a_password_that_is_replaced_by_a_world_readable_one(tmp_path, monkeypatch, caplog):
+    folder = Rig(tmp_path / "identities", monkeypatch).folder
+    credentials = CredentialsDirectory(folder, [])
+    write_password(folder / "app.password", "another password")
+    (folder / "app.password").chmod(0o644)
+    assert credentials.reload() == credentials.reload() == []
+    assert caplog.text.count("app.password can be read by every user") == 1

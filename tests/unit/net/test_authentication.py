@@ -1,9 +1,11 @@
 """CURVE authentication on real sockets: accepted clients, failure messages and retries."""
 
+import socket
 import socketserver
 import threading
 import time
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 import zmq
@@ -13,7 +15,7 @@ from tests.unit.ports.port_bench import client_port, peer_port
 from zraft.net import dealer as module
 from zraft.net.curve import ClientSecurity, ServerSecurity, new_pair
 from zraft.net.dealer import Dealer
-from zraft.net.handshakes import Greeting
+from zraft.net.handshakes import REPEATED, Greeting
 from zraft.ports import peers
 from zraft.ports.zap import ZapPort
 
@@ -189,6 +191,16 @@ def test_a_link_learns_of_a_disagreement_although_the_peer_always_closes_first(m
         finally:
             peer.shutdown()
             thread.join()
+
+
+def test_a_link_asks_for_one_greeting_and_only_after_repeated_aborts(make, monkeypatch):
+    monkeypatch.setattr(module, "Greeting", greeting := Mock(return_value=Mock(error="")))
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        dealer = make(Dealer, f"tcp://127.0.0.1:{proxy.getsockname()[1]}", 10, False, None)
+        for aborted in range(1, REPEATED + 3):
+            proxy.accept()[0].close()
+            eventually(lambda aborted=aborted: not dealer.last_error() and dealer._handshakes.aborted == aborted)
+            assert greeting.call_count == (aborted >= REPEATED)
 
 
 def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
