@@ -8,7 +8,9 @@ error must prevent all writes, and its size is limited. Otherwise it must neithe
 2. Otherwise its *outline*, which has the comparisons but no writes, tells which branches it would take. The missing
    reads of those branches are performed. An error ends the request here, with nothing applied.
 3. The transaction is nested in *guards*, which repeat each comparison whose other outcome leads to a missing read. All
-   comparisons of a transaction see the same state, so it either avoids those reads or does not run, and step 2 repeats.
+   comparisons of a transaction see the same state, so it either avoids those reads or does not run.
+4. If it did not run, or the guards made it exceed a limit, all steps repeat with `MAX_RESPONSE_BYTES` in step 1. That
+   leaves guards only for reads that fail or are too large.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from typing import NamedTuple
 
 from zraft import Entries
 from zraft.client import pages
+from zraft.errors import InvalidRequest
 from zraft.etcd import errors
 from zraft.etcd.lists import ListPlace
 from zraft.etcd.load import Load
@@ -58,16 +61,23 @@ class _BoundedReader(RangeReader):
 async def run_with_old_reads(request: TxnRequest, run: Run, store: GatewayStore, load: Load) -> TxnResponse:
     """Execute a valid transaction with `run`, which is given the results of old reads. Raises `EtcdError`."""
     reads = list(_old_reads((*request.success, *request.failure)))
-    small = await _read_small(reads, store)
-    if _has_all(small, reads):
-        return await run(request, small)
-    outline, deadline = _outline(request), monotonic() + store.adapter.timeout
+    deadline, ahead_bytes = monotonic() + store.adapter.timeout, SMALL_BYTES
     while True:
+        ahead = await _read_ahead(reads, ahead_bytes, store)
+        if _has_all(ahead, reads):
+            return await run(request, ahead)
+        outline = _outline(request)
         path = list(_path(outline, await run(outline, {})))
         with _BoundedReader(store, load) as reader:
-            found = await _read_taken(path, small, store, reader)
-            if (response := await _run_guarded(request, _guards(path, small), run, found)) is not None:
-                return response
+            found, guards = await _read_taken(path, ahead, store, reader), _guards(path, ahead)
+            try:
+                if (response := await _run_guarded(request, guards, run, found)) is not None:
+                    return response
+            except errors.EtcdError as error:
+                # A rejected transaction was not applied, and may fit the limits with fewer guards.
+                if not (guards and ahead_bytes == SMALL_BYTES and isinstance(error.__cause__, InvalidRequest)):
+                    raise
+        ahead_bytes = MAX_RESPONSE_BYTES
         if monotonic() > deadline:
             raise errors.timed_out()
 
@@ -89,14 +99,14 @@ def _old_reads(operations: Iterable[RequestOp]) -> Iterator[RangeRequest]:
             yield operation.request_range
 
 
-async def _read_small(requests: list[RangeRequest], store: GatewayStore) -> OldResults:
-    """Return the results of the reads that succeed within `SMALL_BYTES`, which counts each repetition of a read."""
+async def _read_ahead(requests: list[RangeRequest], max_bytes: int, store: GatewayStore) -> OldResults:
+    """Return the results of the reads that succeed within `max_bytes`, which counts each repetition of a read."""
     found: dict[bytes, Entries] = {}
-    left_bytes = SMALL_BYTES
+    left_bytes = max_bytes
     for name, repeats in Counter(map(read_id, requests)).items():
         request = RangeRequest.FromString(name)
         read = read_of(request)
-        if read.order:  # a sorted result is not cut off at the size of a page
+        if read.order and max_bytes == SMALL_BYTES:  # a sorted result is not cut off at the size of a page
             continue
         try:
             page = await store.ask(store.adapter.send, pages.page_request(read, request.revision, left_bytes, 0, False))
@@ -105,9 +115,10 @@ async def _read_small(requests: list[RangeRequest], store: GatewayStore) -> OldR
                 raise
             continue
         left_bytes -= repeats * response_bytes(page)
-        if left_bytes <= 0 or (page.more and len(page) != read.limit):
+        if left_bytes <= 0:
             break
-        found[name] = page
+        if not page.more or len(page) == read.limit:
+            found[name] = page
     return found
 
 
@@ -137,10 +148,10 @@ def _branch(request: TxnRequest, holds: bool) -> Sequence[RequestOp]:
 
 
 async def _read_taken(
-    path: list[tuple[TxnRequest, bool]], small: OldResults, store: GatewayStore, reader: RangeReader
+    path: list[tuple[TxnRequest, bool]], ahead: OldResults, store: GatewayStore, reader: RangeReader
 ) -> OldResults:
-    """Add the reads of the taken branches to `small`. Raises `EtcdError` if one fails or they are too large."""
-    found, left_bytes = dict(small), MAX_RESPONSE_BYTES
+    """Add the reads of the taken branches to `ahead`. Raises `EtcdError` if one fails or they are too large."""
+    found, left_bytes = dict(ahead), MAX_RESPONSE_BYTES
     for request, holds in path:
         for operation in filter(_is_old_read, _branch(request, holds)):
             old = operation.request_range
@@ -152,12 +163,12 @@ async def _read_taken(
     return found
 
 
-def _guards(path: list[tuple[TxnRequest, bool]], small: OldResults) -> list[_Guard]:
+def _guards(path: list[tuple[TxnRequest, bool]], ahead: OldResults) -> list[_Guard]:
     """Return the guards for a path. Each takes a level of nesting, so those that must hold are joined."""
     guards: list[_Guard] = []
     required: list[Compare] = []
     for request, holds in path:
-        if _has_all(small, _old_reads(_branch(request, not holds))):
+        if _has_all(ahead, _old_reads(_branch(request, not holds))):
             continue
         if holds:
             required += request.compare

@@ -25,6 +25,9 @@ from zraft.protocol.query_schema import WatchDetails
 MIN_SURVEYED = 8
 """Fewer subscriptions are cheaper to poll, because a survey also reads the changes between their keys."""
 
+CHANGES_PER_POLL = 32
+"""A survey reads at most about this many changes for each poll that it could save. Keys between watches may be busy."""
+
 MAX_SURVEYED_REVISIONS = 16_384
 """Nodes keep an idle feed closer than this. One that is further behind is replaying the history."""
 
@@ -42,7 +45,7 @@ async def advance_quiet(feeds: Feeds, subscriptions: Iterable[Subscription], rev
 
 
 async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> None:
-    if len(group) < MIN_SURVEYED:
+    if len(group) < MIN_SURVEYED or revision - min(each.revision for each in group) > CHANGES_PER_POLL * len(group):
         return
     store, denied = feeds.store, feeds.denied_prefixes
     prefix = _common_prefix(group[0].selection.start, group[-1].selection.start)
@@ -53,7 +56,9 @@ async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> Non
             if error.code != Code.PERMISSION_DENIED:
                 return
         else:
-            return _advance(group, changed, revision, store.header().cluster_id)
+            if changed is not None:
+                _advance(group, changed, revision, store.header().cluster_id)
+            return
         if len(denied) >= MAX_DENIED_PREFIXES:
             denied.clear()
         denied.add(prefix)
@@ -66,18 +71,22 @@ def _common_prefix(first: bytes, last: bytes) -> bytes:
     return next((first[:at] for at in range(len(first)) if first[at] != last[at]), first)
 
 
-async def _changed_keys(store: GatewayStore, group: list[Subscription], revision: int) -> dict[bytes, int]:
-    """Return the keys in the covering range that changed up to `revision`, each with its last change."""
+async def _changed_keys(store: GatewayStore, group: list[Subscription], revision: int) -> dict[bytes, int] | None:
+    """Return the last change up to `revision` of each key in the covering range, or None if there are too many."""
     ends = [each.selection.end for each in group]
     end = None if None in ends else max(filter(None, ends))
     since = min(each.revision for each in group)
     source = store.adapter.watch_from(group[0].selection.start, end, _KEYS_ONLY, since)
     changed: dict[bytes, int] = {}
+    left = CHANGES_PER_POLL * len(group)
     try:
         while source.revision < revision:
+            if left < 0:
+                return None
             source.request_progress()
             batch = await source.next_batch(None)
             assert batch is not None  # there is no timeout
+            left -= len(batch.changes)
             changed.update((each.key, each.revision) for each in batch.changes if each.revision <= revision)
     finally:
         await source.close()

@@ -4,10 +4,10 @@ import pytest
 
 from tests.unit.etcd.memory_client import call, with_api
 from zraft import Entries
-from zraft.errors import InvalidRequest, PermissionDenied
-from zraft.etcd.errors import EtcdError
+from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied
+from zraft.etcd.errors import Code, EtcdError
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.limits import MAX_RESPONSE_BYTES
+from zraft.protocol.limits import MAX_NESTING, MAX_RESPONSE_BYTES
 from zraft.protocol.permissions import Permissions
 
 FUTURE = "required revision is a future revision"
@@ -88,8 +88,7 @@ async def test_nothing_is_applied_if_a_concurrent_write_leads_to_the_failing_rea
     assert await client.get("written") is None
 
 
-@with_api
-async def test_a_transaction_whose_branch_keeps_changing_times_out(client, api):
+async def run_while_the_branch_keeps_changing(client, api):
     async def around(execute, step):
         if getattr(step, "kind", None) is RequestKind.COMMAND:
             await client.set("a", "1" if await client.get("a") == b"2" else "2")
@@ -98,9 +97,21 @@ async def test_a_transaction_whose_branch_keeps_changing_times_out(client, api):
     await call(api, "kv/put", key=b"a", value=b"1")
     read = await large_read(client, 1)
     intercept(client, around)
+    return await call(api, "kv/txn", compare=IS_ONE, success=[PUT, read], failure=[PUT, read, read])
+
+
+@with_api
+async def test_a_transaction_whose_branch_keeps_changing_is_applied_once(client, api):
+    response = await run_while_the_branch_keeps_changing(client, api)
+    assert [len(each.response_range.kvs) for each in response.responses] == [0, 1]
+    assert (await client.get_entry("written")).version == 1
+
+
+@with_api
+async def test_a_transaction_is_not_repeated_after_the_timeout(client, api):
     client._timeout = 0
     with pytest.raises(EtcdError, match="request timed out"):
-        await call(api, "kv/txn", compare=IS_ONE, success=[PUT, read], failure=[PUT, read, read])
+        await run_while_the_branch_keeps_changing(client, api)
     assert await client.get("written") is None
 
 
@@ -163,3 +174,79 @@ async def test_a_restricted_identity_gets_the_error_of_its_read(client, api):
     assert (await call(api, "kv/txn", failure=[read])).succeeded
     with pytest.raises(EtcdError, match="permission denied"):  # as in etcd, whichever branch is taken
         await call(api, "kv/txn", failure=[{"request_range": {"key": b"b", "revision": old + 1}}])
+
+
+def deeply_nested(read):
+    request = {"compare": IS_ONE, "success": [PUT], "failure": [read]}
+    for _ in range(MAX_NESTING - 1):
+        request = {"success": [nested(**request)]}
+    return request
+
+
+def with_many_false_conditions(read):
+    return {"success": [PUT, *[nested(compare=IS_TWO, success=[read])] * 20]}
+
+
+def with_most_operations(read):
+    return {"success": [PUT, *[nested(compare=IS_ONE * 60, failure=[read])] * 16]}
+
+
+@pytest.mark.parametrize("options", [{}, {"sort_target": "MOD"}])
+@pytest.mark.parametrize("build", [deeply_nested, with_many_false_conditions, with_most_operations])
+@with_api
+async def test_a_transaction_that_leaves_no_room_for_guards_still_runs(client, api, build, options):
+    await client.set("a", "1")
+    read = await large_read(client, 1)
+    read["request_range"] |= options
+    await call(api, "kv/txn", **build(read))
+    assert (await client.get_entry("written")).version == 1
+
+
+@with_api
+async def test_a_transaction_is_rejected_if_it_has_no_room_for_the_guards_of_failing_reads(client, api):
+    await client.set("a", "1")
+    with pytest.raises(EtcdError) as raised:
+        await call(api, "kv/txn", **with_many_false_conditions(FAILING))
+    assert raised.value.code == Code.INVALID_ARGUMENT
+    assert await client.get("written") is None
+
+
+@with_api
+async def test_a_guarded_transaction_is_not_repeated_after_an_unknown_outcome(client, api):
+    async def around(execute, step):
+        result = await execute(step)
+        if getattr(step, "kind", None) is RequestKind.COMMAND and (await client.get_entry("written")).version == 1:
+            raise OutcomeUnknown("the leader was lost")
+        return result
+
+    await call(api, "kv/put", key=b"a", value=b"1")
+    intercept(client, around)
+    with pytest.raises(EtcdError, match="request timed out"):
+        await call(api, "kv/txn", compare=IS_ONE, success=[PUT], failure=[FAILING])
+    assert (await client.get_entry("written")).version == 1
+
+
+@pytest.mark.parametrize("changed", [b"a", b"b"])
+@with_api
+async def test_each_of_several_conditions_is_guarded(client, api, changed):
+    async def around(execute, step):
+        if getattr(step, "kind", None) is RequestKind.COMMAND:
+            await client.set(changed, "2")
+        return await execute(step)
+
+    for key in (b"a", b"b"):
+        await call(api, "kv/put", key=key, value=b"1")
+    intercept(client, around)
+    conditions = [nested(compare=[IS_ONE[0] | {"key": key}], failure=[FAILING]) for key in (b"a", b"b")]
+    with pytest.raises(EtcdError, match=FUTURE):
+        await call(api, "kv/txn", success=[PUT, *conditions])
+    assert await client.get("written") is None
+
+
+@with_api
+async def test_a_read_of_more_entries_than_a_page_holds_is_complete(client, api, monkeypatch):
+    monkeypatch.setattr("zraft.client.pages.PAGE_ENTRIES", 2)
+    for key in "abc":
+        revision = await client.set(key, "")
+    read = {"request_range": {"key": b"a", "range_end": b"z", "revision": revision}}
+    assert len((await call(api, "kv/txn", success=[read])).responses[0].response_range.kvs) == 3

@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.etcd.memory_client import with_api
 from tests.unit.etcd.watch_client import Stream
-from zraft import ChangeBatch
+from zraft import ChangeBatch, txn
 from zraft.errors import Compacted, InvalidRequest, PermissionDenied
 from zraft.etcd import errors, feeds, progress
 from zraft.etcd.watches import NO_WATCH
@@ -196,3 +196,37 @@ async def test_progress_is_exact_while_keys_change(client, api, monkeypatch, see
         received += events
         assert sorted(received) == sorted(each for each in expected if each[1] <= revision)
     writer.cancel()
+
+
+@pytest.mark.parametrize("revisions, keys, surveys", [(30, 1, 0), (10, 10, 1)])
+@with_api
+async def test_few_watches_around_busy_keys_are_polled_instead(client, api, monkeypatch, revisions, keys, surveys):
+    polls = Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    monkeypatch.setattr(progress, "CHANGES_PER_POLL", 2)
+    monkeypatch.setattr("zraft.statemachine.history.MAX_SCANNED_CHANGES", 30)
+    for _ in range(revisions):
+        await client.txn([], [txn.put(f"k/05-busy/{number}", "") for number in range(keys)])
+    revision = await client.set(KEYS[3], "")
+    assert await until_progress(stream) == (revision, [(3, revision)])
+    assert polls.ranges.count((KEYS[0], KEYS[-1] + b"\0")) == surveys
+
+
+@pytest.mark.parametrize("range_end", [b"z", b"\0"])
+@with_api
+async def test_a_survey_covers_a_range_that_contains_the_later_watches(client, api, monkeypatch, range_end):
+    Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS, {"key": b"a", "range_end": range_end})
+    revision = await client.set("x", "")
+    assert await until_progress(stream) == (revision, [(COUNT, revision)])
+
+
+@with_api
+async def test_a_survey_starts_at_the_watch_that_is_furthest_behind(client, api, monkeypatch):
+    Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    written = await client.set(KEYS[0], "")
+    stream.send(create_request={"key": b"later"})
+    assert (await stream.next()).created
+    revision = await client.set("other", "")
+    assert await until_progress(stream) == (revision, [(0, written)])
