@@ -22,9 +22,7 @@ from typing import NamedTuple
 
 from zraft import Entries
 from zraft.client import pages
-from zraft.errors import InvalidRequest
 from zraft.etcd import errors
-from zraft.etcd.lists import ListPlace
 from zraft.etcd.load import Load
 from zraft.etcd.ranges import read_of, response_bytes
 from zraft.etcd.reader import RangeReader
@@ -32,10 +30,12 @@ from zraft.etcd.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest, Txn
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.transactions import OldResults, read_id
 from zraft.protocol.limits import MAX_LIST, MAX_RESPONSE_BYTES
-from zraft.protocol.txn_schema import Read
+from zraft.protocol.rejections import Reason, reason_of
 
 SMALL_BYTES = 64 * 1024
 """How much a transaction may read at past revisions before it is known which branches it takes."""
+
+_OVER_LIMIT = Reason.TOO_MANY_OPERATIONS, Reason.TOO_LARGE
 
 Run = Callable[[TxnRequest, OldResults], Awaitable[TxnResponse]]
 
@@ -43,19 +43,6 @@ Run = Callable[[TxnRequest, OldResults], Awaitable[TxnResponse]]
 class _Guard(NamedTuple):
     compare: Sequence[Compare]
     holds: bool
-
-
-class _BoundedReader(RangeReader):
-    """Gives up as soon as its pages exceed a transaction's limit, instead of reading a huge range to its end."""
-
-    _left_bytes = MAX_RESPONSE_BYTES
-
-    async def _queued_page(self, place: ListPlace, read: Read, revision: int, count: int, stale: bool) -> Entries:
-        page = await super()._queued_page(place, read, revision, count, stale)
-        self._left_bytes -= response_bytes(page)
-        if self._left_bytes < 0:
-            raise errors.too_large()
-        return page
 
 
 async def run_with_old_reads(request: TxnRequest, run: Run, store: GatewayStore, load: Load) -> TxnResponse:
@@ -68,14 +55,14 @@ async def run_with_old_reads(request: TxnRequest, run: Run, store: GatewayStore,
             return await run(request, ahead)
         outline = _outline(request)
         path = list(_path(outline, await run(outline, {})))
-        with _BoundedReader(store, load) as reader:
+        with RangeReader(store, load, MAX_RESPONSE_BYTES) as reader:
             found, guards = await _read_taken(path, ahead, store, reader), _guards(path, ahead)
             try:
                 if (response := await _run_guarded(request, guards, run, found)) is not None:
                     return response
             except errors.EtcdError as error:
                 # A rejected transaction was not applied, and may fit the limits with fewer guards.
-                if not (guards and ahead_bytes == SMALL_BYTES and isinstance(error.__cause__, InvalidRequest)):
+                if not (guards and ahead_bytes == SMALL_BYTES and reason_of(error.__cause__) in _OVER_LIMIT):
                     raise
         ahead_bytes = MAX_RESPONSE_BYTES
         if monotonic() > deadline:

@@ -17,9 +17,12 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from itertools import groupby
 
+from zraft.client import requests
+from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.feeds import Feeds, Subscription
 from zraft.etcd.store import GatewayStore
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
 
 MIN_SURVEYED = 8
@@ -72,24 +75,21 @@ def _common_prefix(first: bytes, last: bytes) -> bytes:
 
 
 async def _changed_keys(store: GatewayStore, group: list[Subscription], revision: int) -> dict[bytes, int] | None:
-    """Return the last change up to `revision` of each key in the covering range, or None if there are too many."""
+    """Return the last change up to `revision` of each key in the covering range, or None to give up."""
     ends = [each.selection.end for each in group]
     end = None if None in ends else max(filter(None, ends))
     since = min(each.revision for each in group)
-    source = store.adapter.watch_from(group[0].selection.start, end, _KEYS_ONLY, since)
     changed: dict[bytes, int] = {}
     left = CHANGES_PER_POLL * len(group)
-    try:
-        while source.revision < revision:
-            if left < 0:
-                return None
-            source.request_progress()
-            batch = await source.next_batch(None)
-            assert batch is not None  # there is no timeout
-            left -= len(batch.changes)
-            changed.update((each.key, each.revision) for each in batch.changes if each.revision <= revision)
-    finally:
-        await source.close()
+    while since < revision:
+        # Unlike a watch, a read does not wait for changes, and fails instead of fetching a huge range delete.
+        request = requests.watch(since, group[0].selection.start, end, details=_KEYS_ONLY)
+        batch: ChangeBatch = await store.adapter.send(request._replace(kind=RequestKind.READ))
+        left -= len(batch.changes)
+        if batch.revision <= since or (left < 0 and batch.revision < revision):
+            return None
+        changed.update((each.key, each.revision) for each in batch.changes if each.revision <= revision)
+        since = batch.revision
     return changed
 
 

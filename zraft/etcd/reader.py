@@ -13,9 +13,10 @@ from zraft import Entries, KeyValue
 from zraft.client import pages
 from zraft.client.requests import Request
 from zraft.errors import Closed, FutureRevision, RevisionCompacted, Unavailable
-from zraft.etcd.errors import outpaced
+from zraft.etcd.errors import outpaced, too_large
 from zraft.etcd.lists import ListPlace
 from zraft.etcd.load import Load, too_many_requests
+from zraft.etcd.ranges import response_bytes
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.txn_schema import Read
 
@@ -35,13 +36,15 @@ _ENTRY_OVERHEAD_BYTES = 256
 class RangeReader:
     """The range reads of one request. Keep the context open until the response is built, so that its memory counts.
 
-    `place` is None unless a read has needed more than one page.
+    `place` is None unless a read has needed more than one page. With `max_bytes`, a read fails as soon as the further
+    pages of all reads exceed that size, so that a huge range is not read to its end.
     """
 
-    def __init__(self, store: GatewayStore, load: Load) -> None:
+    def __init__(self, store: GatewayStore, load: Load, max_bytes: int | None = None) -> None:
         self.place: ListPlace | None = None
         self._store = store
         self._load = load
+        self._left_bytes = max_bytes
 
     def __enter__(self) -> RangeReader:
         return self
@@ -106,6 +109,10 @@ class RangeReader:
         page = await self._page(pages.page_request(read, revision, size, count, stale), stale, PAGE_TIMEOUT_SECONDS)
         place.queue.adapt_page_size(size, monotonic() - sent_at)
         place.hold(place.held_bytes + _size_of(page))
+        if self._left_bytes is not None:
+            self._left_bytes -= response_bytes(page)
+            if self._left_bytes < 0:
+                raise too_large()
         return page
 
     async def _page(self, request: Request, stale: bool, timeout_seconds: float | None) -> Entries:

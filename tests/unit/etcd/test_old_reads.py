@@ -250,3 +250,19 @@ async def test_a_read_of_more_entries_than_a_page_holds_is_complete(client, api,
         revision = await client.set(key, "")
     read = {"request_range": {"key": b"a", "range_end": b"z", "revision": revision}}
     assert len((await call(api, "kv/txn", success=[read])).responses[0].response_range.kvs) == 3
+
+
+@with_api
+async def test_a_transaction_runs_if_only_its_guards_would_scan_too_many_keys(client, api, monkeypatch):
+    read = await large_read(client, 3)
+    monkeypatch.setattr("zraft.statemachine.write_set._FULL_CAPACITY.lookups", 5)
+    all_exist = [{"key": b"large/", "range_end": b"large0", "target": "VERSION", "version": 1}]
+    assert (await call(api, "kv/txn", compare=all_exist, success=[PUT], failure=[read])).succeeded
+
+
+@with_api
+async def test_a_guard_agrees_with_a_comparison_that_follows_a_write(client, api):
+    await client.set("a", "1")
+    overwrite = {"request_put": {"key": b"a", "value": b"2"}}
+    response = await call(api, "kv/txn", success=[overwrite, nested(compare=IS_ONE, failure=[FAILING])])
+    assert response.responses[1].response_txn.succeeded

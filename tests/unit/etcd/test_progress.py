@@ -30,18 +30,21 @@ class Polls:
         header = Permissions("team", prefixes, ()).header if prefixes else b""
         execute = client._execute
 
+        async def restricted(step):
+            try:
+                return await execute(step._replace(body=header + step.body))
+            except InvalidRequest as error:
+                raise PermissionDenied(str(error)) from None
+
         async def recording(step, *arguments):
             kind = getattr(step, "kind", None)
             if kind is not None and kind.is_watch:
-                try:
-                    await execute(step._replace(body=header + step.body))
-                except InvalidRequest as error:
-                    raise PermissionDenied(str(error)) from None
+                await restricted(step)
                 return ChangeBatch([], 0)  # `MemoryClient` keeps waiting
             if kind is RequestKind.READ and (query := decode_query(step.body))[0] == Query.CHANGES:
                 self.ranges.append(tuple(query[1][1:3]))
                 self.before_poll()
-                step = step._replace(body=header + step.body)
+                return await restricted(step)
             return await execute(step, *arguments)
 
         client._execute = recording
@@ -230,3 +233,27 @@ async def test_a_survey_starts_at_the_watch_that_is_furthest_behind(client, api,
     assert (await stream.next()).created
     revision = await client.set("other", "")
     assert await until_progress(stream) == (revision, [(0, written)])
+
+
+@with_api
+async def test_a_survey_does_not_fetch_a_huge_delete_between_the_watches(client, api, monkeypatch):
+    for name in ("MAX_CHANGED_KEYS", "MAX_SCANNED_CHANGES"):
+        monkeypatch.setattr(f"zraft.statemachine.history.{name}", 10)
+    for number in range(50):
+        await client.set(f"k/05-many/{number}", "")
+    polls = Polls(client, monkeypatch)
+    stream = await watching_all(api, KEYS)
+    await client.txn([], [txn.delete(txn.prefix("k/05-many/"))])
+    revision = await client.set(KEYS[3], "")
+    assert await until_progress(stream) == (revision, [(3, revision)])
+    assert polls.ranges.count((KEYS[0], KEYS[-1] + b"\0")) == 1
+
+
+@with_api
+async def test_a_survey_gives_up_on_a_revision_that_the_cluster_does_not_have(client, api, monkeypatch):
+    polls = Polls(client, monkeypatch)
+    await watching_all(api, KEYS)
+    revision = await client.set("other", "")
+    await progress.advance_quiet(api._feeds, subscriptions(api), revision + 1)
+    assert len(polls.ranges) == 2
+    assert max(each.revision for each in subscriptions(api)) < revision
