@@ -66,6 +66,15 @@ def test_a_list_from_a_hardening_guide_is_accepted_with_warnings(pki, caplog):
     assert "no forward secrecy with TLS_RSA_WITH_AES_128_GCM_SHA256;" in static
 
 
+def test_the_strongest_listed_suites_are_preferred_in_any_order(pki):
+    suites = (
+        "TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
+    )
+    context = Certificates(pki.certificate, pki.key, ciphers=CipherPolicy(suites)).context
+    assert offered(context) == ["ECDHE-ECDSA-CHACHA20-POLY1305", "ECDHE-ECDSA-AES128-SHA", "AES128-GCM-SHA256"]
+    assert negotiate(context, TLS_12) == "ECDHE-ECDSA-CHACHA20-POLY1305"
+
+
 @pytest.mark.parametrize(
     ("options", "tls_12_cipher"),
     [

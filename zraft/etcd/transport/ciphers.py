@@ -52,6 +52,8 @@ class CipherPolicy:
                     "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
                 )
         offered = [name for name in names if _OPENSSL_NAMES.get(name)]
+        # The server picks the first match. etcd ignores the order, so lists are often alphabetical, with CBC first.
+        offered.sort(key=lambda name: ("ECDHE" not in name, "CBC" in name))
         self._ciphers = ":".join(_OPENSSL_NAMES[name] for name in offered) or DEFAULT_CIPHERS
         if names and not offered:
             if _TLS_13_SUITES.isdisjoint(names):
