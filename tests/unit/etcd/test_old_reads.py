@@ -255,6 +255,7 @@ async def test_a_read_of_more_entries_than_a_page_holds_is_complete(client, api,
 @with_api
 async def test_a_transaction_runs_if_only_its_guards_would_scan_too_many_keys(client, api, monkeypatch):
     read = await large_read(client, 3)
+    monkeypatch.setattr("zraft.statemachine.capacity.MAX_SCANNED_KEYS", 5)
     monkeypatch.setattr("zraft.statemachine.write_set._FULL_CAPACITY.lookups", 5)
     all_exist = [{"key": b"large/", "range_end": b"large0", "target": "VERSION", "version": 1}]
     assert (await call(api, "kv/txn", compare=all_exist, success=[PUT], failure=[read])).succeeded
