@@ -102,22 +102,6 @@ class AfterStamped(Stamped):
 
 
 @dataclass
-class Counted(Gallery):
-    version = 2
-
-    @classmethod
-    def migrate(cls, old):
-        return cls([*old.items, cls.version], old.frames)
-
-
-@dataclass
-class AfterCounted(Counted):
-    """The inherited `migrate` runs again on every version of Python."""
-
-    version = 3
-
-
-@dataclass
 class Buffered:
     data: bytearray = field(default_factory=bytearray)
 

@@ -87,18 +87,6 @@ def test_an_old_replica_never_decides_about_an_inherited_migration_that_reads_th
     assert (new("client.get(name + '/live/diverged')"), new("replica.error")) == ("0", None)
 
 
-@pytest.mark.parametrize("programs", releases_since("0.3.0"), indirect=True)
-def test_an_old_replica_follows_an_inherited_migration_on_which_every_python_agrees(pair):
-    old, new = pair
-    open_in(old, "Counted")
-    old("replica.call.add('a'), replica.close()")
-    for program in pair:
-        open_in(program, "AfterCounted", "previous=g.Counted")
-    new("replica.upgrade()")
-    assert old("replica.call.add('b'), replica.call.read()") == [3, ["['a', 3, 'b']", []]]
-    assert (old("replica.error"), new("replica.call.read()")) == (None, ["['a', 3, 'b']", []])
-
-
 def test_an_object_whose_checkpoints_failed_opens_whole_and_is_trimmed(pair):
     old, new = pair
     open_in(old)

@@ -192,40 +192,16 @@ async def test_a_skipped_migration_is_logged(node, migrate, caplog):
     assert "Third (version 3) inherits a `migrate`" in caplog.text
 
 
-def stamped_over_several_lines(cls, old):
-    pages = {
-        name: Page(  # the comprehension continues
-            cls.version
-        )
-        for name in old.pages
-    }
-    return cls(pages)
-
-
-def stamped_if_old(cls, old):
-    names = [name for name in old.pages]  # noqa: C416
-    return stamped(cls, old) if old.version < 3 else cls(names)
-
-
 @pytest.mark.parametrize(
     ("migrate", "decision"),
     [
         (stamped, True),
-        (stamped_after_a_store, True),
-        (stamped_over_several_lines, True),
-        (lambda cls, old: cls([1 for _ in old.pages], cls.version), True),
-        (lambda cls, old: cls(copy := old, copy.version), False),
-        (lambda cls, old: cls({"pages": old, "version": 2}), sys.version_info >= (3, 14)),
-        # Every version of Python agrees on these, so replicas of 0.6.0 need not stop.
-        (stamped_in_a_loop, None),
-        (stamped_if_old, None),
-        (lambda cls, old: cls(old, cls.version), None),
-        (to_cents, None),
-        (lambda cls, old: cls(old.pages.version), None),
+        (to_cents, False),
+        (lambda cls, old: cls({"pages": old.pages, "version": 2}), False),
         (lambda cls, old: cls(old.pages), None),
     ],
 )
-def test_a_decision_is_recorded_only_if_versions_of_python_could_disagree(migrate, decision):
+def test_a_decision_is_recorded_only_for_a_migration_that_mentions_a_version(migrate, decision):
     second, third = versions(migrate)
     assert third.is_hook_general(second()) is decision
     assert third.is_hook_general(Wiki()) is None

@@ -12,9 +12,9 @@ that hook again could convert a value twice, or reset a field that it does not k
 - Any other inherited hook is tried on a copy. If it changes or removes a field, or raises `AttributeError`,
   `LookupError`, `TypeError` or `ValueError`, the fields are copied instead, with a warning.
 
-Whether a hook reads the version is seen in its bytecode, which depends on the version of Python. Where versions could
-disagree, the process that upgrades decides it once, and the entry records that. Releases up to 0.6.0 cannot decode such
-an entry, so they stop instead of deciding differently. An entry without a decision is applied as they would apply it.
+Whether a hook reads the version is seen in its bytecode, which depends on the version of Python. So the process that
+upgrades decides it once, and the entry records that. Releases up to 0.6.0 cannot decode such an entry, so they stop
+instead of deciding differently. Their own entries have no decision, and replay as they did on this version of Python.
 
 Replicas that run zraft 0.3.0 trust every hook. If they could compute a different state, the upgrade switches the object
 to the extended format (see `store.layout`), so that they stop instead of diverging.
@@ -54,12 +54,14 @@ class Migrated(NamedTuple):
 
 
 def decide(cls: type[Any], old: object) -> bool | None:
-    """Return whether the hook of an earlier upgrade is general, or None if every version of Python agrees."""
+    """Return whether the hook of an earlier upgrade is general, or None if no replica could think so."""
     owner = defining_class(cls, "migrate")
     if owner is None or not _is_of_earlier_version(owner, old):
         return None
     code = _code_of(cls.migrate)
-    if code is None or _always_reads_version(code) or not _may_read_version(code):
+    operands = list(_operands(code, is_portable=True))
+    # The keys of a dict display are one tuple before Python 3.14.
+    if not any("version" in each if isinstance(each, tuple) else each == "version" for each in operands):
         return None
     return _reads_version(code, is_portable=True)
 
@@ -106,41 +108,6 @@ def _reads_version(code: CodeType | None, is_portable: bool) -> bool:
     """Return whether it reads the `version` of `cls` or `old`. That of a stored item, as in `row.version`, is data."""
     parameters = code.co_varnames[: code.co_argcount] if code else ()
     return any(owner in parameters and name == "version" for owner, name in pairwise(_operands(code, is_portable)))
-
-
-def _may_read_version(code: CodeType) -> bool:
-    """Return whether `_reads_version` could be true on some version of Python."""
-    parameters = code.co_varnames[: code.co_argcount]
-    operands = list(_operands(code, is_portable=True))
-    if any(isinstance(each, tuple) and "version" in each for each in operands):
-        return True  # the keys of a dict display, which Python 3.14 loads one by one
-    # From Python 3.13, a store can hide the load of a local variable between a parameter and the name.
-    return any(
-        name == "version" and (owner in parameters or (before in parameters and owner in code.co_varnames))
-        for (before, owner), (_, name) in pairwise(pairwise([None, *operands]))
-    )
-
-
-def _always_reads_version(code: CodeType) -> bool:
-    """Return whether it reads the version outside comprehensions, and not after one or a store on the same line."""
-    parameters = code.co_varnames[: code.co_argcount]
-    is_comprehension_next = is_line_uncertain = False
-    comprehension_end = 0
-    for each, following in pairwise(dis.get_instructions(code)):
-        if each.opname == "LOAD_FAST_AND_CLEAR":
-            is_comprehension_next = True
-        elif each.opname == "FOR_ITER" and is_comprehension_next:
-            is_comprehension_next, comprehension_end = False, max(comprehension_end, each.argval)
-        if each.starts_line:
-            is_line_uncertain = False
-        if each.opname.startswith(("STORE_FAST", "GET_ITER")):
-            is_line_uncertain = True
-        if is_line_uncertain or each.offset < comprehension_end or not each.opname.startswith("LOAD_"):
-            continue
-        owner = each.argval[-1] if "FAST" in each.opname and isinstance(each.argval, tuple) else each.argval
-        if owner in parameters and (following.opname, following.argval) == ("LOAD_ATTR", "version"):
-            return True
-    return False
 
 
 def _operands(code: CodeType | None, is_portable: bool) -> Iterator[object]:
