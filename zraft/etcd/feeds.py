@@ -177,6 +177,10 @@ class Feeds:
         self._advanced = asyncio.Event()
         self._burst = _Burst()
 
+    def admits(self, selection: Selection) -> bool:
+        """Return whether the identity's shares have room for another watch of `selection`."""
+        return self.load.admits_watch(is_distinct=selection not in self._feeds)
+
     def attach(self, subscription: Subscription) -> _Feed:
         """Return the subscription's feed. If it has none, add it to one that has not passed it, or start one."""
         if subscription.feed is None:
@@ -185,6 +189,7 @@ class Feeds:
                 feed = _Feed(subscription.selection, subscription.revision, subscription.is_established)
                 feed.task = asyncio.create_task(self._run(feed))
                 self._feeds.setdefault(feed.selection, []).append(feed)
+                self.load.distinct_watches.add(1)
             feed.subscriptions[subscription] = None
             subscription.feed = feed
         return subscription.feed
@@ -199,6 +204,7 @@ class Feeds:
             feed.task.cancel()
             self._burst.end()
             self._feeds[feed.selection].remove(feed)
+            self.load.distinct_watches.add(-1)
             if not self._feeds[feed.selection]:
                 del self._feeds[feed.selection]
             self._advanced.set()

@@ -34,6 +34,12 @@ MAX_STREAMS = 65_536
 MAX_REQUESTS = 5_000
 """Unary requests that wait for the cluster. etcd sheds load at the same backlog."""
 
+MAX_WATCHES = 262_144
+MAX_DISTINCT_WATCHES = 55_000
+"""One stream can carry any number of watches. One identity's share of the distinct ones is just below what a node
+accepts from one connection. Beyond that, the gateway would spend its time on retries.
+"""
+
 MAX_ABANDONED = 32
 OVERLOAD_SECONDS = 1.0
 """Clients that time out and retry can queue work on the nodes faster than it completes. So once the cluster is working
@@ -129,6 +135,8 @@ class Usage:
         self.connections = ConnectionTable()
         self.streams = Budget("open calls")
         self.requests = Budget("requests in progress")
+        self.watches = Budget("watches")
+        self.distinct_watches = Budget("distinct watches")
         self.received_bytes = Budget("bytes of request buffers")
         self.batched_bytes = Budget("bytes of batches")
         self.unsent_bytes = Budget("bytes of response buffers")
@@ -150,6 +158,8 @@ class Load:
     def __init__(self, usage: Usage | None = None, identity: str | None = None) -> None:
         self.usage = usage = usage or Usage()
         self.requests = Share(usage.requests, identity)
+        self.watches = Share(usage.watches, identity)
+        self.distinct_watches = Share(usage.distinct_watches, identity)
         self.received_bytes = Share(usage.received_bytes, identity)
         self.batched_bytes = Share(usage.batched_bytes, identity)
         self.unsent_bytes = Share(usage.unsent_bytes, identity)
@@ -202,6 +212,14 @@ class Load:
 
     def admits_request(self) -> bool:
         return self.requests.has_room(MAX_REQUESTS)
+
+    def admits_watch(self, is_distinct: bool) -> bool:
+        """Return whether a client may create a watch. Without identities, there is nobody to reserve room for."""
+        if self._identity is None:
+            return True
+        if is_distinct and not self.distinct_watches.has_room(MAX_DISTINCT_WATCHES):
+            return False
+        return self.watches.has_room(MAX_WATCHES)
 
     def can_meet(self, timeout_seconds: float) -> bool:
         """Return False if a request with this timeout would probably expire in a queue."""

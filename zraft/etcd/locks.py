@@ -204,7 +204,9 @@ class Locks:
                 watch.start_revision = since + 1
                 yield pb.WatchRequest(create_request=watch)
 
-        async with aclosing(WatchStream(self._feeds, needs_leader).responses(requests())) as responses:
+        # The limit on open calls bounds these watches, and a waiter must not lose its place to leaked ones.
+        stream = WatchStream(self._feeds, needs_leader, is_limited=False)
+        async with aclosing(stream.responses(requests())) as responses:
             async for response in responses:
                 if response.cancel_reason not in ("", DENIED):  # the caller would repeat the watch forever
                     raise errors.invalid(response.cancel_reason)

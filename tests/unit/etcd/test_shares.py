@@ -4,16 +4,18 @@ import asyncio
 import json
 import socket
 import threading
+from types import SimpleNamespace
 
 import pytest
 from google.protobuf.json_format import MessageToDict
 
 from tests.unit.etcd.password_rig import PASSWORD, in_use, with_rig
 from tests.unit.etcd.raw_client import until
+from tests.unit.etcd.watch_client import Stream
 from zraft.auth import directory
 from zraft.client import pages
 from zraft.errors import InvalidRequest
-from zraft.etcd import lists, load, shares
+from zraft.etcd import lists, load, shares, watches
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
 from zraft.etcd.errors import Code
@@ -246,6 +248,42 @@ async def test_a_team_full_of_waiters_can_still_renew_and_unlock(rig, protocol, 
     await until(lambda: rig.gateway.load.streams.total == 19)
     assert await app.call("lock/unlock", pb.UnlockRequest(key=holder.key)) == SERVED
     await until(lambda: app.calls[first_waiter].outcome == SERVED)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", ["MAX_WATCHES", "MAX_DISTINCT_WATCHES"])
+@with_rig
+async def test_watches_on_one_stream_have_shares(rig, limit, monkeypatch, caplog):
+    async def create(key):
+        stream.send(create_request={"key": key})
+        return (await stream.next()).cancel_reason
+
+    app, other = await teams_of(rig, "grpc")
+    monkeypatch.setattr(load, limit, 20)
+    assert await app.call("lock/lock", pb.LockRequest(name=b"l")) == SERVED
+    (holder,) = await app.store.range(Keys(b"l/", b"l0"))
+    api = rig.gateway._identities.api_of("app", app.calls[0].transport)
+    stream = Stream(SimpleNamespace(methods=api.methods, exits=rig.exits))
+    assert [await create(b"k%d" % number) for number in range(20)] == [""] * 19 + [watches.TOO_MANY]
+    assert await create(b"k0") == (watches.TOO_MANY if limit == "MAX_WATCHES" else "")
+    stream.send(cancel_request={"watch_id": 1})
+    assert (await stream.next()).canceled
+    assert await create(b"k20") == ""
+    assert await other.call("watch", CREATE) == SERVED
+    assert (other.load.watches.used, limited(caplog, "watches")) == (1, ["app"])
+
+    before, waiter = app.load.watches.used, await app.start("lock/lock", pb.LockRequest(name=b"l"))
+    await until(lambda: waiter.outcome or app.load.watches.used > before)
+    assert await app.call("lock/unlock", pb.UnlockRequest(key=holder.key)) == SERVED
+    await until(lambda: waiter.outcome)
+    assert waiter.outcome == SERVED
+    await stream.responses.aclose()
+    assert (app.load.watches.used, app.load.distinct_watches.used) == (0, 0)
+
+
+def test_watches_are_unlimited_without_identities(monkeypatch):
+    monkeypatch.setattr(load, "MAX_WATCHES", 0)
+    assert [load.Load(identity=name).admits_watch(False) for name in (None, "app")] == [True, False]
 
 
 @pytest.mark.slow

@@ -74,6 +74,7 @@ The etcd gateway:
   connections to the metrics: etcd/test_tls.py::test_a_new_connection_to_a_full_metrics_port_replaces_the_oldest
   TLS handshake: etcd/test_tls.py::test_handshakes_count_as_connections_and_time_out
   open calls: etcd/test_transport.py::test_lock_waiters_that_use_all_streams_do_not_block_the_unlock
+  watches: etcd/test_shares.py::test_watches_on_one_stream_have_shares
   unary requests: etcd/test_transport.py::test_excess_requests_are_rejected_but_probes_are_not
   requests in progress: etcd/test_transport.py::test_expired_requests_count_as_load_and_shed_only_short_timeouts
   a request: permanent
