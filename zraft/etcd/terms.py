@@ -8,6 +8,9 @@ A node's term counts only once a linearizable read has then succeeded through th
 term, so no later leader has a lower one, whereas a cut-off candidate's term can be ahead of the cluster's for good. The
 revision of that read includes all writes of earlier terms.
 
+Without a quorum, that read makes the client search for a leader, which delays its stale reads. So after a poll has
+timed out, the next ones only request the status of the nodes, until one of them has a leader.
+
 Invariants, for each cluster id:
 
 - The gateway's term never falls, and never exceeds that of the latest leader.
@@ -23,16 +26,20 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from zraft.client.adapters import AsyncAdapter
-from zraft.client.operations import Steps
+from zraft.client.operations import Steps, Survey
 from zraft.client.requests import GET_REVISION, Request
-from zraft.errors import Closed, ZraftError
+from zraft.errors import Closed, PermissionDenied, Unavailable, ZraftError
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.protocol.wire.clients import unpack_term_report
 
 POLL_SECONDS = 0.25
 
 CHECK_SECONDS = 1.0
 """How long a response that needs no quorum waits for a term."""
+
+MAX_ATTEMPTS = 3
+"""A check is repeated at once if the client has moved to another node, or the node has not stored its term yet."""
 
 LOWEST_TERM = 1
 """Stands in for an unknown term. Clients do not check a term of 0, and so would trust the response."""
@@ -58,6 +65,7 @@ class Terms:
         self._known: dict[int, Term] = {}
         self._wait_until: dict[int, float] = {}
         self._adapters: deque[AsyncAdapter] = deque()
+        self._is_leaderless = False
         self._next: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
     def current(self, cluster_id: int) -> int:
@@ -86,27 +94,23 @@ class Terms:
 
     async def check(self, adapter: AsyncAdapter, timeout_seconds: float | None = None) -> None:
         """Learn the cluster's term now. If that fails, the next poll tries again."""
-        try:
+        with suppress(ZraftError):  # the requests of clients report it
             await adapter.run(self._steps(adapter), timeout_seconds)
-        except Closed:
-            self.leave(adapter)
-        except ZraftError:
-            pass  # the requests of clients report it
 
     def _steps(self, adapter: AsyncAdapter) -> Steps[None]:
-        while True:
+        for _ in range(MAX_ATTEMPTS):
             mark = adapter.responders.new_mark()
             report = yield ASK_TERM
             # This read also makes an idle client leave a cut-off node, and waits for the end of an election.
             _, revision = yield GET_REVISION
             if report is not None and len(adapter.responders.since(mark)) == 1:
-                break
-        known = self._known.get(report.cluster_id)
-        if known is None or known.number < report.term:
-            self._known[report.cluster_id] = Term(report.term, revision)
+                known = self._known.get(report.cluster_id)
+                if known is None or known.number < report.term:
+                    self._known[report.cluster_id] = Term(report.term, revision)
+                return
 
     def join(self, adapter: AsyncAdapter) -> None:
-        """Poll with this client too. They take turns, because the credentials of any one may be revoked."""
+        """Poll with this client too, until it is closed or its credentials are rejected. The clients take turns."""
         if adapter not in self._adapters:
             self._adapters.append(adapter)
         if self._next is None:
@@ -127,6 +131,17 @@ class Terms:
 
     async def _poll(self) -> None:
         self._adapters.rotate()
-        await self.check(self._adapters[0])
+        adapter = self._adapters[0]
+        try:
+            if self._is_leaderless:
+                reports = await adapter.send(Survey(all_members=True), CHECK_SECONDS)
+                self._is_leaderless = not any(report.get("leader") for report in reports)
+            if not self._is_leaderless:
+                await adapter.run(self._steps(adapter))
+        except ZraftError as error:
+            if isinstance(error, (Closed, PermissionDenied)) or reason_of(error) is Reason.CREDENTIALS_REVOKED:
+                self.leave(adapter)  # its turns would delay those of the others, and fill the logs of the nodes
+            elif isinstance(error, Unavailable):
+                self._is_leaderless = True
         if self._adapters:
             self._schedule()

@@ -8,9 +8,12 @@ import pytest
 from tests.unit.etcd.memory_client import TERM, MemoryClient, call, intercept, time_out, with_api
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft.client.adapters import AsyncAdapter
-from zraft.errors import Closed, PermissionDenied
+from zraft.errors import Closed, PermissionDenied, Unavailable
 from zraft.etcd.gateway import Gateway
+from zraft.etcd.store import GatewayStore
+from zraft.etcd.terms import ASK_TERM, MAX_ATTEMPTS
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.rejections import Reason, with_reason
 
 READ = {"key": b"a", "serializable": True}
 SERIALIZABLE = [("kv/range", READ), ("kv/txn", {"success": [{"request_range": READ}]})]
@@ -221,3 +224,116 @@ async def test_polls_continue_without_an_identity_that_has_ended(client, api, er
         stores[0].close()
     await asyncio.sleep(0.01)
     assert gateway._terms._next is None
+
+
+async def turns_of_the_event_loop():
+    """Leave time for dozens of polls, whatever the machine's load."""
+    for _ in range(500):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.usefixtures("polling")
+@with_api
+async def test_polls_start_if_a_leader_check_has_identified_the_cluster(client, api, monkeypatch):
+    monkeypatch.setattr(AsyncAdapter, "cluster_id", 0xFF)
+    store = GatewayStore(client, node="n1")  # so it needs no status request
+    api.exits.callback(store.close)
+    await store.ask(client.revision)
+    client.report = {"term": TERM + 1}
+    await turns_of_the_event_loop()
+    assert store.header().raft_term == TERM + 1
+
+
+@pytest.mark.usefixtures("polling")
+@pytest.mark.parametrize("fields", [READ, {"key": b"a"}])
+@pytest.mark.parametrize(
+    "error", [PermissionDenied("denied"), with_reason(Unavailable("timed out"), Reason.CREDENTIALS_REVOKED)]
+)
+@with_api
+async def test_rejected_credentials_do_not_poll_until_they_work_again(client, api, error, fields):
+    async def reject(step):
+        raise error
+
+    await call(api, "kv/put", key=b"a")
+    intercept(client, RequestKind.TERM, reject)
+    counts = counted(client)
+    await turns_of_the_event_loop()
+    assert (counts[RequestKind.TERM], counts[None]) == (1, 0)
+    del client._execute
+    await call(api, "kv/range", **fields)
+    client.report = {"term": TERM + 1}
+    await turns_of_the_event_loop()
+    assert api._store.header().raft_term == TERM + 1
+
+
+@pytest.mark.usefixtures("polling")
+@with_api
+async def test_polls_do_not_search_for_a_leader_while_no_node_has_one(client, api):
+    await call(api, "kv/put", key=b"a")
+    lose_quorum(client)
+    client.report["leader"] = None
+    counts = counted(client)
+    await turns_of_the_event_loop()
+    assert counts[RequestKind.READ] == 1
+    del client._execute
+    client.report = {"term": TERM + 1}
+    await turns_of_the_event_loop()
+    assert api._store.header().raft_term == TERM + 1
+
+
+@with_api
+async def test_a_node_without_a_stored_term_is_not_asked_in_a_loop(client, api):
+    async def no_term(step):
+        assert counts[RequestKind.TERM] <= MAX_ATTEMPTS
+
+    intercept(client, RequestKind.TERM, no_term)
+    counts = counted(client)
+    assert await term_of(api, "kv/put", {"key": b"a"}) == 1
+
+
+@with_api
+async def test_a_stale_read_that_several_nodes_may_have_served_has_their_lowest_term(client, api):
+    await call(api, "kv/put", key=b"a", value=b"old")
+    await elect(client, api, TERM + 1)
+    execute = client._execute
+    await move_to_follower(client, TERM)
+    read = client._execute
+
+    async def read_and_fail_over(step):
+        await read(ASK_TERM)
+        result = await read(step)
+        await execute(ASK_TERM)  # a concurrent request reaches a node in the newer term
+        return result
+
+    intercept(client, RequestKind.READ_HERE, read_and_fail_over)
+    lose_quorum(client)
+    assert await term_of(api) == TERM
+
+
+@with_api
+async def test_a_stale_read_does_not_wait_for_a_leader_as_long_as_a_stream(client, api, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.store.STREAM_GRACE_SECONDS", 3600)
+    await call(api, "kv/put", key=b"a", value=b"old")
+    await call(api, "kv/put", key=b"a", value=b"new")
+    await move_to_follower(client, TERM)
+    lose_quorum(client)
+    monkeypatch.setattr(client, "revision", time_out)
+    intercept(client, RequestKind.READ, lambda step: asyncio.Event().wait())
+    assert (await call(api, "kv/range", **READ)).kvs[0].value == b"old"
+
+
+@pytest.mark.usefixtures("polling")
+@with_api
+async def test_polls_take_turns_and_outlive_the_first_identity(client, api):
+    gateway, clients = Gateway(client, "127.0.0.1", 0), [MemoryClient(), MemoryClient()]
+    stores = [gateway._new_api(each, str(number))._store for number, each in enumerate(clients)]
+    for store in stores:
+        api.exits.callback(store.close)
+        await store.refresh_ids()
+    counts = [counted(each) for each in clients]
+    await turns_of_the_event_loop()
+    assert all(each[RequestKind.TERM] > 1 for each in counts)
+    stores[0].close()
+    clients[1].report = {"term": TERM + 1}
+    await turns_of_the_event_loop()
+    assert stores[1].header().raft_term == TERM + 1
