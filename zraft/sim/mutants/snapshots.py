@@ -43,13 +43,15 @@ def _keeps_conflicting_log(original: Any, self: RaftState) -> None:
 
 @mutant("saved-before-durable", "snapshot-survives-a-crash")
 @instead_of(SnapshotWriter, "finish")
-def _saved_before_durable(original: Any, self: SnapshotWriter, sender: str, source: str, kind: Any) -> None:
+def _saved_before_durable(
+    original: Any, self: SnapshotWriter, sender: str, source: str, kind: Any, summary: bytes
+) -> None:
     """Reports a received snapshot as saved before it is synced and renamed into place."""
     unfinished = self.store._unfinished[kind]
     header = unfinished.parser.header
     if header is not None:
         self.context.send("consensus", SnapshotSaved(source, *header, unfinished.size, 0))
-    original(self, sender, source, kind)
+    original(self, sender, source, kind, summary)
 
 
 @mutant("unsynced-snapshot", "snapshot-survives-a-crash")
