@@ -22,6 +22,7 @@ from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.feeds import Feeds, Subscription
 from zraft.etcd.store import GatewayStore
+from zraft.protocol.codec import common_prefix
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
 
@@ -51,7 +52,7 @@ async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> Non
     if len(group) < MIN_SURVEYED or revision - min(each.revision for each in group) > CHANGES_PER_POLL * len(group):
         return
     store, denied = feeds.store, feeds.denied_prefixes
-    prefix = _common_prefix(group[0].selection.start, group[-1].selection.start)
+    prefix = common_prefix(group[0].selection.start, group[-1].selection.start)
     if prefix not in denied:
         try:
             changed = await store.ask(_changed_keys, store, group, revision)
@@ -68,10 +69,6 @@ async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> Non
     parts = [list(part) for _, part in groupby(group, lambda each: each.selection.start[: len(prefix) + 1])]
     if len(parts) > 1:
         await asyncio.gather(*(_survey(feeds, part, revision) for part in parts))
-
-
-def _common_prefix(first: bytes, last: bytes) -> bytes:
-    return next((first[:at] for at in range(len(first)) if first[at] != last[at]), first)
 
 
 async def _changed_keys(store: GatewayStore, group: list[Subscription], revision: int) -> dict[bytes, int] | None:

@@ -212,6 +212,13 @@ def decode_query(data: bytes) -> tuple[int, Arguments]:
     return fields[0], parse_query(fields[0], fields[1:])
 
 
+def common_prefix(first: bytes, second: bytes) -> bytes:
+    """Return the longest prefix that two keys share."""
+    length = min(len(first), len(second))
+    difference = int.from_bytes(first[:length], "big") ^ int.from_bytes(second[:length], "big")
+    return first[: length - (difference.bit_length() + 7) // 8]
+
+
 def prefix_end(prefix: bytes) -> bytes | None:
     """Return the exclusive end of the range of keys that start with `prefix`, or None if it is unbounded."""
     stem = prefix.rstrip(b"\xff")

@@ -19,6 +19,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from operator import itemgetter
 
+from zraft.protocol.codec import common_prefix
 from zraft.protocol.wire.values import Packer, unpack_value
 
 MAX_PREFIXES = 4096
@@ -44,7 +45,7 @@ class Deletions:
 
     def add_ranges(self, bounds: Iterable[tuple[bytes, bytes]], revision: int) -> None:
         """Enter a revision that deleted unknown keys within these (lowest, highest) pairs."""
-        self._add((_common_prefix(lowest + b"\0", highest + b"\0"), revision) for lowest, highest in bounds)
+        self._add((common_prefix(lowest + b"\0", highest + b"\0"), revision) for lowest, highest in bounds)
 
     def may_include(self, start: bytes, end: bytes | None, since: int) -> bool:
         """Return whether a key in [start, end) may have been deleted after revision `since`."""
@@ -87,19 +88,13 @@ class Deletions:
         if len(prefixes) <= room:
             self._newest.update((prefix, newest[prefix]) for prefix in prefixes)
             return
-        common = _common_prefix(prefixes[0], prefixes[-1])
+        common = common_prefix(prefixes[0], prefixes[-1])
         branches = _split(prefixes, len(common) + 1, room)
         if not branches:
             self._newest[common] = max(map(newest.__getitem__, prefixes))
         limit = len(self._newest) + room
         for done, branch in enumerate(sorted(branches, key=len)):  # small branches leave their room to the large ones
             self._fit(branch, newest, (limit - len(self._newest)) // (len(branches) - done))
-
-
-def _common_prefix(first: bytes, second: bytes) -> bytes:
-    length = min(len(first), len(second))
-    difference = int.from_bytes(first[:length], "big") ^ int.from_bytes(second[:length], "big")
-    return first[: length - (difference.bit_length() + 7) // 8]
 
 
 def _split(prefixes: list[bytes], length: int, max_groups: int) -> list[list[bytes]]:

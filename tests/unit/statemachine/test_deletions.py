@@ -1,11 +1,11 @@
 """The summary of dropped deletions is bounded, never forgets one, and keeps quiet prefixes apart from busy ones."""
 
-from os.path import commonprefix
 from random import Random
 
 import pytest
 
 from tests.unit.statemachine.driver import one
+from zraft.protocol.codec import common_prefix
 from zraft.statemachine import deletions
 from zraft.statemachine.deletions import MAX_PREFIX_BYTES, MAX_PREFIXES, Deletions
 from zraft.storage.snapshots.store import MAX_DELETIONS_BYTES
@@ -48,7 +48,8 @@ def test_a_range_covers_all_keys_between_its_bounds():
     rng = Random(0)
     for _ in range(500):
         lowest, key, highest = sorted(random_key(rng) for _ in range(3))
-        assert deletions._common_prefix(lowest, highest) == commonprefix([lowest, highest])
+        shared = [lowest[:length] for length in range(len(lowest) + 1) if highest.startswith(lowest[:length])]
+        assert common_prefix(lowest, highest) == shared[-1]
         summary = Deletions(0)
         summary.add_ranges([(lowest, highest)], 7)
         assert summary.may_include(*one(key), 6)

@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
-from os.path import commonprefix
 from typing import NamedTuple
 
 from zraft.client import txn
 from zraft.client.pages import PAGE_ENTRIES
 from zraft.client.values import Entries
 from zraft.errors import Unsupported
-from zraft.protocol.codec import prefix_end
+from zraft.protocol.codec import common_prefix, prefix_end
 from zraft.protocol.query_schema import MAX_QUEUE_NAMES
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import hints
@@ -149,7 +148,7 @@ def _folder_of(key: bytes) -> bytes:
 
 def _bounds_between(start: bytes, end: bytes) -> list[bytes]:
     """Split a range at the first byte in which its ends differ."""
-    common = commonprefix([start, end]) or b""
+    common = common_prefix(start, end)
     low = start[len(common)] if len(start) > len(common) else 0
     high = end[len(common)]
     bounds = (common + bytes([byte]) for byte in range(high, low, -((high - low) // MAX_PARTS + 1)))
