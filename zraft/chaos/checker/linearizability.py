@@ -14,7 +14,7 @@ from enum import Enum
 
 from zraft.chaos.checker.history import RecordedOperation, Value
 from zraft.chaos.checker.moves import UNOBSERVED
-from zraft.chaos.checker.search import DeadEnd, KeySearch, LimitReached
+from zraft.chaos.checker.search import DeadEnd, LimitReached, find_dead_end
 
 # Printed lists are truncated to this many operations. `Counterexample` keeps all of them.
 _SHOWN_OPERATIONS = 20
@@ -76,7 +76,7 @@ def check(operations: Iterable[RecordedOperation], clock: Callable[[], float], l
         now_seconds = clock()
         share_seconds = (end_s - now_seconds) / (len(by_key) - index)
         try:
-            dead_end = KeySearch(by_key[key], clock, now_seconds + share_seconds).run()
+            dead_end = find_dead_end(by_key[key], clock, now_seconds + share_seconds)
         except LimitReached as limit:
             undecided.append(f"key {key!r}: {limit}")
             continue

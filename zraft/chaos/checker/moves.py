@@ -35,11 +35,12 @@ class Move:
         takes_anything: The move accepts any old value and includes it in the new one.
         appends: The move extends the value.
         counts: The move is an increment without a result, so a chain of them can lead from any value to a wanted one.
+        writes: The value that a set or a swap stores. None for other moves.
     """
 
     __slots__ = (
         "appends", "bit", "counts", "effect", "hides", "observes", "operation", "optional", "overwrites", "rejects",
-        "step", "takes_anything", "wants", "wants_presence",
+        "step", "takes_anything", "wants", "wants_presence", "writes",
     )  # fmt: skip
 
     def __init__(self, operation: RecordedOperation, step: Callable[[Value], Any], *effect: Value) -> None:
@@ -52,6 +53,7 @@ class Move:
         self.wants: tuple[Value, ...] = ()
         self.rejects: tuple[Value, ...] = ()
         self.wants_presence = self.takes_anything = False
+        self.writes: Value = None
 
     @property
     def may_wait(self) -> bool:
@@ -118,6 +120,7 @@ def _set(operation: RecordedOperation, label: _Label) -> Move:
     new = label(operation.args[0])
     move = Move(operation, lambda value: new, new)
     move.overwrites = move.hides = True
+    move.writes = new
     return move
 
 
@@ -143,6 +146,7 @@ def _cas(operation: RecordedOperation, label: _Label) -> Move:
     else:
         move = Move(operation, lambda value: new if value == expected else ILLEGAL, expected, new)
         move.wants = (expected,)
+        move.writes = new
     return move
 
 

@@ -4,12 +4,13 @@ This is Wing and Gong's algorithm (1993) with Lowe's just-in-time linearization 
 chronologically and maintains *configurations*: a possible value of the key, together with the pending operations that
 have already taken effect. An operation must take effect before it returns, so the search branches only at a return, and
 only into orders that end with that operation. If no configuration survives a return, the history up to that point is
-the shortest failing prefix. Four rules limit the number of configurations:
+the shortest failing prefix. Five rules limit the number of configurations:
 
 - A configuration is dropped if another *dominates* it, that is, allows everything that it allows (`Frontier`).
 - A read-only move, such as a get, takes effect as soon as the value matches.
 - A set that was pending when another move overwrote the value may have taken effect unobserved just before.
 - A move is postponed if no other move can use the value that it produces (`Wanted`).
+- A value that cannot come back is not overwritten while a later operation needs it (`Lookahead`).
 
 The search is depth-first over a few configurations at a time, because most histories are linearizable and one valid
 order is enough. With many pending operations it advances before a return is fully explored; see `_BATCH_STEPS`.
@@ -17,11 +18,13 @@ order is enough. With many pending operations it advances before a return is ful
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from zraft.chaos.checker.history import RecordedOperation, Value
+from zraft.chaos.checker.lookahead import Lookahead
 from zraft.chaos.checker.moves import ILLEGAL, Move, make_moves
 
 # Bounds memory use. A configuration takes about 200 bytes.
@@ -30,8 +33,9 @@ MAX_CONFIGURATIONS = 2_000_000
 # The initial number of configurations that are advanced together. It doubles after a dead end.
 _WIDTH = 32
 
-# After this many steps at one return, the surviving configurations advance. It doubles after a dead end.
-_BATCH_STEPS = 512
+# After this many steps at one return, the surviving configurations advance. It doubles after a dead end. With
+# `Lookahead`, the first survivor is usually right, whereas n pending writes have 2**n subsets to explore.
+_BATCH_STEPS = 1
 
 # How many steps of the search pass between two checks of the clock.
 _STEPS_PER_CLOCK_CHECK = 256
@@ -129,6 +133,7 @@ class _Round(NamedTuple):
     """The events after one return, up to and including the next.
 
     Attributes:
+        time: The time of the return.
         called: The moves that were called in this round.
         returning: The move whose return ends the round.
         changers: The writes that are pending at the return.
@@ -138,6 +143,7 @@ class _Round(NamedTuple):
         quiet: Whether only optional moves remain pending after the return.
     """
 
+    time: float
     called: list[Move]
     returning: Move
     changers: list[Move]
@@ -177,10 +183,32 @@ class _Branch:
         return taken
 
 
-class KeySearch:
-    """The linearizability search for one key, which is initially absent."""
+def find_dead_end(
+    operations: Sequence[RecordedOperation], clock: Callable[[], float], deadline_s: float
+) -> DeadEnd | None:
+    """Return None if a key's history is linearizable, and its first violation otherwise. Raises `LimitReached`."""
+    early = KeySearch(operations, clock, deadline_s, horizon=math.inf).run()
+    if early is None:
+        return None
+    # That search may have stopped at a correct write, because a later read is stale. Everything before its dead end is
+    # linearizable, so looking ahead only that far cannot hide the operation that is wrong.
+    assert early.operation.ret is not None
+    return KeySearch(operations, clock, deadline_s, horizon=early.operation.ret).run()
 
-    def __init__(self, operations: Iterable[RecordedOperation], clock: Callable[[], float], deadline_s: float) -> None:
+
+class KeySearch:
+    """The linearizability search for one key, which is initially absent.
+
+    It looks ahead to the operations that return before `horizon`.
+    """
+
+    def __init__(
+        self,
+        operations: Iterable[RecordedOperation],
+        clock: Callable[[], float],
+        deadline_s: float,
+        horizon: float = -math.inf,
+    ) -> None:
         self._clock = clock
         self._deadline_s = deadline_s
         self._steps = 0
@@ -189,7 +217,12 @@ class KeySearch:
         self._optional_by_bit: dict[int, Move] = {}
         # Optional moves with the same effect are interchangeable, so they are used in call order.
         self._optional_masks: dict[object, int] = {}
-        self._rounds = self._plan(operations)
+        moves = make_moves(operations)
+        self._lookahead = Lookahead(moves, horizon)
+        for move in moves:
+            if self._lookahead.is_needed(move.writes):
+                move.hides = False  # it cannot have been overwritten unobserved
+        self._rounds = self._plan(moves)
         self._reached: dict[int, Frontier] = {}  # number of rounds passed -> configurations
         self._quiet: dict[int, set[Value]] = {0: {None}}
         self._deepest = 0
@@ -244,9 +277,9 @@ class KeySearch:
 
     # --- preprocessing: the pending moves of each round
 
-    def _plan(self, operations: Iterable[RecordedOperation]) -> list[_Round]:
+    def _plan(self, moves: Iterable[Move]) -> list[_Round]:
         events: list[tuple[float, bool, Move]] = []
-        for move in make_moves(operations):
+        for move in moves:
             events.append((move.operation.call, False, move))
             if not move.optional and move.operation.ret is not None:
                 events.append((move.operation.ret, True, move))
@@ -256,7 +289,7 @@ class KeySearch:
         rounds: list[_Round] = []
         called: list[Move] = []
         pending: list[Move] = []
-        for _, is_return, move in events:
+        for time, is_return, move in events:
             if not is_return:
                 called.append(move)
                 if move.optional:
@@ -268,7 +301,7 @@ class KeySearch:
             observers = [each for each in pending if each.observes]
             sets = sum(each.bit for each in pending if each.hides)
             pending.remove(move)
-            rounds.append(_Round(called, move, changers, observers, sets, len(self._optional), not pending))
+            rounds.append(_Round(time, called, move, changers, observers, sets, len(self._optional), not pending))
             called = []
         return rounds
 
@@ -331,7 +364,7 @@ class KeySearch:
             value, done, bonus, path = queue.popleft()
             for candidate in self._candidates(this, done, bonus):
                 new = candidate.step(value)
-                if new is ILLEGAL:
+                if new is ILLEGAL or not self._lookahead.allows(candidate, value, this.time):
                     continue
                 if candidate is not move and candidate.may_wait and not wanted.needs(value, new):
                     continue

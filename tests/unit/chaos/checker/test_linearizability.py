@@ -88,6 +88,13 @@ YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
         (YES, [unknown(0, "append", "b"), unknown(0, "set", "a"), ok(1, 2, "get", result="ab")]),
         (YES, [unknown(0, "append", "b"), ok(0, 3, "set", "a"), ok(1, 2, "get", result="ab")]),
         (NO, [ok(0, 1, "set", 1), ok(2, 3, "get", result=1), ok(4, 5, "append", "x", result="1x")]),
+        # A value that is read again later may be overwritten only if something can restore it.
+        (NO, [ok(0, 1, "set", "a"), ok(2, 3, "set", "b"), ok(4, 5, "get", result="a")]),
+        (YES, [ok(0, 1, "set", "a"), ok(2, 3, "set", "b"), ok(3, 5, "get", result="a")]),
+        (YES, [ok(0, 1, "set", "a"), ok(2, 3, "set", "b"), unknown(0, "cas", "b", "a"), ok(4, 5, "get", result="a")]),
+        (YES, [ok(0, 1, "set", "ab"), ok(2, 3, "set", "a"), ok(4, 5, "append", "b"), ok(6, 7, "get", result="ab")]),
+        (YES, [ok(0, 1, "set", "2"), ok(2, 3, "set", "1"), unknown(4, "increment", 1), ok(6, 7, "get", result="2")]),
+        (YES, [ok(0, 1, "set", "a"), ok(2, 3, "set", "b"), unknown(4, "cas", "a", "c", ret=5)]),
         # Failed operations have no effect.
         (NO, [replace(ok(0, 1, "set", "a"), outcome="fail"), ok(2, 3, "get", result="a")]),
         (YES, [replace(ok(0, 1, "set", "a"), outcome="fail"), ok(2, 3, "get", result=None)]),
@@ -181,6 +188,24 @@ def test_verdict_on_a_corrupted_history_matches_brute_force(seed, clients, value
     check_failure(history, report)
 
 
+@given(st.integers(0, 10**9), st.integers(2, 5), st.data())
+@settings(max_examples=examples(300))
+def test_looking_ahead_at_unique_values_changes_neither_verdict_nor_counterexample(seed, clients, data):
+    kinds = ("get", "get", "set", "set", "delete", "cas")
+    history = make_history(seed, clients=clients, operations=9, values=0, unknown=0.15, kinds=kinds)
+    assert verdict(*history) is YES
+    index = data.draw(st.integers(0, len(history) - 1))
+    needed = data.draw(st.sampled_from([None, *(each.args[-1] for each in history if each.args)]))
+    call, ret = history[index].call, history[index].ret or 99
+    history[index] = data.draw(
+        st.sampled_from([ok(call, ret, "get", result=needed), ok(call, ret, "cas", needed, "new", result=True)])
+    )
+    history = [replace(each, key="k") for each in history]
+    report = check(history, frozen_clock, 1.0)
+    assert (report.verdict is YES) == brute_force(history)
+    check_failure(history, report)
+
+
 def check_failure(history, report):
     """Check that the reported counterexample is consistent with the history."""
     if report.failure is None:
@@ -258,6 +283,21 @@ def test_long_histories_with_unique_values_are_checked_in_time(shape):
     assert report.verdict is YES, report.reason
 
 
+def steps_to_linearize(history):
+    """Return the number of steps that the search needs, rounded up to a multiple of 256."""
+    ticks = count()
+    report = check(history, lambda: float(next(ticks)), 12)
+    assert report.verdict is YES, report.reason
+    return 256 * (next(ticks) - 2)  # `check` itself reads the clock twice
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_fifty_clients_on_one_key_need_fewer_steps_than_operations(seed):
+    kinds = ("get", "get", "get", "set", "set", "cas", "delete")
+    history = make_history(seed, clients=50, operations=1000, values=0, unknown=0.02, kinds=kinds)
+    assert steps_to_linearize(history) < len(history)
+
+
 @pytest.mark.thorough
 def test_many_concurrent_writers_are_checked_in_time():
     """There are too many orders to enumerate, so the search must stop at the first valid one."""
@@ -273,7 +313,7 @@ def test_many_concurrent_writers_are_checked_in_time():
 
 
 def hard_history():
-    """Return an expensive history: three rounds of fourteen concurrent swaps, and forty indeterminate sets."""
+    """Return three rounds of fourteen concurrent swaps, forty indeterminate sets, and a read that no order explains."""
     history = [
         ok(
             number + 100 * turn,
@@ -286,7 +326,7 @@ def hard_history():
         for turn in range(3)
         for number in range(14)
     ]
-    return [*history, *(unknown(0, "set", f"v{number % 4}") for number in range(40))]
+    return [*history, *(unknown(0, "set", f"v{number % 4}") for number in range(40)), ok(400, 401, "get", result="x")]
 
 
 def test_at_the_time_limit_there_is_no_verdict():
@@ -310,7 +350,7 @@ def test_a_key_without_a_verdict_does_not_hide_one_that_fails():
     bad.append(ok(200, 201, "get", result="x", key="z"))
     assert len(bad) > len(hard_history()), "it is searched after the other one"
     report = check([*hard_history(), *bad], lambda: float(next(ticks)), 12)
-    assert report.verdict is NO
+    assert (report.verdict, report.failure.operation.key) == (NO, "z")
 
 
 # --- explanations
@@ -346,6 +386,13 @@ def test_explanation_starts_at_the_last_quiescent_point():
         "a valid order of the operations that returned earlier:",
         "  none",
     ]
+
+
+def test_a_stale_read_is_blamed_instead_of_the_write_that_replaced_its_value():
+    writes = [ok(2 * number, 2 * number + 1, "set", f"v{number}") for number in range(10)]
+    stale = ok(20, 21, "get", result="v0")
+    failure = check([*writes, stale], frozen_clock, 1.0).failure
+    assert (failure.operation, failure.since, failure.window) == (stale, 19, (stale,))
 
 
 def test_timed_out_write_may_be_ordered_after_the_quiescent_point():
