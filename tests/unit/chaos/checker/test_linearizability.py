@@ -1,5 +1,6 @@
 """The checker: small histories with known verdicts, comparison with a search of all orders, limits and explanations."""
 
+import math
 from dataclasses import replace
 from itertools import count
 
@@ -23,6 +24,11 @@ def frozen_clock():
 
 def verdict(*operations):
     return check(operations, frozen_clock, 1.0).verdict
+
+
+def first_pass(operations):
+    """Return the dead end of the search that looks ahead to the end of the history, or None."""
+    return search.KeySearch(operations, frozen_clock, 1.0, horizon=math.inf).run()
 
 
 def ok(call, ret, op, *args, result=None, key="k"):
@@ -95,6 +101,8 @@ YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
         (YES, [ok(0, 1, "set", "ab"), ok(2, 3, "set", "a"), ok(4, 5, "append", "b"), ok(6, 7, "get", result="ab")]),
         (YES, [ok(0, 1, "set", "2"), ok(2, 3, "set", "1"), unknown(4, "increment", 1), ok(6, 7, "get", result="2")]),
         (YES, [ok(0, 1, "set", "a"), ok(2, 3, "set", "b"), unknown(4, "cas", "a", "c", ret=5)]),
+        (YES, [ok(0, 1, "set", "2"), ok(2, 9, "cas", "2", "1", result=True), unknown(2, "increment", 1),
+               ok(2, 5, "cas", "2", "x", result=True)]),
         # Failed operations have no effect.
         (NO, [replace(ok(0, 1, "set", "a"), outcome="fail"), ok(2, 3, "get", result="a")]),
         (YES, [replace(ok(0, 1, "set", "a"), outcome="fail"), ok(2, 3, "get", result=None)]),
@@ -103,6 +111,8 @@ YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
 def test_verdicts_on_small_histories(expected, operations):
     assert verdict(*operations) is expected
     assert verdict(*reversed(operations)) is expected, "the order of the lines must not matter"
+    # `check` searches again after a dead end, which would hide a lookahead that rejects a valid order.
+    assert (first_pass(operations) is None) == (expected is YES)
 
 
 def test_keys_are_independent_and_one_that_fails_is_enough():
@@ -298,6 +308,25 @@ def test_fifty_clients_on_one_key_need_fewer_steps_than_operations(seed):
     assert steps_to_linearize(history) < len(history)
 
 
+def test_the_lookahead_waits_for_the_latest_read_in_any_order_of_lines():
+    overwrite = ok(4, 5, "set", "b")
+    history = [ok(0, 1, "set", "a"), ok(2, 3, "get", result="a"), overwrite, ok(6, 7, "get", result="a")]
+    assert first_pass(history).operation is overwrite
+    assert first_pass(history[::-1]).operation is overwrite
+
+
+def test_a_value_that_a_pending_swap_expects_is_not_overwritten_first():
+    """The swaps return last. Without the rule, each skipped one is noticed only after all combinations were tried."""
+    history = []
+    for number in range(20):
+        start = 10 * number
+        history += [
+            ok(start, start + 1, "set", f"v{number}"),
+            ok(start + 2, 1000 + number, "cas", f"v{number}", f"w{number}", result=True),
+        ]
+    assert steps_to_linearize(history) <= 256
+
+
 @pytest.mark.thorough
 def test_many_concurrent_writers_are_checked_in_time():
     """There are too many orders to enumerate, so the search must stop at the first valid one."""
@@ -393,6 +422,12 @@ def test_a_stale_read_is_blamed_instead_of_the_write_that_replaced_its_value():
     stale = ok(20, 21, "get", result="v0")
     failure = check([*writes, stale], frozen_clock, 1.0).failure
     assert (failure.operation, failure.since, failure.window) == (stale, 19, (stale,))
+
+
+def test_of_two_swaps_that_return_at_the_same_time_the_second_is_blamed():
+    first, second = (ok(call, 5, "cas", "a", f"v{call}", result=True) for call in (2, 3))
+    failure = check([ok(0, 1, "set", "a"), first, second], frozen_clock, 1.0).failure
+    assert (failure.operation, failure.order) == (second, (first,))
 
 
 def test_timed_out_write_may_be_ordered_after_the_quiescent_point():
