@@ -8,13 +8,14 @@ locality). Every key is initially absent.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
 
 from zraft.chaos.checker.history import RecordedOperation, Value
 from zraft.chaos.checker.moves import UNOBSERVED
-from zraft.chaos.checker.search import DeadEnd, LimitReached, find_dead_end
+from zraft.chaos.checker.search import DeadEnd, KeySearch, LimitReached
 
 # Printed lists are truncated to this many operations. `Counterexample` keeps all of them.
 _SHOWN_OPERATIONS = 20
@@ -51,7 +52,7 @@ class Counterexample:
 
 @dataclass(frozen=True)
 class Report:
-    """The result for a whole history. `reason` explains a missing verdict, and `failure` a negative one."""
+    """The result for a whole history. `failure` explains a negative verdict, and `reason` why either is missing."""
 
     verdict: Verdict
     operations: int
@@ -76,12 +77,18 @@ def check(operations: Iterable[RecordedOperation], clock: Callable[[], float], l
         now_seconds = clock()
         share_seconds = (end_s - now_seconds) / (len(by_key) - index)
         try:
-            dead_end = find_dead_end(by_key[key], clock, now_seconds + share_seconds)
+            dead_end = KeySearch(by_key[key], clock, now_seconds + share_seconds, horizon=math.inf).run()
         except LimitReached as limit:
             undecided.append(f"key {key!r}: {limit}")
             continue
-        if dead_end is not None:
-            return Report(Verdict.NOT_LINEARIZABLE, count, len(by_key), failure=_failure(by_key[key], dead_end))
+        if dead_end is None:
+            continue
+        try:
+            failure = _failure(by_key[key], _first_violation(by_key[key], dead_end, clock, end_s))
+        except LimitReached as limit:
+            reason = f"key {key!r} has a violation, but its operation was not found: {limit}"
+            return Report(Verdict.NOT_LINEARIZABLE, count, len(by_key), reason=reason)
+        return Report(Verdict.NOT_LINEARIZABLE, count, len(by_key), failure=failure)
     if undecided:
         more = f" (and {len(undecided) - 1} more keys)" if len(undecided) > 1 else ""
         return Report(Verdict.NONE, count, len(by_key), reason=undecided[0] + more)
@@ -124,6 +131,20 @@ def _shown(value: Value) -> str:
     if value == UNOBSERVED:
         return "one that no operation observes"
     return "absent" if value is None else repr(value)
+
+
+def _first_violation(
+    operations: list[RecordedOperation], early: DeadEnd, clock: Callable[[], float], deadline_s: float
+) -> DeadEnd:
+    """Find the operation that is wrong, after a search that looked ahead failed at `early`. Raises `LimitReached`.
+
+    Everything before `early` is linearizable, so looking ahead that far blames no correct write. Beyond that point, the
+    search has no lookahead, and can take much longer than the first.
+    """
+    assert early.operation.ret is not None
+    dead_end = KeySearch(operations, clock, deadline_s, horizon=early.operation.ret).run()
+    assert dead_end is not None
+    return dead_end
 
 
 def _failure(operations: list[RecordedOperation], dead_end: DeadEnd) -> Counterexample:

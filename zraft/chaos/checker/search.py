@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from zraft.chaos.checker.history import RecordedOperation, Value
@@ -183,23 +183,11 @@ class _Branch:
         return taken
 
 
-def find_dead_end(
-    operations: Sequence[RecordedOperation], clock: Callable[[], float], deadline_s: float
-) -> DeadEnd | None:
-    """Return None if a key's history is linearizable, and its first violation otherwise. Raises `LimitReached`."""
-    early = KeySearch(operations, clock, deadline_s, horizon=math.inf).run()
-    if early is None:
-        return None
-    # That search may have stopped at a correct write, because a later read is stale. Everything before its dead end is
-    # linearizable, so looking ahead only that far cannot hide the operation that is wrong.
-    assert early.operation.ret is not None
-    return KeySearch(operations, clock, deadline_s, horizon=early.operation.ret).run()
-
-
 class KeySearch:
     """The linearizability search for one key, which is initially absent.
 
-    It looks ahead to the operations that return before `horizon`.
+    It looks ahead to the operations that return before `horizon`. If one of those is a stale read, the dead end is the
+    correct write that replaced its value. The history is always linearizable up to the dead end.
     """
 
     def __init__(

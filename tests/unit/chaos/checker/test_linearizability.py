@@ -111,8 +111,6 @@ YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
 def test_verdicts_on_small_histories(expected, operations):
     assert verdict(*operations) is expected
     assert verdict(*reversed(operations)) is expected, "the order of the lines must not matter"
-    # `check` searches again after a dead end, which would hide a lookahead that rejects a valid order.
-    assert (first_pass(operations) is None) == (expected is YES)
 
 
 def test_keys_are_independent_and_one_that_fails_is_enough():
@@ -371,6 +369,14 @@ def test_at_the_memory_limit_there_is_no_verdict(monkeypatch):
     monkeypatch.setattr(search, "MAX_CONFIGURATIONS", 300)
     report = check(hard_history(), frozen_clock, 1.0)
     assert (report.verdict, report.reason) == (Verdict.NONE, "key 'k': more than 300 configurations")
+
+
+def test_a_violation_is_reported_even_if_the_limit_is_reached_before_its_operation_is_found():
+    overwritten = [ok(-4, -3, "set", "old"), ok(-2, -1, "set", "new")]
+    ticks = count()
+    report = check([*overwritten, *hard_history(), ok(500, 501, "get", result="old")], lambda: float(next(ticks)), 5)
+    assert (report.verdict, report.failure) == (NO, None)
+    assert explain(report)[1] == "key 'k' has a violation, but its operation was not found: the time limit was reached"
 
 
 def test_a_key_without_a_verdict_does_not_hide_one_that_fails():
