@@ -52,7 +52,11 @@ class Counterexample:
 
 @dataclass(frozen=True)
 class Report:
-    """The result for a whole history. `failure` explains a negative verdict, and `reason` why either is missing."""
+    """The result for a whole history.
+
+    `failure` is the counterexample of a negative verdict. If a limit prevented the verdict or the counterexample,
+    `reason` names it.
+    """
 
     verdict: Verdict
     operations: int

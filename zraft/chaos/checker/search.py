@@ -3,8 +3,8 @@
 This is Wing and Gong's algorithm (1993) with Lowe's just-in-time linearization (2017). It processes calls and returns
 chronologically and maintains *configurations*: a possible value of the key, together with the pending operations that
 have already taken effect. An operation must take effect before it returns, so the search branches only at a return, and
-only into orders that end with that operation. If no configuration survives a return, the history up to that point is
-the shortest failing prefix. Five rules limit the number of configurations:
+only into orders that end with that operation. If no configuration survives a return, the history is not linearizable.
+Five rules limit the number of configurations:
 
 - A configuration is dropped if another *dominates* it, that is, allows everything that it allows (`Frontier`).
 - A read-only move, such as a get, takes effect as soon as the value matches.
