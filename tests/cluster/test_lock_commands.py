@@ -35,6 +35,8 @@ def test_a_command_can_fence_its_writes(cluster):
     script = '"$0" -m zraft.cli.main set --fence "$ZRAFT_FENCE" fenced 1 >/dev/null && printf %s "$ZRAFT_FENCE"'
     fence, _ = start(cluster, "lock", "a: b", "--", "sh", "-c", script, sys.executable).communicate(timeout=30)
     cluster.run("zraft-cli", "set", "--fence", fence, "fenced", "2", status=1)
+    with cluster.client() as client:
+        assert client.get("fenced") == b"1"
 
 
 def test_a_wait_that_times_out_reports_that_the_lock_is_held(cluster):
