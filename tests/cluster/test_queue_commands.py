@@ -16,8 +16,8 @@ from zraft.cli.client_commands import queues
 from zraft.cli.shared import output
 from zraft.protocol.kinds import Role
 from zraft.recipes import Queue, QueueCounts
-from zraft.recipes.queue import admin as queue_admin
-from zraft.recipes.queue.purge import Purge
+from zraft.recipes.queue.admin import listing as queue_admin
+from zraft.recipes.queue.admin.purge import Purge
 from zraft.testing import Cluster
 
 

@@ -9,9 +9,9 @@ from zraft.client.waiting import finish
 from zraft.protocol.kinds import Role
 from zraft.recipes import QueueCounts
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue.discovery import all_queues
+from zraft.recipes.queue.admin.discovery import all_queues
+from zraft.recipes.queue.admin.summaries import Summary, summarize
 from zraft.recipes.queue.hints import count_available, wait_for_items, waited_queues
-from zraft.recipes.queue.summaries import Summary, summarize
 from zraft.recipes.waiting import Deadline
 
 QUEUE = b"app/jobs"

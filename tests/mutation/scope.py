@@ -87,7 +87,7 @@ SCOPE = {
         recipes/queue/test_work.py recipes/queue/test_work_threads.py recipes/queue/test_queue.py
         recipes/queue/test_isolation.py recipes/queue/test_records.py recipes/queue/test_mass_failure.py
         recipes/test_failure_handling.py""",
-    "recipes/queue/cancellation.py recipes/queue/delays.py recipes/queue/moves.py recipes/queue/records.py": """
+    "recipes/queue/admin/cancellation.py recipes/queue/delays.py recipes/queue/moves.py recipes/queue/records.py": """
         recipes/queue/test_records.py recipes/queue/test_mass_failure.py recipes/queue/test_jobs.py""",
     "recipes/queue/quarantine.py": "recipes/queue/test_isolation.py",
     # replicated objects

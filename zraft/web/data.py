@@ -17,11 +17,11 @@ from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
 from zraft.protocol.key_layout import ITEMS, claim_of
 from zraft.recipes.locks.holders import Line
-from zraft.recipes.queue import admin as queue_admin
-from zraft.recipes.queue import requeue as queue_requeue
-from zraft.recipes.queue.discovery import find_queues
+from zraft.recipes.queue.admin import listing as queue_admin
+from zraft.recipes.queue.admin import requeue as queue_requeue
+from zraft.recipes.queue.admin.discovery import find_queues
+from zraft.recipes.queue.admin.summaries import summarize
 from zraft.recipes.queue.layout import DEAD, is_id
-from zraft.recipes.queue.summaries import summarize
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
 from zraft.web.data_history import Version, read_versions

@@ -43,8 +43,8 @@ def list_command(session: CliSession, prefix: str) -> None:
     """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue.discovery import all_queues
-    from zraft.recipes.queue.summaries import summarize
+    from zraft.recipes.queue.admin.discovery import all_queues
+    from zraft.recipes.queue.admin.summaries import summarize
 
     with session.connect() as connected:
         client = awaited(connected)
@@ -75,7 +75,7 @@ def show_command(session: CliSession, state: str | None, limit: int, name: str) 
     from zraft.client.processes import parse_process
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue import admin as queue_admin
+    from zraft.recipes.queue.admin import listing as queue_admin
 
     queue, start = os.fsencode(name), b""
     data: list[dict[str, object]] = []
@@ -150,8 +150,8 @@ def requeue_command(session: CliSession, every: bool, name: str, ids: tuple[str,
     """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue import admin as queue_admin
-    from zraft.recipes.queue.requeue import requeue
+    from zraft.recipes.queue.admin import listing as queue_admin
+    from zraft.recipes.queue.admin.requeue import requeue
 
     if every == bool(ids):
         raise click.UsageError("pass either the ids of dead letters or --all")
@@ -219,7 +219,7 @@ def cancel_command(session: CliSession, name: str, ids: tuple[str, ...]) -> None
 def _why_kept(client: Client, queue: bytes, job: bytes) -> str:
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue.cancellation import has_job
+    from zraft.recipes.queue.admin.cancellation import has_job
     from zraft.recipes.queue.layout import Layout
 
     if finish(has_job(awaited(client), Layout(queue), job)):
@@ -240,8 +240,8 @@ def purge_command(session: CliSession, state: str | None, yes: bool, name: str) 
     """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue.admin import count_items
-    from zraft.recipes.queue.purge import Purge
+    from zraft.recipes.queue.admin.listing import count_items
+    from zraft.recipes.queue.admin.purge import Purge
 
     if not yes and not _can_ask():
         raise click.UsageError("purged jobs cannot be recovered: add --yes to confirm")

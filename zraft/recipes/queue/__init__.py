@@ -9,7 +9,7 @@ From the top down:
 - `search` decides when to claim, from the leader's `hints`. `claimer` sends the transactions.
 - `layout` names the keys.
 
-`fallbacks` serves older clusters. `cancellation`, `admin`, `requeue` and `purge` handle jobs that no worker holds.
+`fallbacks` serves older clusters. `admin` inspects queues, and handles jobs that no worker holds.
 """
 
 from zraft.recipes.queue.api import AsyncQueue, Queue

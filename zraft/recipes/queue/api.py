@@ -21,8 +21,9 @@ from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.naming import naming
 from zraft.recipes.pickling import Unpicklable
-from zraft.recipes.queue.admin import QueueCounts, count_items
-from zraft.recipes.queue.cancellation import cancel_job
+from zraft.recipes.queue.admin import QueueCounts
+from zraft.recipes.queue.admin.cancellation import cancel_job
+from zraft.recipes.queue.admin.listing import count_items
 from zraft.recipes.queue.delays import Delays
 from zraft.recipes.queue.delivery import Delivery, Source
 from zraft.recipes.queue.intake import Intake

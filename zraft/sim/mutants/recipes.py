@@ -13,7 +13,7 @@ from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS
 from zraft.protocol.txn_schema import Field, Operator
 from zraft.recipes.locks.base import LockBase
-from zraft.recipes.queue import cancellation
+from zraft.recipes.queue.admin import cancellation
 from zraft.recipes.queue.claimer import Claimer
 from zraft.recipes.queue.delays import Delays
 from zraft.recipes.queue.fallbacks import scan

@@ -11,11 +11,11 @@ from zraft.client.waiting import finish
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue import admin as queue_admin
-from zraft.recipes.queue.admin import count_items, list_items, read_leases
-from zraft.recipes.queue.discovery import find_queues
+from zraft.recipes.queue.admin import listing as queue_admin
+from zraft.recipes.queue.admin.discovery import find_queues
+from zraft.recipes.queue.admin.listing import count_items, list_items, read_leases
+from zraft.recipes.queue.admin.requeue import _Requeuing, requeue
 from zraft.recipes.queue.layout import MAX_NAME_BYTES
-from zraft.recipes.queue.requeue import _Requeuing, requeue
 
 JOBS = [b"%03d" % number for number in range(300)]
 
@@ -89,7 +89,7 @@ async def test_a_claim_by_a_worker_that_counts_no_deliveries_is_an_attempt(node)
 
 @in_virtual_time
 async def test_discovery_skips_the_items_and_ignores_other_keys(node, monkeypatch):
-    monkeypatch.setattr("zraft.recipes.queue.discovery.SEARCH_KEYS", 100)
+    monkeypatch.setattr("zraft.recipes.queue.admin.discovery.SEARCH_KEYS", 100)
     client, names = node.client, [b"", b"a", b"a/b/items", b"big", b"only-dead", b"\xff\n"]
     await client.set_many({name + b"/items/" + item_id(1): "" for name in names if name != b"only-dead"})
     await client.set_many({b"big/items/" + item_id(number): "" for number in range(5000)})
@@ -132,7 +132,7 @@ async def test_two_requeues_at_once_move_each_job_once(node):
 
 @in_virtual_time
 async def test_requeuing_beside_workers_neither_loses_nor_duplicates_a_job(node, monkeypatch):
-    monkeypatch.setattr("zraft.recipes.queue.requeue.MAX_LETTERS", 2)
+    monkeypatch.setattr("zraft.recipes.queue.admin.requeue.MAX_LETTERS", 2)
     client, queue, done = node.client, AsyncQueue(node.client, "jobs", max_attempts=1), []
     await add_dead(client, b"jobs", JOBS[:60])
 

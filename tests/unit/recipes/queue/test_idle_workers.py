@@ -12,7 +12,7 @@ from zraft.client.cluster_level import RECHECK_SECONDS
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue.discovery import find_queues
+from zraft.recipes.queue.admin.discovery import find_queues
 from zraft.recipes.queue.fallbacks.watch import WATCH_SECONDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.thorough), 5])]

@@ -8,8 +8,8 @@ from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES, MAX_VALUE_BYTES
 from zraft.recipes import AsyncQueue, QueueCounts
 from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.admin.purge import Purge
 from zraft.recipes.queue.layout import MAX_NAME_BYTES
-from zraft.recipes.queue.purge import Purge
 
 
 async def purge(client, name, state=None):
@@ -25,7 +25,7 @@ async def purge(client, name, state=None):
 )
 @in_virtual_time
 async def test_only_the_chosen_state_is_removed_even_under_a_full_quota(node, monkeypatch, state, left):
-    monkeypatch.setattr("zraft.recipes.queue.purge.PAGE_ITEMS", 2)
+    monkeypatch.setattr("zraft.recipes.queue.admin.purge.PAGE_ITEMS", 2)
     queue = AsyncQueue(node.client, "a/jobs")
     for _ in range(3):
         await queue.put("now")
@@ -42,7 +42,7 @@ async def test_only_the_chosen_state_is_removed_even_under_a_full_quota(node, mo
 @pytest.mark.parametrize("level", [5])  # below it, workers choose an item first, and lose every race with the purge
 @in_virtual_time
 async def test_each_job_is_either_delivered_or_counted_by_one_purge(node, monkeypatch, level):
-    monkeypatch.setattr("zraft.recipes.queue.purge.MAX_LIST", 4)
+    monkeypatch.setattr("zraft.recipes.queue.admin.purge.MAX_LIST", 4)
     queue = AsyncQueue(node.client, "jobs")
     for _ in range(100):
         await queue.put("job")

@@ -10,11 +10,11 @@ from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue import layout
-from zraft.recipes.queue.admin import list_items
+from zraft.recipes.queue.admin.listing import list_items
+from zraft.recipes.queue.admin.purge import Purge
+from zraft.recipes.queue.admin.requeue import requeue
 from zraft.recipes.queue.delivery import CRASHED
-from zraft.recipes.queue.purge import Purge
 from zraft.recipes.queue.records import MAX_ERROR_BYTES, describe
-from zraft.recipes.queue.requeue import requeue
 
 pytestmark = pytest.mark.slow
 

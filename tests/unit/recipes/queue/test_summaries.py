@@ -9,11 +9,12 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Unsupported
 from zraft.recipes import AsyncQueue, QueueCounts
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue import admin, discovery, hints, summaries
-from zraft.recipes.queue.admin import FEW_CLAIMS, count_items, list_items
-from zraft.recipes.queue.discovery import all_queues, find_queues
+from zraft.recipes.queue import hints
+from zraft.recipes.queue.admin import discovery, listing, summaries
+from zraft.recipes.queue.admin.discovery import all_queues, find_queues
+from zraft.recipes.queue.admin.listing import FEW_CLAIMS, count_items, list_items
+from zraft.recipes.queue.admin.summaries import HEAD_KEYS, Summary, summarize
 from zraft.recipes.queue.layout import MAX_NAME_BYTES, Layout
-from zraft.recipes.queue.summaries import HEAD_KEYS, Summary, summarize
 
 UNIX_NS = 1_767_000_000_123_000_000
 
@@ -132,13 +133,13 @@ async def test_polling_the_waiting_jobs_reads_few_of_the_delayed_ones(node, monk
     waiting = [key for due_in in waiting_at for key in jobs(b"q", 1, due_in)]
     await node.client.set_many(keys | dict.fromkeys(waiting, b""))
     monkeypatch.setattr("zraft.statemachine.capacity.MAX_SCANNED_KEYS", 10)
-    client, read_page, pages = awaited(node.client), admin.read_page, []
+    client, read_page, pages = awaited(node.client), listing.read_page, []
 
     async def record_page(*arguments, **options):
         pages.append(await read_page(*arguments, **options))
         return pages[-1]
 
-    monkeypatch.setattr(admin, "read_page", record_page)
+    monkeypatch.setattr(listing, "read_page", record_page)
     assert await count_items(client, b"q", estimates=True) == QueueCounts(len(waiting), 6_002, 2, 0)
     items, following = await list_items(client, b"q", "waiting", b"", 50, estimates=True)
     assert ([item.entry.key for item in items], following) == (waiting, b"")

@@ -13,7 +13,7 @@ from zraft.errors import PermissionDenied, QuotaExceeded, ZraftError
 from zraft.protocol.key_layout import claim_of
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import records
-from zraft.recipes.queue.admin import read_ends, read_page
+from zraft.recipes.queue.admin.listing import read_ends, read_page
 from zraft.recipes.queue.layout import Layout, Mark, is_id, name_at, names_at, position_of
 from zraft.recipes.queue.records import MAX_ERROR_BYTES, Record
 

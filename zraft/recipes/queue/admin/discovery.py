@@ -20,7 +20,7 @@ from zraft.protocol.codec import common_prefix, prefix_end
 from zraft.protocol.query_schema import MAX_QUEUE_NAMES
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import hints
-from zraft.recipes.queue.admin import Reads, read_groups, read_page
+from zraft.recipes.queue.admin.listing import Reads, read_groups, read_page
 from zraft.recipes.queue.layout import DEAD, MAX_NAME_BYTES, queue_of
 
 SEARCH_KEYS = 4 * PAGE_ENTRIES

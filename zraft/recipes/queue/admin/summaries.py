@@ -10,9 +10,10 @@ from zraft.client.values import Entries
 from zraft.errors import Unsupported
 from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.queue.admin import (
+from zraft.recipes.queue.admin import QueueCounts
+from zraft.recipes.queue.admin.discovery import waited_queues
+from zraft.recipes.queue.admin.listing import (
     FEW_CLAIMS,
-    QueueCounts,
     Reads,
     count_items,
     counts_of,
@@ -20,7 +21,6 @@ from zraft.recipes.queue.admin import (
     read_groups,
     read_held,
 )
-from zraft.recipes.queue.discovery import waited_queues
 from zraft.recipes.queue.layout import DEAD, is_id, seconds_until_due
 
 HEAD_KEYS = 32

@@ -10,8 +10,8 @@ from zraft.protocol.limits import MAX_LIST
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import records
-from zraft.recipes.queue.admin import ListedItem, list_items
-from zraft.recipes.queue.cancellation import cancellation
+from zraft.recipes.queue.admin.cancellation import cancellation
+from zraft.recipes.queue.admin.listing import ListedItem, list_items
 from zraft.recipes.queue.layout import DEAD, Layout, is_id, position_of
 
 PAGE_ITEMS = 8 * MAX_LIST

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
@@ -16,6 +15,7 @@ from zraft.protocol.key_layout import CLAIMS, ITEMS
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LIST, MAX_OPERATIONS
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import records
+from zraft.recipes.queue.admin import QueueCounts
 from zraft.recipes.queue.layout import DEAD, DELAYED, Layout, deliveries, position_of
 from zraft.recipes.queue.records import Record
 
@@ -28,23 +28,6 @@ CLOCK_SKEW_SECONDS = 5.0
 KEY_OVERHEAD_BYTES = 128
 SLICE_BYTES = 2 * 1024 * 1024
 """The size of the keys that one transaction reads. It stays within the limits on scans and on responses."""
-
-
-@dataclass(frozen=True, slots=True)
-class QueueCounts:
-    """The number of a queue's jobs in each state.
-
-    Attributes:
-        waiting: Jobs that a worker can take now.
-        delayed: Jobs that are not due yet, after a delayed `put` or a failed attempt.
-        claimed: Jobs that a worker holds.
-        dead: Jobs in `dead_letters`.
-    """
-
-    waiting: int
-    delayed: int
-    claimed: int
-    dead: int
 
 
 class ListedItem(NamedTuple):
