@@ -83,13 +83,14 @@ def list_items(cluster: Cluster, queue: str) -> list[list[object]]:
     """Return what the cluster's version of `queues show` lists, without the remaining times.
 
     Up to 0.6.0, the id was the name of the item's key, which a retry changes. That name is compared in all versions.
+    An id that differs from it, as it can for a job that a later version has retried, is compared too.
     """
     items = json.loads(cli(cluster.code, "-e", cluster.endpoints[0], "-o", "json", "queues", "show", queue))
     rows = []
     for item in items:
         name = item.get("key", item["id"]).removeprefix(f"{queue}/items/")
-        assert "key" not in item or item["id"] == name.partition("+")[0], item
-        rows.append([name, *(item[field] for field in ("state", "attempts", "lease", "value"))])
+        ids = [] if "key" not in item or item["id"] == name.partition("+")[0] else [item["id"]]
+        rows.append([name, *ids, *(item[field] for field in ("state", "attempts", "lease", "value"))])
     return rows
 
 

@@ -26,10 +26,11 @@ RELEASES = {
     "0.4.0": "a2734bf4",
     "0.5.0": "f4009725",
     "0.6.0": "37add556",
+    "0.7.0": "7162ca8c",
 }
 """The commit of each release. Its programs, data and nodes must work with every later version.
 
-0.2.0 reports its version as 0.1.0, and 0.3.0 to 0.6.0 report theirs with the suffix .dev0.
+0.2.0 reports its version as 0.1.0, and 0.3.0 to 0.7.0 report theirs with the suffix .dev0.
 """
 
 CURRENT_CODE = Path(__file__).parents[2]

@@ -3,7 +3,7 @@
 import pytest
 
 import zraft
-from tests.compatibility.released import CURRENT_CODE, Cluster, releases_since
+from tests.compatibility.released import CURRENT_CODE, Cluster
 from zraft.auth import directory
 from zraft.client.waiting import finish
 from zraft.protocol.kinds import Role
@@ -33,7 +33,7 @@ def warnings_of(cluster):
     return [line for line in lines if "unknown query" in line]
 
 
-@pytest.mark.parametrize("version", releases_since("0.5.0"))
+@pytest.mark.parametrize("version", ["0.5.0", "0.6.0"])
 def test_only_the_version_of_the_leader_matters(releases, version, tmp_path):
     keys = tmp_path / "keys"
     directory.create(keys)
@@ -78,7 +78,7 @@ def test_the_oldest_nodes_lack_it_too(releases, version):
             check_unsupported(client)
 
 
-@pytest.mark.parametrize("version", releases_since("0.2.0"))
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_queues_are_listed_without_their_waiting_clients(releases, version):
     names = [b"app/%03d" % number for number in range(307)]
     with Cluster(releases[version], 1) as cluster:

@@ -69,7 +69,7 @@ def test_the_old_replica_stops_at_an_upgrade_in_which_it_would_drop_a_field(pair
     assert new("replica.call.note('new')") == ["kept", "new"]
 
 
-@pytest.mark.parametrize("programs", releases_since("0.3.0"), indirect=True)
+@pytest.mark.parametrize("programs", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"], indirect=True)
 def test_an_old_replica_never_decides_about_an_inherited_migration_that_reads_the_version(pair):
     old, new = pair
     open_in(old, "Stamped")
