@@ -3,9 +3,11 @@
 - test_interface: every name, argument, command and option is still there (data/interface-*.jsonl);
 - test_old_programs, test_old_commands, test_old_setups: programs, scripts and configuration files do what they did;
 - test_old_data, test_old_coordination_data, test_old_shop_data, test_old_warehouse_data, test_old_bank_data,
-  test_old_mailroom_data: data directories and backups load completely, with the features of 0.1.0 to 0.6.0;
+  test_old_mailroom_data, test_old_printshop_data: data directories and backups load completely, with the features of
+  0.1.0 to 0.7.0;
 - test_old_credentials: credential files of 0.2.0 still authenticate;
 - test_shared_recipes: released and current clients share locks and queues, on nodes of either version;
+- test_shared_queue: workers of several versions lose no job when jobs fail, or a worker or the leader is killed;
 - test_shared_objects: released and current replicas share replicated objects;
 - test_rolling_upgrade: nodes are replaced one at a time while clients of both versions work.
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter, releases_since
 from zraft.client.waiting import finish
 from zraft.recipes import Queue
 
@@ -129,4 +129,24 @@ def test_current_workers_and_cancel_handle_the_jobs_that_old_workers_have_given_
     expected = 2 if version == "0.2.0" else 3  # 0.2.0 does not count its deliveries
     assert attempts == dict.fromkeys([b"put back", b"retried", b"delayed"], expected)
     assert drain(client) == []  # each call of `work` begins with a sweep
+    assert client.range("jobs/") == []
+
+
+@pytest.mark.parametrize("version", releases_since("0.7.0"))
+def test_releases_with_records_keep_the_id_attempts_and_error_of_every_job(releases, cluster, client, ids, version):
+    code = releases[version]
+    shown = queues(code, cluster, "show", "jobs") + queues(code, cluster, "show", "--state", "dead", "jobs")
+    assert {row["value"]: row["id"] for row in shown} == ids
+    assert queues(code, cluster, "requeue", "jobs", ids["dead"])["requeued"] == 1
+    assert queues(code, cluster, "cancel", "jobs", ids["delayed"])["canceled"] == 1
+    with interpreter(code, cluster) as old:
+        drained = old("import_module('printshop').drain(client, 'jobs')")
+    failed, crashed = "KeyError: 'customer'", "the worker crashed, or lost its claim"
+    assert drained == {
+        "dead": [ids["dead"], 1, failed],
+        "retried": [ids["retried"], 2, failed],
+        "retried twice": [ids["retried twice"], 3, failed],
+        "postponed": [ids["postponed"], 2, crashed],
+        "put back": [ids["put back"], 2, crashed],
+    }
     assert client.range("jobs/") == []

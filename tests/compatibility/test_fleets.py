@@ -14,6 +14,8 @@ from zraft.local.cluster import eventually
 from zraft.recipes import Counter, Lock, Queue
 
 LEVEL_4_VERSIONS = (*releases_since("0.4.0"), "current")
+LINING_UP = ("0.4.0", "0.5.0", "0.6.0")
+"""The versions whose idle workers write a key."""
 PAIRS = [*((version, version) for version in releases_since("0.2.0")), ("current", "0.3.0")]
 """The version of the node, and that of the released client."""
 
@@ -23,6 +25,7 @@ class Fleet(NamedTuple):
     old: Callable[[str], Any]
     has_level_4: bool
     old_knows_level_4: bool
+    old_lines_up: bool
 
 
 @pytest.fixture(scope="module", params=PAIRS, ids="-".join)
@@ -31,7 +34,7 @@ def fleet(releases, request):
     with Cluster(CURRENT_CODE if node == "current" else releases[node], nodes=1) as cluster:
         cluster.start()
         with interpreter(releases[client], cluster) as old:
-            yield Fleet(cluster, old, node in LEVEL_4_VERSIONS, client in LEVEL_4_VERSIONS)
+            yield Fleet(cluster, old, node in LEVEL_4_VERSIONS, client in LEVEL_4_VERSIONS, client in LINING_UP)
         assert cluster.complaints() == []
 
 
@@ -54,7 +57,7 @@ def test_idle_workers_and_an_old_one_each_get_an_item(fleet):
         client, *others = [stack.enter_context(cluster.client(timeout=15)) for _ in range(5)]
         workers = [pool.submit(Queue(other, "jobs").take, 60) for other in others]
         old("(worker := pool.submit((queue := Queue(client, 'jobs')).take, 60))")
-        in_line = int(fleet.old_knows_level_4)
+        in_line = int(fleet.old_lines_up)
         eventually("the old worker lines up", lambda: client.range("jobs/.idle/", limit=0).total == in_line)
         assert old("queue.size()") == 0
         old("[queue.put(value) for value in 'abcde']")

@@ -1,20 +1,25 @@
-"""Workers of several versions share a queue through the loss of the leader, on old nodes and on current ones."""
+"""Workers of several versions share a queue through the loss of the leader or of a worker, on old and new nodes."""
 
 from contextlib import ExitStack
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+from tests.compatibility import failing_worker
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since, start_python
 from zraft.local.cluster import eventually
-from zraft.recipes import Queue
+from zraft.recipes import Queue, QueueCounts
 
 START_WORKER = "(worker := import_module('queue_worker').QueueWorker(client, 'jobs'))"
 JOBS = 37
 
 
-@pytest.mark.parametrize("nodes", ["0.5.0", "0.6.0", "current"])
+def codes_since(releases, first):
+    return {**{version: releases[version] for version in releases_since(first)}, "current": CURRENT_CODE}
+
+
+@pytest.mark.parametrize("nodes", [*releases_since("0.5.0"), "current"])
 def test_no_job_is_lost_when_the_leader_is_killed(releases, nodes):
-    codes = {"0.5.0": releases["0.5.0"], "0.6.0": releases["0.6.0"], "current": CURRENT_CODE}
+    codes = codes_since(releases, "0.5.0")
     with Cluster(codes[nodes], election_timeout_ms=[600, 1200]) as cluster, ExitStack() as stack:
         cluster.start()
         client = stack.enter_context(cluster.client(timeout=30))
@@ -63,4 +68,59 @@ def test_no_job_is_lost_when_the_leader_is_killed(releases, nodes):
         assert {value for values in started("") for value in values} == set(expected)
         acknowledged = [value for worker in workers.values() for value in worker("worker.acknowledged()")]
         assert sorted(acknowledged) == sorted(expected)
+        assert cluster.complaints() == []
+
+
+def test_no_job_is_lost_when_jobs_fail_and_each_worker_is_killed(releases, tmp_path):
+    codes = codes_since(releases, "0.6.0")
+    with Cluster(CURRENT_CODE, 1) as cluster, ExitStack() as stack:
+        cluster.start()
+        client = stack.enter_context(cluster.client(timeout=30))
+        queue = Queue(client, "jobs")
+        ids = {}
+
+        def start_worker(name):
+            arguments = (failing_worker.__file__, cluster.endpoints[0], str(tmp_path), name)
+            worker = stack.enter_context(start_python(codes[name], *arguments))
+            stack.callback(worker.kill)
+            return worker
+
+        def attempts_at(value):
+            """Return the number and the worker of each attempt."""
+            return [line.split() for line in (tmp_path / value).read_text().splitlines()]
+
+        def put(kind, count):
+            values = [f"{kind} {len(ids) + number}" for number in range(count)]
+            for value in values:
+                (tmp_path / value).touch()
+                ids[value] = queue.put(value)
+            return values
+
+        def kill_during_a_job(name):
+            (tmp_path / "hold").touch()
+            held = put("held", len(workers))
+            eventually("each worker has a job", lambda: all(map(attempts_at, held)), 60)
+            for kind in ("plain", "flaky", "hopeless"):
+                put(kind, 3)
+            workers[name].kill()
+            workers[name].wait()
+            (abandoned,) = (value for value in held if attempts_at(value) == [["1", name]])
+            (claim,) = client.range(f"jobs/claims/{ids[abandoned]}")
+            client.revoke_lease(claim.lease)  # as if it had expired
+            workers[name] = start_worker(name)
+            (tmp_path / "hold").unlink()
+            eventually("the queue is empty", lambda: queue.size() == 0, 60)
+
+        workers = {name: start_worker(name) for name in codes}
+        for name in codes:
+            kill_during_a_job(name)
+
+        needed = {"plain": 1, "held": 3, "flaky": 3, "hopeless": failing_worker.MAX_ATTEMPTS}
+        assert {value: [int(number) for number, _ in attempts_at(value)] for value in ids} == {
+            value: list(range(1, needed[value.split()[0]] + 1)) for value in ids
+        }
+        hopeless = sorted(value.encode() for value in ids if value.startswith("hopeless"))
+        assert sorted(value for _, value in client.range("jobs/dead/items/")) == hopeless
+        assert queue.counts() == QueueCounts(waiting=0, delayed=0, claimed=0, dead=len(hopeless))
+        assert [worker.poll() for worker in workers.values()] == [None] * len(workers)
         assert cluster.complaints() == []

@@ -23,6 +23,7 @@ LOCKS = {
         "0.5.0 on new nodes",
         "0.6.0 on its nodes",
         "0.6.0 on new nodes",
+        "0.7.0 on new nodes",
     ],
 )
 def programs(releases, request):
