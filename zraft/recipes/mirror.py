@@ -6,7 +6,6 @@ import asyncio
 import inspect
 import logging
 import os
-import sys
 import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from itertools import groupby
@@ -28,7 +27,10 @@ log = logging.getLogger(__name__)
 POLL_SECONDS = 0.1
 RETRY_SECONDS = 1.0
 SILENCE_SECONDS = 12.0
-"""Nodes respond to an idle watch every 5 seconds, so a silence this long means an outage."""
+"""Nodes respond to an idle watch every 5 seconds, so a silence this long means an outage.
+
+An `on_change` that runs this long leaves the mirror just as stale, and counts as hung.
+"""
 
 PROGRESS_SECONDS = 0.02
 """How long `wait_for` waits before it requests progress: a write outside the prefix does not wake the watch."""
@@ -91,6 +93,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._size = 0
         self._revision = 0
         self._error: ZraftError | None = None
+        self._callback: Deadline | None = None  # while `on_change` runs: when it counts as hung
         self._watch: RecipeWatch | None = None
         self._waiters: dict[Signal, int] = {}
         self._follower: object = None
@@ -104,7 +107,13 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
 
     @property
     def error(self) -> ZraftError | None:
-        """Why the mirror is not being updated, or None while it is."""
+        """Why the mirror is not being updated, or None while it is.
+
+        It is `Unavailable` during an outage, and while a call of `on_change` has been running for 12 s or more.
+        """
+        # Computed by the reader, because the mirror's own thread or task is in the callback.
+        if (callback := self._callback) is not None and callback.expired and not self._closed:
+            return Unavailable(f"{self._title} is stale: on_change has not returned for {SILENCE_SECONDS:g} s")
         return self._error
 
     def __getitem__(self, key: Data) -> bytes:
@@ -230,12 +239,16 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
             log.info("%s is being updated again", self._title)
         self._wake()
         if changes and self._loaded and self._on_change is not None:
-            await self._notify(self._on_change, changes)
+            self._callback = Deadline(SILENCE_SECONDS)
+            try:
+                await self._notify(self._on_change, changes)
+            finally:
+                self._callback = None
 
     async def _notify(self, on_change: OnChange, changes: list[Change]) -> None:
         try:
             on_change(changes)
-        except (Exception, SystemExit):  # `sys.exit` would end only this thread, and silently
+        except BaseException:  # `sys.exit` or a leaked `CancelledError` would end only this thread, and the mirror
             log.exception("%s: on_change failed", self._title)
 
     def _wake(self) -> None:
@@ -278,6 +291,10 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         if self._watch is not None:
             await self._watch.close()
 
+    def _warn_if_callback_runs(self) -> None:
+        if self._callback is not None:
+            log.warning("%s is closed, but its on_change has not returned", self._title)
+
 
 class Mirror(_Mirror):
     """The keys under a prefix as a read-only dict, which a background thread updates one whole revision at a time.
@@ -316,14 +333,18 @@ class Mirror(_Mirror):
 
     def _start_in_child(self) -> None:
         """Reload after a fork, because the parent's thread may have held changes that it had not applied yet."""
-        self._watch = None
+        self._watch = self._callback = None
         self._start()
 
     def close(self) -> None:
-        """Stop updating. The last values remain readable."""
+        """Stop updating. The last values remain readable.
+
+        It waits for a running `on_change` until that has run for 12 s, and then leaves it running in its thread.
+        """
         finish(self._close())
         if self._thread is not threading.current_thread():
-            self._thread.join()
+            self._thread.join((self._callback or Deadline(SILENCE_SECONDS)).remaining)
+            self._warn_if_callback_runs()
 
     def __enter__(self) -> Mirror:
         return self
@@ -344,12 +365,8 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
-def _is_being_cancelled() -> bool:
-    """False if a `CancelledError` comes from another task that this one awaited. Python 3.10 cannot tell."""
-    if sys.version_info >= (3, 11):
-        task = asyncio.current_task()
-        return task is not None and task.cancelling() > 0
-    return True
+async def _await(future: asyncio.Future[None]) -> None:
+    await future
 
 
 class AsyncMirror(_Mirror):
@@ -361,7 +378,8 @@ class AsyncMirror(_Mirror):
     def __init__(self, client: AsyncClient, prefix: Data, *, on_change: OnChange | None = None) -> None:
         check_client(self, client, AsyncClient)
         super().__init__(client, prefix, on_change)
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []  # the one that updates the mirror, and the sentinel
+        self._running: asyncio.Future[None] | None = None
         self._starting = asyncio.Lock()
 
     wait_for = _Mirror._wait_for
@@ -371,30 +389,47 @@ class AsyncMirror(_Mirror):
             if inspect.iscoroutine(result := on_change(changes)):
                 await result
         except (Exception, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError) and _is_being_cancelled():
+            if isinstance(error, asyncio.CancelledError) and self._is_being_cancelled():
                 raise
             log.exception("%s: on_change failed", self._title)
+
+    def _is_being_cancelled(self) -> bool:
+        """Tell a real cancellation from a `CancelledError` that `on_change` has leaked.
+
+        `Task.cancelling` cannot: Python 3.10 lacks it, and a failed `TaskGroup` can leave it set. But only `close` and
+        the loop's shutdown cancel the mirror. The latter cancels all tasks, including a sentinel that runs no user
+        code, and with it the future `_running`, which the sentinel awaits.
+        """
+        return self._closed or (self._running is not None and self._running.cancelled())
 
     async def start(self) -> AsyncMirror:
         """Load the keys and start updating them, unless the mirror is already running.
 
         Raises:
             Unavailable: The initial load timed out.
-            Closed: The mirror was closed during the load.
+            Closed: The mirror was closed during the load, or an `on_change` from before `close` is still running.
         """
         async with self._starting:
-            if self._task is None or self._task.done():
+            if not self._tasks or self._tasks[0].done():
                 self._closed = False
                 await self._load()
-                self._task = asyncio.create_task(self._follow())
+                follower = asyncio.create_task(self._follow())
+                self._running = asyncio.shield(follower)
+                self._tasks = [follower, asyncio.create_task(_await(self._running))]
+            elif self._closed and self._callback is not None:
+                raise Closed(f"{self._title} cannot be started again until its on_change has returned")
         return self
 
     async def close(self) -> None:
-        """Stop updating, and cancel `on_change` if it is running. The last values remain readable."""
+        """Stop updating, and cancel `on_change` if it is running. The last values remain readable.
+
+        It waits at most 12 s for the canceled `on_change` to end.
+        """
         await self._close()
-        if self._task is not None and self._task is not asyncio.current_task():
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        if self._tasks and self._tasks[0] is not asyncio.current_task():
+            self._tasks[0].cancel()
+            await asyncio.wait(self._tasks, timeout=SILENCE_SECONDS)
+            self._warn_if_callback_runs()
 
     async def __aenter__(self) -> AsyncMirror:
         return await self.start()

@@ -6,19 +6,22 @@ import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from itertools import repeat
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.eventually import eventually
+from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client import pages
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.recipes import AsyncMirror, Mirror, mirror
+from zraft.recipes.waiting import Deadline
 from zraft.txn import delete, put
 
 pytestmark = pytest.mark.slow
@@ -194,7 +197,6 @@ async def test_close_cancels_a_blocked_callback(node):
         await asyncio.wait_for(config.close(), 5)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="requires Task.cancelling")
 async def test_a_callback_that_awaits_a_cancelled_task_does_not_stop_the_mirror(node, caplog):
     async def restart_worker(changes):
         worker = asyncio.create_task(asyncio.Event().wait())
@@ -208,8 +210,102 @@ async def test_a_callback_that_awaits_a_cancelled_task_does_not_stop_the_mirror(
         assert "on_change failed" in caplog.text
 
 
-def test_a_callback_that_exits_does_not_stop_the_mirror(client, caplog):
-    with Mirror(client, "c/", on_change=sys.exit) as config:
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="requires TaskGroup")
+async def test_nor_does_it_after_a_task_group_has_failed(node):
+    async def fail():
+        raise ValueError
+
+    async def on_change(changes):
+        if changes[0].value == b"1":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+        raise asyncio.CancelledError
+
+    async with zraft.AsyncClient([node.endpoint]) as client, AsyncMirror(client, "c/", on_change=on_change) as config:
+        for value in "123":
+            assert await config.wait_for(await client.set("c/a", value), 10)
+
+
+async def test_the_shutdown_of_the_loop_ends_a_mirror_in_its_callback(node, caplog):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        await client.revision()
+        before = asyncio.all_tasks()
+        config = await AsyncMirror(client, "c/", on_change=lambda _: asyncio.Event().wait()).start()
+        assert await config.wait_for(await client.set("c/a", ""), 10)
+        tasks = asyncio.all_tasks() - before
+        for task in tasks:  # as `asyncio.run` does
+            task.cancel()
+        _, pending = await asyncio.wait(tasks, timeout=5)
+        assert not pending and isinstance(config.error, zraft.Closed) and "on_change failed" not in caplog.text
+
+
+@pytest.fixture
+def short_patience(monkeypatch):
+    """Callbacks count as hung after 0.1 s. The silence of the cluster keeps its limit."""
+    monkeypatch.setattr(
+        mirror, "Deadline", lambda seconds: Deadline(0.1 if seconds == mirror.SILENCE_SECONDS else seconds)
+    )
+
+
+def test_a_hung_callback_is_an_error_until_it_returns(client, short_patience):
+    may_return = threading.Event()
+    with Mirror(client, "c/", on_change=lambda _: may_return.wait(30)) as config:
+        assert config.wait_for(client.set("c/a", "1"), 10)
+        revision = client.set("c/a", "2")
+        eventually(lambda: isinstance(config.error, zraft.Unavailable))
+        assert "on_change" in str(config.error) and config["c/a"] == b"1"
+        may_return.set()
+        assert config.wait_for(revision, 10)
+        eventually(lambda: config.error is None)
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_close_waits_for_a_callback_unless_it_hangs(client, caplog, request, hangs):
+    if hangs:
+        request.getfixturevalue("short_patience")
+    entered, may_return, returned = threading.Event(), threading.Event(), []
+
+    def on_change(changes):
+        entered.set()
+        returned.append(may_return.wait(30 if hangs else 0.2))
+
+    with Mirror(client, "c/", on_change=on_change) as config:
+        client.set("c/a", "1")
+        assert entered.wait(10)
+    assert (not returned, "has not returned" in caplog.text) == (hangs, hangs)
+    assert isinstance(config.error, zraft.Closed)
+    may_return.set()
+    config._thread.join()
+
+
+@in_virtual_time
+async def test_an_async_callback_that_ignores_cancellation_is_reported_and_left_behind(node, caplog):
+    may_return = asyncio.Event()
+
+    async def on_change(changes):
+        while not may_return.is_set():
+            with suppress(asyncio.CancelledError):
+                await may_return.wait()
+
+    config = await AsyncMirror(node.client, "c/", on_change=on_change).start()
+    assert await config.wait_for(await node.client.set("c/a", "1"))
+    await asyncio.sleep(11.9)
+    assert config.error is None
+    await asyncio.sleep(0.2)
+    assert isinstance(config.error, zraft.Unavailable)
+    await config.close()
+    assert isinstance(config.error, zraft.Closed) and "has not returned" in caplog.text
+    with pytest.raises(zraft.Closed, match="on_change"):
+        await config.start()
+    may_return.set()
+    await node.client.set("c/a", "2")
+    async with config:
+        assert (config["c/a"], config.error) == (b"2", None)
+
+
+@pytest.mark.parametrize("error", [SystemExit, asyncio.CancelledError])
+def test_a_callback_that_raises_a_base_exception_does_not_stop_the_mirror(client, caplog, error):
+    with Mirror(client, "c/", on_change=Mock(side_effect=error)) as config:
         for value in "12":
             assert config.wait_for(client.set("c/a", value), 10)
     assert "on_change failed" in caplog.text
