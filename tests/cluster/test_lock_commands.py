@@ -99,6 +99,21 @@ def test_the_process_group_is_gone_before_the_next_holder_starts(cluster, tmp_pa
         assert process.returncode == 4 and "not renewed in time" in errors
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_ends_a_stopped_command_and_releases_the_lock(cluster, number):
+    # The subshell reports only after it has stopped the command.
+    process = start(cluster, "lock", "stopped", "--", "sh", "-c", "(kill -STOP $$; echo $$); sleep 60")
+    command = int(process.stdout.readline())
+    process.send_signal(number)
+    try:
+        process.communicate(timeout=20)
+    except subprocess.TimeoutExpired:
+        os.kill(command, signal.SIGKILL)
+        raise
+    with cluster.client() as client:
+        assert (process.returncode, client.range("stopped/")) == (128 + number, [])
+
+
 def test_a_terminated_waiter_leaves_the_queue(cluster):
     with cluster.client() as client, Lock(client, "busy"):
         process = start(cluster, "lock", "--ttl", "600", "busy", "--", "echo", "never")

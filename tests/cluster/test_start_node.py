@@ -49,6 +49,21 @@ def application(config, tmp_path):
             os.killpg(process.pid, signal.SIGKILL)
 
 
+def test_a_stopped_node_is_resumed_to_shut_down_cleanly(config):
+    with zraft.start_node(config) as node:
+        os.kill(node.pid, signal.SIGSTOP)
+    assert node._process.returncode == 0
+
+
+@pytest.mark.parametrize("method", ["stop", "terminate"])
+def test_so_is_a_paused_node_of_a_local_cluster(make_cluster, method):
+    (node,) = make_cluster(1).nodes.values()
+    node.pause()
+    node.ended_on_purpose = True
+    getattr(node, method)()
+    assert node.wait() == 0
+
+
 def test_a_node_outlives_the_starting_thread_and_stops_with_the_block(config):
     with ThreadPoolExecutor() as pool:
         node = pool.submit(zraft.start_node, config).result()

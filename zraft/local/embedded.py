@@ -12,7 +12,7 @@ from os import PathLike
 from typing import IO, Any
 
 from zraft.errors import ConfigError, ZraftError
-from zraft.local.process import STOP_SECONDS, python_command, python_environment
+from zraft.local.process import STOP_SECONDS, python_command, python_environment, terminate
 from zraft.node.config import Config, load_config, parse_config
 from zraft.node.config.settings import LOG_LEVELS
 from zraft.system.platforms import IS_UNIX, require_unix
@@ -174,7 +174,7 @@ def _start_process(name: str, plan: dict[str, Any], *descriptors: int) -> subpro
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
     try:
-        process.terminate()
+        terminate(process)
         with suppress(subprocess.TimeoutExpired):
             process.wait(STOP_SECONDS)
     finally:

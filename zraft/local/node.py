@@ -71,13 +71,14 @@ class Node(NodeProcess):
         self.wait()
 
     def stop(self) -> int:
-        """Stop the process with SIGTERM and return its exit status.
+        """Stop the process with SIGTERM, even if it is paused, and return its exit status.
 
         Raises:
             ZraftError: The node is not running.
             subprocess.TimeoutExpired: It did not exit within 10 seconds.
         """
         self.signal(signal.SIGTERM)
+        self.resume()
         return self.wait()
 
     def pause(self) -> None:

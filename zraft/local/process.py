@@ -32,6 +32,12 @@ _PRELUDE = (
 )
 
 
+def terminate(process: subprocess.Popen[bytes]) -> None:
+    """Send SIGTERM, and then SIGCONT, because a stopped process cannot act on it."""
+    process.terminate()
+    process.send_signal(signal.SIGCONT)
+
+
 def find_interpreter() -> str:
     """Return the path of Python. In a program that embeds it, such as uWSGI, `sys.executable` is that program."""
     if getattr(sys, "frozen", False):  # running the executable would start the application again, without end
@@ -118,7 +124,7 @@ class ChildProcess:
     def terminate(self) -> None:
         """Send SIGTERM without waiting for the process to exit."""
         if self._process is not None:
-            self._process.terminate()
+            terminate(self._process)
 
     def kill(self) -> None:
         if self._process is not None:

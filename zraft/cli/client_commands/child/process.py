@@ -180,6 +180,8 @@ class Child:
             elif self.status is None:
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(self._process.pid, number)
+            if number in TERMINATING:
+                signal_group(self.group, signal.SIGCONT)  # a stopped process cannot act on the signal
 
     def _reap(self) -> None:
         if self.status is not None:
