@@ -10,8 +10,10 @@ from random import Random
 import pytest
 
 from tests.unit.actors.snapshot_scene import Scene
+from tests.unit.leftovers import leftovers
 from tests.unit.statemachine.driver import one, resumed
 from zraft.actors.applier.actor import Applier
+from zraft.actors.applier.watches import Watches
 from zraft.messages import Apply, CancelReads, Entry, EntryKind, TakeSnapshot, Watch
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query
 from zraft.protocol.levels import LEVEL_5
@@ -263,6 +265,7 @@ def suspended(node, monkeypatch):
     monkeypatch.setattr("zraft.actors.applier.watches.MAX_REQUESTS", 1)
     node.scene.responses()
     node.scene.say(Watch((watch(1, node.since),)))
+    node.scene.wake()  # its first step has only shown that it is slow
     assert node.scene.applier.watches._suspended
     return node
 
@@ -285,4 +288,18 @@ def test_a_check_starts_again_if_a_snapshot_replaces_the_state(suspended):
 @pytest.mark.parametrize("message", [CancelReads((1,)), Watch((), leader="")], ids=["canceled", "dismissed"])
 def test_a_check_ends_with_its_request(suspended, message):
     suspended.scene.say(message)
-    assert not suspended.scene.applier.watches._suspended
+    assert not leftovers(suspended.scene.applier.watches, Watches(), ("*._seen", "*._compacted"))
+
+
+def test_a_live_watch_does_not_wait_for_the_checks_of_its_connection_which_end_one_by_one(node):
+    watches, machine = Watches(step_keys=1), node.machine
+    watches.add([watch(99, machine.revision, RANGES[1])])
+    assert watches.respond(machine, 0) == []
+    changed = node.do(Op.SET, KEYS[0], b"new")
+    node.do(Op.SET, KEYS[6], b"new")
+    watches.add([watch(token, node.since, (b"a/", b"a0%d" % token)) for token in range(1, 41)])
+    calls = [{token: decode_result(body)[1] for token, _, body in watches.respond(machine, 0)} for _ in range(9)]
+    assert 99 in calls[0] and 0 < len(calls[0]) - 1 < 20
+    del calls[0][99]
+    ended = [(token, change[2]) for call in calls for token, (change,) in call.items()]
+    assert ended == [(token, changed) for token in range(1, 41)]

@@ -21,7 +21,7 @@ from zraft.actors.applier.queue_waiters import QueueWaiters
 from zraft.actors.applier.watch_index import WatchIndex
 from zraft.bus.actor import earliest
 from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS
-from zraft.flow.fair_queue import FairQueue
+from zraft.flow.fair_queue import FairQueue, lane_of
 from zraft.flow.limits import STREAM_BYTES, STREAM_RESPONSES
 from zraft.messages import RequestRow, ResponseRow
 from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
@@ -84,9 +84,12 @@ class Watches:
         self.queues = QueueWaiters()
         self._requests: dict[int, WatchRequest] = {}  # by token
         self._streams: dict[int, Stream] = {}  # the same, for those that are streams
-        # Requests whose keys may have changed. All others have no matching change up to revision `_seen`.
-        self._unchecked = FairQueue(STEP_KEYS)
-        self._suspended: dict[int, Work[WatchResult | None]] = {}  # for those of them that take several steps
+        # Requests whose keys may have changed. All others have no matching change up to revision `_seen`. Those that
+        # take several steps are *slow*, and have a second lane of their connection.
+        slow: set[int] = set()
+        self._unchecked = FairQueue(STEP_KEYS, lambda token: (lane_of(token), token in slow))
+        self._slow = slow
+        self._suspended: dict[int, Work[WatchResult | None]] = {}  # for the slow ones that have begun
         # Token -> (deadline, limit for the history's `added_bytes`), in deadline order. It is set at the first check.
         self._deadlines: dict[int, tuple[int, int]] = {}
         self._waiting: WatchIndex[int] = WatchIndex()
@@ -174,8 +177,8 @@ class Watches:
             left_bytes, left_changes = left_bytes - size, left_changes - scanned
             self._unchecked.charge(token, CALL_UNITS + ROW_UNITS * scanned + size // BYTES_PER_UNIT)
             if query not in self._results:
+                self._defer(token)
                 continue
-            self._suspended.pop(token, None)  # an identical request may have finished first
             if result is not None and not self._continues_after(token, result):
                 responses += self._finish(token, result)
                 continue
@@ -207,6 +210,21 @@ class Watches:
             self._results[query] = Result(body, batch.revision if type(batch) is ChangeBatch else None)
             self._results_bytes += len(body)
         return max(machine.history.scanned - scanned, len(batch.changes) if batch else 0)
+
+    def _defer(self, token: int) -> None:
+        """Move a request to its connection's slow lane, so that live watches do not wait for it.
+
+        Slow requests run one after another. If they took turns, all might time out and be retried before any is done.
+        """
+        if token not in self._slow:
+            self._dequeue(token)  # it starts again in its turn, because the history may have moved on by then
+            self._slow.add(token)
+            self._unchecked.add(token)
+
+    def _dequeue(self, token: int) -> None:
+        self._unchecked.discard(token)  # first, because `_slow` determines its lane
+        self._slow.discard(token)
+        self._suspended.pop(token, None)
 
     def _forget_results(self) -> None:
         self._results.clear()
@@ -267,7 +285,7 @@ class Watches:
     def dismiss(self, leader: str) -> list[ResponseRow]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
         tokens = [*self._requests, *self.queues.clear()]
-        for waiting in (self._requests, self._streams, self._unchecked, self._suspended, self._deadlines):
+        for waiting in (self._requests, self._streams, self._unchecked, self._slow, self._suspended, self._deadlines):
             waiting.clear()
         self._waiting = WatchIndex()
         self._forget_results()
@@ -303,16 +321,15 @@ class Watches:
         response.
         """
         token = request.token
-        self._unchecked.discard(token)
+        self._dequeue(token)
         self._deadlines.setdefault(token, (due_ms, due_bytes))
         self._waiting.add(token, request.start, request.end)
 
     def _remove(self, token: int) -> WatchRequest:
         request = self._requests.pop(token)
-        self._unchecked.discard(token)
+        self._dequeue(token)
         self._deadlines.pop(token, None)
         self._streams.pop(token, None)
-        self._suspended.pop(token, None)
         self._waiting.discard(token, request.start, request.end)
         return request
 
