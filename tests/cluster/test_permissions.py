@@ -220,7 +220,7 @@ def test_withdrawing_a_prefix_ends_only_its_watches(cluster):
 
 def test_withdrawing_a_prefix_ends_only_its_waits_for_items(cluster, app):
     def wait(queue):
-        while not finish(wait_for_items(awaited(worker), queue, False, deadline)):
+        while not finish(wait_for_items(awaited(worker), queue, deadline)):
             pass
 
     def listed(client):

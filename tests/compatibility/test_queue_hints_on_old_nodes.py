@@ -16,7 +16,7 @@ from zraft.recipes.waiting import Deadline
 
 QUEUE = b"app/jobs"
 CALLS = (
-    lambda client: wait_for_items(client, QUEUE, False, Deadline(15)),
+    lambda client: wait_for_items(client, QUEUE, Deadline(15)),
     lambda client: count_available(client, QUEUE),
     lambda client: waited_queues(client, b"", None),
 )

@@ -45,7 +45,7 @@ class Query(IntEnum):
     - LOCKS: start, end, limit
     - USAGE: prefix, limit on the number of groups
     - QUOTAS: none
-    - AVAILABLE: name of a queue, wait_ms, has_lease; the last two matter only in a WATCH request
+    - AVAILABLE: name of a queue, wait_ms (matters only in a WATCH request), has_lease (ignored)
     - WAITERS: start, end, limit
     """
 

@@ -1,5 +1,6 @@
 """The leader tells as many waiting clients as there are available items, and more if an item stays unclaimed."""
 
+from collections import Counter
 from itertools import count
 from random import Random
 
@@ -10,6 +11,7 @@ from tests.unit.statemachine.claim_driver import LEASE, batch, command, take, wi
 from tests.unit.statemachine.driver import chunks_of, restored
 from zraft.actors.applier import queue_waiters
 from zraft.actors.applier.queue_waiters import LINGER_MS, ROUNDS, SHARE_MS, QueueWaiters
+from zraft.flow.fair_queue import lane_of, next_token
 from zraft.protocol.codec import Op, Query, decode_result, encode_query, prefix_end
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.query_schema import MAX_AVAILABLE
@@ -23,7 +25,10 @@ PATIENCE_MS = ROUNDS[0].patience_ms
 
 
 class Leader:
-    """A state machine and its waiters. Each method returns the responses that it causes, as shares by token."""
+    """A state machine and its waiters. Each method returns the responses that it causes, as shares by token.
+
+    All calls of `poll` use the same connection.
+    """
 
     def __init__(self, level=5):
         self.user = with_items(level=level)
@@ -38,10 +43,10 @@ class Leader:
             responses += self.waiters.respond(self.user.machine, self.now_ms)
         return {token: decode_result(body)[1] for token, _, body in responses}
 
-    def poll(self, clients=1, has_lease=False, wait_ms=WATCH_MS, queue=b"q"):
+    def poll(self, clients=1, wait_ms=WATCH_MS, queue=b"q"):
         self.now_ms += 1
         for _ in range(clients):
-            self.waiters.add(next(self.tokens), queue, wait_ms, has_lease)
+            self.waiters.add(next(self.tokens), queue, wait_ms)
         return self.serve()
 
     def put(self, items=1, kinds=(b"items",)):
@@ -74,6 +79,42 @@ class Leader:
         return responses
 
 
+class Clients:
+    """Clients with a connection each. All poll again after a response, and claim if it is a hint, unless frozen."""
+
+    def __init__(self, leader, count):
+        self.leader = leader
+        self.names = [b"client %d" % number for number in range(count)]
+        self.frozen = set()
+        self.claims = []  # the name of the client that made each one
+        self._senders = {}
+        for name in self.names:
+            self.wait(7)
+            self._poll(name)
+
+    def put(self, items=1):
+        self._handle(self.leader.put(items))
+
+    def wait(self, duration_ms):
+        leader, end_ms = self.leader, self.leader.now_ms + duration_ms
+        while leader.now_ms < end_ms:
+            self._handle(leader.wait(min(leader.waiters.next_ms or end_ms, end_ms) - leader.now_ms))
+
+    def _poll(self, name):
+        token = next_token(next(self.leader.tokens), name)
+        self._senders[token] = name
+        self.leader.waiters.add(token, b"q", WATCH_MS)
+        self._handle(self.leader.serve())
+
+    def _handle(self, shares):
+        for token, share in shares.items():
+            name = self._senders.pop(token)
+            if name not in self.frozen:
+                self.claims += [name for _ in range(share) if take(self.leader.user) is not None]
+                self.leader.now_ms += 3  # a round trip
+                self._poll(name)
+
+
 @pytest.fixture
 def leader():
     return Leader()
@@ -90,17 +131,41 @@ def examined(monkeypatch):
 # ---- who is told ---------------------------------------------------------------------------------------------------
 
 
-def test_each_item_wakes_the_most_recent_poll(leader):
+def test_each_item_wakes_the_most_recent_poll_of_a_connection(leader):
     assert leader.poll(7) == {}
     assert leader.put() == {7: 1}
     assert leader.put(2) == {6: 1, 5: 1}
     assert leader.claim(3) == leader.wait(WATCH_MS - 9) == {}
 
 
-def test_a_client_with_a_lease_is_preferred(leader):
-    leader.poll(2, has_lease=True)
-    leader.poll(2)
-    assert [leader.put() for _ in range(3)] == [{2: 1}, {1: 1}, {4: 1}]
+@pytest.mark.parametrize("pause_ms", [0, 100, 1_700, WATCH_MS - 9, WATCH_MS, 60_000])
+def test_items_spread_evenly_whatever_their_period(leader, pause_ms):
+    clients = Clients(leader, 4)
+    for _ in range(12):
+        clients.put()
+        clients.wait(pause_ms)
+    assert Counter(clients.claims) == dict.fromkeys(clients.names, 3)
+
+
+@pytest.mark.parametrize("items", [1, 2, 9])
+@pytest.mark.parametrize("position", [0, 1, 2, 9, 10, 73, 74, 199])
+def test_one_live_client_among_200_claims_within_1500_ms_wherever_its_turn_is(leader, position, items):
+    clients = Clients(leader, 200)
+    live = sorted(clients.names, key=lambda name: lane_of(next_token(0, name)), reverse=True)[position]
+    clients.frozen = set(clients.names) - {live}
+    clients.put(items)
+    clients.wait(1_500 + (items > 1) * 2 * SHARE_MS)
+    assert clients.claims == [live] * items
+
+
+def test_a_flow_of_items_does_not_restart_the_search_for_a_live_client(leader):
+    clients = Clients(leader, 200)
+    live = min(clients.names, key=lambda name: lane_of(next_token(0, name)))
+    clients.frozen = set(clients.names) - {live}
+    for number in range(1, 21):
+        clients.put()
+        clients.wait(250)
+        assert len(clients.claims) >= number - 6
 
 
 @pytest.mark.parametrize(("items", "shares"), [(11, [4, 4, 3]), (1_999, [86, 85, 85])])
@@ -150,10 +215,14 @@ def test_the_rest_of_a_share_is_soon_offered_to_others(leader):
 
 
 def test_a_slow_client_that_polls_again_does_not_get_the_second_hint(leader):
+    names = {next_token(serial, name): name for serial, name in enumerate([b"a", b"b", b"c"])}
+    leader.tokens = iter(names)
     leader.poll(3)
-    assert leader.put() == {3: 1}
-    leader.poll(has_lease=True)
-    assert leader.wait(PATIENCE_MS) == {2: 1}
+    (first,) = leader.put()
+    leader.tokens = iter([next_token(3, names[first])])
+    leader.poll()
+    (second,) = leader.wait(PATIENCE_MS)
+    assert lane_of(second) != lane_of(first)
 
 
 def test_the_only_client_is_told_again_if_its_claim_never_arrives(leader):
@@ -250,15 +319,14 @@ def test_no_wake_up_is_lost_and_no_result_changes(seed, monkeypatch):
     for name, value in (("MAX_UNITS", 9), ("MAX_AVAILABLE", 3), ("MAX_HINTS", 5), ("FEW_ITEMS", 2)):
         monkeypatch.setattr(queue_waiters, name, value)
     rng, leader = Random(seed), Leader()
+    leader.tokens = (next_token(serial, b"%d" % rng.randrange(5)) for serial in count())
     user, waiters, seen_hints = leader.user, leader.waiters, 0
 
     def key(kinds=(b"items", b"claims")):
         return b"%s/%s/%d" % (rng.choice((b"q", b"q/items")), rng.choice(kinds), rng.randrange(9))
 
     steps = [
-        lambda: leader.poll(
-            rng.randint(1, 3), rng.random() < 0.5, rng.randrange(7_000), rng.choice((b"q", b"q/items"))
-        ),
+        lambda: leader.poll(rng.randint(1, 3), rng.randrange(7_000), rng.choice((b"q", b"q/items"))),
         lambda: user.do(Op.SET, key(), b""),
         lambda: user.do(*command(Put(key((b"claims",)), b"", LEASE))),
         lambda: user.do(Op.DELETE, key()),
@@ -306,7 +374,7 @@ def test_a_poll_without_time_still_gets_a_hint(leader):
 
 def test_a_canceled_poll_gets_no_hint(leader):
     leader.poll(2)
-    leader.waiters.add(3, b"q", WATCH_MS, True)
+    leader.waiters.add(3, b"q", WATCH_MS)
     assert [leader.waiters.cancel(token) for token in (2, 3, 4)] == [True, True, False]
     assert leader.put() == {1: 1}
 

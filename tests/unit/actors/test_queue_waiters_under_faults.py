@@ -1,5 +1,7 @@
 """Long polls for items on whole nodes: in the applier, and in a simulated cluster with the real client."""
 
+import asyncio
+from collections import Counter
 from contextlib import suppress
 
 import msgpack
@@ -13,6 +15,7 @@ from zraft.messages import Apply, CancelReads, ReadAt, RestoreSnapshot, TakeSnap
 from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query, encode_result
 from zraft.protocol.wire.clients import WATCH_MS
 from zraft.protocol.wire.peers import pack_entries
+from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.hints import wait_for_items
 from zraft.recipes.waiting import Deadline
@@ -48,6 +51,12 @@ def test_the_applier_hints_lists_and_becomes_idle_again(scene):
     for _ in range(2):
         scene.wake()
     assert (bool(scene.applier.watches), scene.applier.wakeup_ms) == (False, None)
+
+
+def test_an_older_client_may_say_that_it_has_a_lease(scene):
+    scene.say(Watch(((3, encode_query(Query.AVAILABLE, b"q", WATCH_MS, True)),)), polls(4))
+    scene.say(put_item(11), put_item(12))
+    assert scene.responses() == [(4, OK, ONE), (3, OK, ONE)]
 
 
 @pytest.mark.parametrize(
@@ -106,6 +115,7 @@ class Fleet:
 
     def __init__(self, scene):
         self.scene, self.programs, self.woken = scene, [], {}
+        self.jobs = []  # the name of the program that started each one
 
     def start(self, name, main):
         cluster = self.scene.cluster
@@ -116,12 +126,26 @@ class Fleet:
     async def poll(self, program):
         while program.name not in self.woken and not program.is_killed:
             with suppress(Unavailable):
-                if await wait_for_items(awaited(program.client), b"q", False, Deadline()):
+                if await wait_for_items(awaited(program.client), b"q", Deadline()):
                     self.woken[program.name] = self.scene.now_ms
 
     async def watch(self, program):
         await anext(await program.client.watch("q/items/a"))
         self.woken[program.name] = self.scene.now_ms
+
+    async def work(self, program):
+        async def handle(job):
+            self.jobs.append(program.name)
+            await asyncio.sleep(3_600)
+
+        await AsyncQueue(program.client, "q").work(handle, concurrency=8)
+
+    def run_job(self):
+        """Put a job, and return the milliseconds until it has started."""
+        began_ms, before = self.scene.now_ms, len(self.jobs)
+        self.start(f"producer{before}", lambda program: AsyncQueue(program.client, "q").put(""))
+        self.scene.run_until(lambda: len(self.jobs) > before)
+        return self.scene.now_ms - began_ms
 
     async def put(self, program):
         await program.client.set("q/items/a", "", timeout=30)
@@ -162,6 +186,27 @@ def test_a_poll_recovers_from_a_fault_of_the_leader_as_soon_as_a_watch(fleet, fa
     fleet.start("producer", fleet.put)
     scene.run_until(lambda: len(fleet.woken) == 2)
     assert fleet.woken["poller"] < min(fleet.woken["watcher"] + 150, began_ms + WATCH_MS - 1_000)
+
+
+def test_long_jobs_spread_over_idle_clients(fleet):
+    names = [f"worker{number}" for number in range(4)]
+    for name in names:
+        fleet.start(name, fleet.work)
+    fleet.scene.run_for(700)
+    for _ in range(12):
+        fleet.run_job()
+        fleet.scene.run_for(100)
+    assert Counter(fleet.jobs) == dict.fromkeys(names, 3)
+
+
+@pytest.mark.thorough
+def test_a_job_starts_within_3_s_if_199_of_200_idle_clients_are_frozen(fleet):
+    live, *frozen = [fleet.start(f"worker{number}", fleet.work) for number in range(200)]
+    fleet.scene.run_for(700)
+    for program in frozen:
+        program.loop.paused_until_us = fleet.scene.cluster.scheduler.now_us + 60_000_000
+    assert 900 < fleet.run_job() < 3_000
+    assert fleet.jobs == [live.name]
 
 
 def test_polls_count_as_watches(fleet):

@@ -80,7 +80,7 @@ class Polls:
             return False
         token = next(self._tokens)
         self._senders[token] = sender
-        self.waiters.add(token, *arguments)
+        self.waiters.add(token, *arguments[:2])
         return True
 
     def take_due(self, now_ms):

@@ -4,6 +4,9 @@ If idle workers watched their queue, every job would wake them all, and all but 
 leader responds to only as many polls as there are jobs. The response is a *hint*: the claim decides who gets a job,
 and a wrong hint costs only time. Nothing here is replicated, and a new leader starts from the polls that it receives.
 
+Connections take turns (round robin), so that jobs spread over the worker processes. The age of a poll would not do:
+polls are renewed every few seconds, so a periodic job can find the same client's poll the oldest every time.
+
 A claim takes the first available job, so hints are counted, and not assigned to jobs. Each available job is:
 
 | state | meaning | ends when |
@@ -30,6 +33,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedList
 
 from zraft.actors.applier.watch_index import Range, WatchIndex
+from zraft.flow.fair_queue import lane_of
 from zraft.messages import ResponseRow
 from zraft.protocol.codec import ResultCode, encode_result, prefix_end
 from zraft.protocol.key_layout import CLAIMS, ITEMS
@@ -47,7 +51,7 @@ class Round(NamedTuple):
 
 ROUNDS = (Round(1, 300), Round(1, 600), Round(8, 300), Round(64, 300), Round(512, 1_000), Round(4_096, 2_000))
 """The first two are long enough for a grant and a claim on a busy node. The last repeats, and is slow because by then
-the claims are probably being rejected.
+the claims are probably being rejected. The growth, and not the order of the polls, bounds the delay by frozen clients.
 """
 
 SHARE_MS = 100
@@ -69,7 +73,6 @@ MAX_UNITS = 2_048
 class _Hint(NamedTuple):
     """A job that counts as hinted until `due_ms`. If it is still there then, it gets the round `next_round`."""
 
-    sent_ms: int
     due_ms: int
     next_round: int
 
@@ -83,8 +86,8 @@ class _Queue:
     """The polls and hints of one queue."""
 
     def __init__(self) -> None:
-        self.with_lease: dict[int, int] = {}  # the arrival time by token, in that order
-        self.without_lease: dict[int, int] = {}
+        self._waiting: SortedList[tuple[int, int]] = SortedList()  # (lane, token) of each poll
+        self._last_lane = 0  # of the last hint; turns go to ever lower lanes, and then wrap around
         self.responded: deque[int] = deque()  # when each client that has not polled again got its response
         self.items: list[bytes] = []  # the first available ones, at the last check
         self.hints: list[_Hint] = []  # the newest last
@@ -92,7 +95,7 @@ class _Queue:
 
     @property
     def polls(self) -> int:
-        return len(self.with_lease) + len(self.without_lease)
+        return len(self._waiting)
 
     @property
     def is_followed(self) -> bool:
@@ -123,35 +126,29 @@ class _Queue:
         if not self.polls or not (overdue or unhinted):
             return {}
         self.hints = [hint for hint in self.hints if hint.due_ms > now_ms]
-        wanted = overdue + [_Hint(now_ms, now_ms, 0)] * unhinted
+        wanted = overdue + [_Hint(now_ms, 0)] * unhinted
         tokens: list[int] = []
         renewed: list[_Hint] = []
         for hint in wanted:
             if not self.polls:
                 break
             clients, patience_ms = ROUNDS[hint.next_round]
-            tokens += [self._take_older(hint)] if hint.next_round == 1 else self._take(clients)
-            renewed.append(_Hint(now_ms, now_ms + patience_ms, min(hint.next_round + 1, len(ROUNDS) - 1)))
-        self.hints += [_Hint(now_ms, now_ms + SHARE_MS, 0)] * (len(wanted) - len(renewed)) + renewed
+            tokens += [self._take() for _ in range(min(clients, self.polls))]
+            renewed.append(_Hint(now_ms + patience_ms, min(hint.next_round + 1, len(ROUNDS) - 1)))
+        self.hints += [_Hint(now_ms + SHARE_MS, 0)] * (len(wanted) - len(renewed)) + renewed
         del self.hints[MAX_HINTS:]
         return _split(len(wanted), tokens)
 
+    def add(self, token: int) -> None:
+        self._waiting.add((lane_of(token), token))
+
     def discard(self, token: int) -> None:
-        self.with_lease.pop(token, None)
-        self.without_lease.pop(token, None)
+        self._waiting.discard((lane_of(token), token))
 
-    def _take(self, count: int) -> list[int]:
-        """Remove the best polls. A client with a lease claims sooner, and a recent poll is least likely abandoned."""
-        return [(self.with_lease or self.without_lease).popitem()[0] for _ in range(min(count, self.polls))]
-
-    def _take_older(self, hint: _Hint) -> int:
-        """Remove the best poll from before the hint. A later one may be from the client whose claim is just slow."""
-        for polls in (self.with_lease, self.without_lease):
-            for token in islice(reversed(polls), MAX_AVAILABLE):
-                if polls[token] < hint.sent_ms:
-                    del polls[token]
-                    return token
-        return self._take(1)[0]
+    def _take(self) -> int:
+        """Remove the newest poll of the connection whose turn it is. Its client may have abandoned the others."""
+        self._last_lane, token = self._waiting.pop(self._waiting.bisect_left((self._last_lane, 0)) - 1)
+        return token
 
 
 def _split(items: int, tokens: list[int]) -> dict[int, int]:
@@ -170,7 +167,7 @@ class QueueWaiters:
     def __init__(self) -> None:
         self._queues: dict[bytes, _Queue] = {}
         self._polls: dict[int, _Poll] = {}  # by token
-        self._new: dict[int, tuple[bytes, int, bool]] = {}  # the polls that `respond` has not seen yet
+        self._new: dict[int, tuple[bytes, int]] = {}  # the polls that `respond` has not seen yet
         self._deadlines: SortedList[tuple[int, int]] = SortedList()  # (time, token) of each poll
         self._timers: SortedList[tuple[int, bytes]] = SortedList()  # (time, name) of the queues that have one
         self._index: WatchIndex[bytes] = WatchIndex()
@@ -191,8 +188,8 @@ class QueueWaiters:
         """Yield the name of each queue, with the number of clients that wait for it."""
         return ((name, queue.polls + len(queue.responded)) for name, queue in self._queues.items())
 
-    def add(self, token: int, queue: bytes, wait_ms: int, has_lease: bool) -> None:
-        self._new[token] = queue, wait_ms, has_lease
+    def add(self, token: int, queue: bytes, wait_ms: int) -> None:
+        self._new[token] = queue, wait_ms
 
     def cancel(self, token: int) -> bool:
         """Remove a poll without a response. Return whether there was one."""
@@ -251,12 +248,12 @@ class QueueWaiters:
         return responses
 
     def _admit(self, now_ms: int) -> None:
-        for token, (name, wait_ms, has_lease) in self._new.items():
+        for token, (name, wait_ms) in self._new.items():
             if name not in self._queues:
                 self._queues[name] = _Queue()
                 self._changed.add(name)
             queue = self._queues[name]
-            (queue.with_lease if has_lease else queue.without_lease)[token] = now_ms
+            queue.add(token)
             if queue.responded:
                 queue.responded.popleft()
             poll = self._polls[token] = _Poll(name, now_ms + min(wait_ms, WATCH_MS))

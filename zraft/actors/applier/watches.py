@@ -121,7 +121,8 @@ class Watches:
             try:
                 kind, arguments = decode_query(query)
                 if kind == Query.AVAILABLE:
-                    self.queues.add(token, *arguments)
+                    queue, wait_ms, _has_lease = arguments
+                    self.queues.add(token, queue, wait_ms)
                     continue
                 if kind not in (Query.WATCH, Query.CHANGES):
                     raise CodecError("only the queries WATCH, CHANGES and AVAILABLE can wait for changes")

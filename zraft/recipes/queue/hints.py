@@ -32,10 +32,8 @@ async def count_available(client: RecipeClient, queue: bytes) -> int:
     return count
 
 
-async def wait_for_items(client: RecipeClient, queue: bytes, has_lease: bool, deadline: Deadline) -> int:
+async def wait_for_items(client: RecipeClient, queue: bytes, deadline: Deadline) -> int:
     """Wait for at most `WATCH_MS`. Return how many claims this client should try, or 0 if the time is over.
-
-    `has_lease` says that the client can claim without a grant, for which the leader prefers it.
 
     Raises:
         Closed: The deadline was interrupted, or the client is closed.
@@ -47,7 +45,7 @@ async def wait_for_items(client: RecipeClient, queue: bytes, has_lease: bool, de
 
     def body_at(now: float) -> bytes:
         wait_ms = min(max(0, ceil(1000 * (ends_at - now))), WATCH_MS)
-        return checked_query(_WAIT, Query.AVAILABLE, name, wait_ms, has_lease)
+        return checked_query(_WAIT, Query.AVAILABLE, name, wait_ms, False)
 
     async def send(request: Request) -> int:
         count: int = await long_poll(client.root, request, ends_at + MIN_REQUEST_SECONDS, deadline.interruptible)

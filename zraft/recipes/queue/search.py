@@ -82,12 +82,12 @@ class Search:
             with deadline.interruptible(waiting.interrupt):
                 if not await waiting.wait(("wait", self._name), self._client.waiting.now() + deadline.remaining):
                     return None
-            wait = partial(self._wait_for_hint, claimer.has_spare_lease, deadline)
+            wait = partial(self._wait_for_hint, deadline)
             return await self._ask_and_claim(wait, partial(self._fallback.wait_for_items, deadline), claimer, turn)
 
-    async def _wait_for_hint(self, has_lease: bool, deadline: Deadline) -> int:
+    async def _wait_for_hint(self, deadline: Deadline) -> int:
         try:
-            return await hints.wait_for_items(self._client, self._name, has_lease, deadline)
+            return await hints.wait_for_items(self._client, self._name, deadline)
         except Unavailable as error:
             # A poll gives up sooner than other requests, so its error would let a mere election end a loop of short
             # waits. This call has already found the queue empty, and the next one reports an outage that lasts.

@@ -16,7 +16,7 @@ from zraft.recipes.waiting import Deadline
 
 def waiting(node, seconds=None, queue=b"jobs", client=None, deadline=None):
     client = awaited(client or node.client)
-    return asyncio.ensure_future(wait_for_items(client, queue, False, deadline or Deadline(seconds)))
+    return asyncio.ensure_future(wait_for_items(client, queue, deadline or Deadline(seconds)))
 
 
 @in_virtual_time
@@ -96,7 +96,7 @@ async def test_an_older_node_does_not_support_them(node):
 def test_a_blocking_client_waits(node, client, other):
     putting = threading.Thread(target=lambda: (node.wait_for(RequestKind.WATCH, 1), other.set("jobs/items/a", "")))
     putting.start()
-    assert finish(wait_for_items(awaited(client), b"jobs", True, Deadline())) == 1
+    assert finish(wait_for_items(awaited(client), b"jobs", Deadline())) == 1
     putting.join()
 
 
@@ -107,7 +107,7 @@ def test_another_thread_ends_a_blocking_wait(node, client, how):
     ending = threading.Thread(target=lambda: (node.wait_for(RequestKind.WATCH, 1), end()))
     ending.start()
     with pytest.raises(zraft.Closed):
-        finish(wait_for_items(awaited(client), b"jobs", True, deadline))
+        finish(wait_for_items(awaited(client), b"jobs", deadline))
     ending.join()
     assert node.polls.waiters._polls or node.polls.waiters._new, "it has not waited for the poll's timeout"
 
@@ -120,7 +120,7 @@ def test_a_keyboard_interrupt_withdraws_a_blocking_poll(node, client):
     deadline = Deadline()
     deadline.interruptible = interrupted
     with pytest.raises(KeyboardInterrupt):
-        finish(wait_for_items(awaited(client), b"jobs", True, deadline))
+        finish(wait_for_items(awaited(client), b"jobs", deadline))
     client.ping()
     assert "wait for jobs" not in [call.request.name for call in list(client._serving()._core._calls.live)]
 
@@ -131,7 +131,7 @@ def test_another_thread_ends_the_wait_of_a_task(node):
 
     async def main():
         async with zraft.AsyncClient([node.endpoint]) as client:
-            await wait_for_items(awaited(client), b"jobs", True, deadline)
+            await wait_for_items(awaited(client), b"jobs", deadline)
 
     ending.start()
     with pytest.raises(zraft.Closed):

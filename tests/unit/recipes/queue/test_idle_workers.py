@@ -31,7 +31,7 @@ async def test_a_job_wakes_one_idle_worker(node, level, workers, timeout, delaye
         await fleet.run_jobs()
         fleet.calls.clear()
         assert max([await fleet.run_jobs() for _ in range(19)]) < 0.05
-        assert fleet.calls == {"txn": 19 * (2 if level == 5 else 3)}, "the worker that has a lease gets every job"
+        assert fleet.calls == {"txn": 19 * (2 if level == 5 else 3)}, "a connection's newest poll gets every job"
 
 
 @pytest.mark.parametrize(("frozen", "seconds"), [(1, 0.5), (199, 2.5)])
