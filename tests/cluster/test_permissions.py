@@ -252,5 +252,5 @@ def test_audit_log(cluster, app):
         admin.snapshot(cluster.endpoints[0])
     log = cluster.nodes["n1"].log
     eventually("audit", lambda: "audit: admin at 127.0.0.1 requested a snapshot" in log(), 15)
-    assert r"app needs write permission for the key 'z/audited\n'" in log()
+    assert r"app needs write permission for the key 'z/audited\n'; requested a write" in log()
     assert SECRET.decode() not in log()

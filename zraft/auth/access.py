@@ -90,23 +90,23 @@ class Access:
         denials: list[WireResponse] = []
         for request_id, number, body in requests:
             kind = KINDS.get(number)
+            denial = None
             required = Role.ADMIN if kind is None else kind.role
             if client.role < required:
                 if kind is not RequestKind.CLUSTER:
-                    denials.append((request_id, ResponseStatus.FORBIDDEN, _denial(client, required)))
+                    denial = Response(ResponseStatus.FORBIDDEN, _denial(client, required))
             elif body[:2] == MARKER and kind is not RequestKind.CLUSTER:
-                denials.append((request_id, ResponseStatus.INVALID, FORGED_HEADER.encode()))
+                denial = Response(ResponseStatus.INVALID, FORGED_HEADER.encode())
             elif permissions is None:
                 allowed.append((request_id, number, body))
             elif kind is not None and kind.effect in _WITH_HEADER:
                 allowed.append((request_id, number, permissions.header + body))
-            elif denial := _check_restricted(permissions, number, body):
-                denials.append((request_id, *denial))
-            else:
+            elif (denial := _check_restricted(permissions, number, body)) is None:
                 allowed.append((request_id, number, body))
-        for _, _, text in denials:
-            name = client.name or f"an unknown client with the key {key.decode()}"
-            self.denials.add(now_ms, address_of(connection), name, text.decode())
+            if denial is not None:
+                denials.append((request_id, *denial))
+                name = client.name or f"an unknown client with the key {key.decode()}"
+                self.denials.add(now_ms, address_of(connection), name, denial.body.decode(), kind, body)
         return tuple(allowed), denials
 
     def role_of(self, connection: bytes) -> str | None:
@@ -139,7 +139,7 @@ class Access:
             return status, body
         denials, is_whole = denials_in(status, body, kind.is_write)
         for denial in denials:
-            self.denials.add(now_ms, address_of(connection), permissions.name, denial)
+            self.denials.add(now_ms, address_of(connection), permissions.name, denial, kind, b"")
         return (ResponseStatus.FORBIDDEN, denials[0].encode()) if is_whole else (status, body)
 
     def withdraw(self, connection: bytes, kind: RequestKind) -> Response | None:

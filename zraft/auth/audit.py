@@ -16,6 +16,7 @@ from typing import NamedTuple
 from zraft.auth.connection import address_of
 from zraft.auth.files import AccessList
 from zraft.auth.prefix_text import render_prefixes
+from zraft.flow.costs import estimate
 from zraft.protocol.codec import Op, ResultCode, decode_result, unpack_fields
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import classify
@@ -90,6 +91,8 @@ class AttemptLog:
 def _outcome(attempt: Attempt, status: int, body: bytes) -> str:
     if status == ResponseStatus.UNKNOWN:
         return "unknown (it may still take effect)"
+    if status == ResponseStatus.NOT_LEADER:  # the client goes on to the leader, which logs the real outcome
+        return "redirected (this node is not the leader)"
     if status != ResponseStatus.OK:
         return _failure(ResponseStatus(status).name, _quoted(body) if body else "")
     if not (attempt.kind.is_write or attempt.kind is RequestKind.QUOTA):
@@ -137,7 +140,7 @@ def _is_last_chunk(response: bytes) -> bool:
 
 @dataclass(slots=True)
 class _Pause:
-    """The time after a logged denial, in which that client's denials are only counted."""
+    """The time after a logged denial, in which that client's denials of that type are only counted."""
 
     ends_ms: int
     count: int = 0
@@ -145,10 +148,9 @@ class _Pause:
 
 
 class DenialLog:
-    """Logs at most one denial per second for each client, so that one in a retry loop cannot hide the others.
+    """Logs at most one denial per second for each client and type of request, so that retries cannot hide the others.
 
-    When a client's pause ends, its latest denial is logged with the number of omitted ones. Without any, the client is
-    forgotten.
+    When a pause ends, its latest denial is logged with the number of omitted ones. Without any, the pause is forgotten.
 
     Attributes:
         due_ms: When to call `flush`, or None if there is no need.
@@ -157,31 +159,43 @@ class DenialLog:
     def __init__(self, log: logging.Logger) -> None:
         self.due_ms: int | None = None
         self._log = log
-        self._pauses: dict[str, _Pause] = {}  # by client, in the order in which they end
+        self._pauses: dict[tuple[str, str], _Pause] = {}  # by client and type, in the order in which they end
 
-    def add(self, now_ms: int, address: str, name: str, reason: str) -> None:
-        pause = self._pauses.setdefault(name, _Pause(now_ms))
+    def add(self, now_ms: int, address: str, name: str, reason: str, kind: RequestKind | None, body: bytes) -> None:
+        what, arguments = _describe(kind, body)
+        pause = self._pauses.setdefault((name, what), _Pause(now_ms))
         pause.count += 1
-        pause.latest = address, reason
+        pause.latest = address, f"{reason}; requested {what}{arguments}"
         if now_ms >= pause.ends_ms:
-            self._end_pause(name, now_ms)
+            self._end_pause((name, what), now_ms)
 
     def flush(self, now_ms: int) -> None:
         while self.due_ms is not None and self.due_ms <= now_ms:
             self._end_pause(next(iter(self._pauses)), now_ms)
 
     def flush_all(self) -> None:
-        for name, pause in list(self._pauses.items()):
-            self._end_pause(name, pause.ends_ms)
+        for key, pause in list(self._pauses.items()):
+            self._end_pause(key, pause.ends_ms)
 
-    def _end_pause(self, name: str, now_ms: int) -> None:
-        pause = self._pauses.pop(name)
+    def _end_pause(self, key: tuple[str, str], now_ms: int) -> None:
+        pause = self._pauses.pop(key)
         if pause.count:
             address, reason = pause.latest
             more = f" ({pause.count - 1} more refused since the last message)" if pause.count > 1 else ""
-            self._log.warning("refused %s at %s: %s%s", name, address, reason, more)
-            self._pauses[name] = _Pause(now_ms + LOG_EVERY_MS)
+            self._log.warning("refused %s at %s: %s%s", key[0], address, reason, more)
+            self._pauses[key] = _Pause(now_ms + LOG_EVERY_MS)
         self.due_ms = next((each.ends_ms for each in self._pauses.values()), None)
+
+
+def _describe(kind: RequestKind | None, body: bytes) -> tuple[str, str]:
+    """Return the type of a request, and its arguments if it is administrative. Other bodies may contain values."""
+    if kind is None:
+        return "an unknown operation", ""
+    if kind.audit:
+        return kind.audit, f": {_quoted(body)}"
+    if kind.is_write and (revision := estimate(body).compacts_to) is not None:
+        return "history compaction", f": revision {revision}"
+    return f"a {kind.effect.name.lower()}" if kind.uses_keys else "the node's status", ""
 
 
 def denials_in(status: int, body: bytes, may_be_batch: bool) -> tuple[list[str], bool]:

@@ -12,6 +12,7 @@ from zraft.auth.files import AccessEntry, AccessList
 from zraft.messages import AccessListUpdate, ClientRights, Responses, SnapshotRead, Stalled
 from zraft.protocol.codec import Op, ResultCode, encode_result, pack_batch
 from zraft.protocol.kinds import RequestKind, Role
+from zraft.protocol.permissions import MARKER
 
 CLIENTS = {
     "a" * 40: ClientRights("root", Role.ADMIN),
@@ -47,6 +48,7 @@ def test_exactly_the_administrative_requests_are_logged_with_an_outcome(scene, c
     [
         (lambda scene: respond(scene, OK), "succeeded"),
         (lambda scene: respond(scene, REFUSED, b"n2\n\x1b is none"), r"failed (refused: 'n2\n\x1b is none')"),
+        (lambda scene: respond(scene, NOT_LEADER, b"tcp://n2:1"), "redirected (this node is not the leader)"),
         (lambda scene: scene.disconnect_all(), "succeeded"),
         (lambda scene: scene.restarted("consensus"), UNKNOWN),
         (lambda scene: scene.say("authenticator", AccessListUpdate({})), UNKNOWN),
@@ -112,6 +114,31 @@ def test_abandoned_backups_are_forgotten(scene, caplog):
     caplog.clear()
     read_chunk(scene, 3)
     assert "requested a backup" in caplog.messages[0]
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "attempt"),
+    [
+        (RequestKind.MEMBERS, b'{"remove": "n2"}\n', r"""a configuration change: '{"remove": "n2"}\n'"""),
+        (SNAPSHOT, b"{}", "a backup: '{}'"),
+        (COMMAND, pack_batch(1, 1, 0, [(Op.SET, b"k", b"secret")]), "a write"),
+        (COMMAND, pack_batch(1, 1, 0, [(Op.SET, b"k", b"secret"), (Op.FORGET, 7)]), "history compaction: revision 7"),
+        (RequestKind.READ, MARKER + b"secret", "a read"),
+        (RequestKind.STREAM, MARKER, "a watch"),
+        (RequestKind.PING, MARKER, "the node's status"),
+        (99, b"secret", "an unknown operation"),
+    ],
+)
+def test_a_denial_names_the_attempt_but_no_value(scene, caplog, kind, body, attempt):
+    scene.ask((1, kind, body), client=APP1)
+    (line,) = caplog.messages
+    assert line.startswith("refused app1 at 10.0.0.7: ") and line.endswith(f"; requested {attempt}")
+
+
+def test_a_client_cannot_hide_an_attempt_among_its_other_denials(scene, caplog):
+    scene.ask((1, WRITE, b""), (1, TRANSFER, b"n2"), (1, SNAPSHOT, b""), (1, WRITE, b""), client=APP1)
+    attempts = [line.partition("; requested ")[2] for line in caplog.messages]
+    assert attempts == ["a write", "a leadership transfer: 'n2'", "a backup: ''"]
 
 
 def test_omitted_denials_are_counted_for_each_client_without_a_further_request(scene, caplog):

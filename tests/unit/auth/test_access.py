@@ -138,7 +138,7 @@ def test_pending_requests_are_checked_again_if_their_prefixes_change(access, bef
 
 def test_refusals_are_counted_from_the_last_message(access, caplog):
     for now_ms in (0, 1, 2, 3, 1007, 2006, 2007, 5000):
-        access.authorize(connection(Role.READ), [(1, RequestKind.WRITE, b""), (2, RequestKind.MEMBERS, b"")], now_ms)
+        access.authorize(connection(Role.READ), [(1, RequestKind.WRITE, b""), (2, RequestKind.COMMAND, b"")], now_ms)
     assert all("role write" in message for message in caplog.messages)
     assert [re.findall(r"(-?\d+) more", message) for message in caplog.messages] == [[], ["7"], ["3"], ["1"]]
 
