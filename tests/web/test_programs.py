@@ -27,13 +27,15 @@ def stopped():
 @pytest.mark.parametrize("url", ["7400", "https://localhost:1", "http://localhost", "http://[", "http://a..b:1"])
 def test_an_invalid_address_is_rejected(url):
     result = CliRunner().invoke(web.cli, ["--listen", url])
-    assert result.exit_code == 2 and "expected http://HOST:PORT" in result.output
+    assert result.exit_code == 2 and "expected HOST:PORT or http://HOST:PORT" in result.output
 
 
-def test_a_port_in_use_is_reported(stopped):
+@pytest.mark.parametrize("scheme", ["http://", ""])
+def test_a_port_in_use_is_reported(stopped, scheme):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
-        result = CliRunner().invoke(web.cli, ["-e", stopped.endpoints[0], "--listen", url], prog_name="zraft-web")
+        listen = url.replace("http://", scheme)
+        result = CliRunner().invoke(web.cli, ["-e", stopped.endpoints[0], "--listen", listen], prog_name="zraft-web")
     assert result.output == f"zraft-web: cannot listen on {url}: Address already in use; change --listen\n"
 
 

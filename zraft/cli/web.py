@@ -32,11 +32,11 @@ def require_extra() -> None:
 
 def _url(text: str) -> SplitResult:
     with suppress(ValueError):  # an invalid port or host name
-        url = urlsplit(text)
+        url = urlsplit(text if "://" in text else f"http://{text}")
         host = (url.hostname or "").encode("idna")
         if url.scheme == "http" and host and url.port is not None and not url.path.strip("/"):
             return url
-    raise ValueError(f"expected http://HOST:PORT, got {text!r}")
+    raise ValueError(f"expected HOST:PORT or http://HOST:PORT, got {text!r}")
 
 
 def _host_name(text: str) -> str:
@@ -60,7 +60,7 @@ def _announce(host: str, token: str, bound: str, port: int) -> None:
     "--listen",
     default=f"http://127.0.0.1:{DEFAULT_PORT}",
     type=Parsed("URL", _url),
-    help="Address on which to serve the console. Port 0 selects a free port.",
+    help="Address on which to serve the console; http:// is optional. Port 0 selects a free port.",
 )
 @click.option("--read-only", is_flag=True, help="Reject all writes and faults.")
 @click.option(
