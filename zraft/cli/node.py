@@ -22,12 +22,12 @@ PROGRAM = "zraft-node"
 @click.option(
     "--check",
     is_flag=True,
-    help="Only validate CONFIG and the credentials that it names, and exit with status 0 or 2. "
+    help="Only check that this user could start the node, and exit with status 0 or 2. "
     "This changes nothing, so it works while the node runs.",
 )
 @click.option(
     "--log-level",
-    type=click.Choice(LOG_LEVELS),
+    type=click.Choice(LOG_LEVELS, case_sensitive=False),
     default="info",
     help="Minimum level of the messages logged to stderr. Overrides `log_level` in CONFIG.",
 )
@@ -59,8 +59,8 @@ def cli(config: Path, check: bool, log_level: str, force_new_cluster: bool, yes:
     if check:
         from zraft.node.process import check_config
 
-        check_config(settings)
-        click.echo(f"the configuration of {settings.node} is valid")
+        outcome = "is valid" if check_config(settings) else "has no errors, but read the warnings"
+        click.echo(f"the configuration of {settings.node} {outcome}")
         return
     if force_new_cluster:
         from zraft.cli.shared import recovery

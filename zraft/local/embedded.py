@@ -135,13 +135,13 @@ def start_node(
             because this is Windows.
     """
     require_unix("start_node")
-    if log_level not in LOG_LEVELS:
+    if str(log_level).lower() not in LOG_LEVELS:
         raise ConfigError(f"log_level: expected one of {', '.join(LOG_LEVELS)}, got {log_level!r}")
     source = _plain(config)
     if not isinstance(source, str | dict):
         raise ConfigError(f"config: expected a path or a dictionary, got {type(config).__name__}")
     settings = parse_config(source) if isinstance(source, dict) else load_config(source)
-    plan = {"config": source, "log_level": log_level, "parent": os.getpid()}
+    plan = {"config": source, "log_level": log_level.lower(), "parent": os.getpid()}
     return _SharedNode(settings, plan) if shared else EmbeddedNode(settings, _start_process(settings.node, plan))
 
 

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import errno
+from functools import partial
 from typing import Any
 
 import zmq
 
 from zraft.auth.node import NodeAuth, SocketSecurity
 from zraft.flow.limits import MAX_UNREAD_BYTES
-from zraft.net.listening import PortInUse
+from zraft.net.listening import PortInUse, bind_address
+from zraft.net.lookup import accepts, greets
 from zraft.node.config import Config
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.gatekeeper import Gatekeeper
 from zraft.ports.peers import PeerPort
 from zraft.ports.router import RouterPort
-from zraft.ports.tcp import TcpPort
+from zraft.ports.tcp import TcpPort, create_listener
 from zraft.ports.zap import ZapPort
+from zraft.storage.read_only import is_in_use
 from zraft.system.memory import usable_memory_bytes
 from zraft.system.open_files import ConnectionLimits, connection_limits
 
@@ -65,3 +69,23 @@ class Ports:
                 port.bind(address, limits.tcp)
                 endpoints[what] = port.endpoints
         return endpoints
+
+
+def check_ports(config: Config) -> str:
+    """Raise PortInUse unless the ports can be bound once the running node has stopped. Return a warning or ""."""
+    addresses = {"client": config.bind_client, "peer": config.bind_peer, "json": config.json, "http": config.http}
+    for what, address in addresses.items():
+        if address:
+            bind_address(partial(_listen_briefly, config), address, what)
+    is_other = greets(config.bind_client) and not is_in_use(str(config.data_dir))
+    return f"{config.bind_client} is in use by a node with another data directory" if is_other else ""
+
+
+def _listen_briefly(config: Config, endpoint: str) -> None:
+    try:
+        create_listener(endpoint).close()
+    except OSError as error:
+        # A service may have the capability to bind a low port, which this process lacks.
+        is_taken = error.errno == errno.EADDRINUSE or (error.errno == errno.EACCES and accepts(endpoint))
+        if not (is_taken and (is_in_use(str(config.data_dir)) or greets(config.bind_client))):
+            raise

@@ -32,7 +32,7 @@ from zraft.bus.mailbox import Outbox
 from zraft.bus.supervisor import FAULT_MAILBOXES, Supervisor
 from zraft.bus.thread import Host
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.errors import ZraftError
+from zraft.errors import ConfigError, ZraftError
 from zraft.messages import HostDied, Reconfigure, ReloadRequest, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
@@ -40,7 +40,8 @@ from zraft.node.config import Config, load_config
 from zraft.node.devices import Devices
 from zraft.node.logs import configure_logging
 from zraft.node.offline import settle
-from zraft.node.ports import Ports
+from zraft.node.offline.inspection import check_directory
+from zraft.node.ports import Ports, check_ports
 from zraft.node.reload import Reloader, quota_of
 from zraft.raft import Address, Membership, Settings
 from zraft.storage.disk import Disk
@@ -143,12 +144,28 @@ def _load_auth(config: Config) -> NodeAuth | None:
     return auth
 
 
-def check_config(config: Config) -> None:
-    """Read the files that a start would, except for the data directory, and log its warnings. Raises ConfigError."""
+def _startup_warnings(config: Config) -> list[str]:
+    memory = memory_warning(usable_memory_bytes(), config.history_bytes, config.quota_bytes)
+    return [warning for warning in (*config.warnings, memory) if warning]
+
+
+def check_config(config: Config) -> bool:
+    """Raise ConfigError if the node would not start once the running one has stopped. This changes nothing.
+
+    Logs the warnings, and returns whether there were none.
+    """
     configure_logging(config.node, "warning")
-    _load_auth(config)
-    for warning in config.warnings:
+    auth = _load_auth(config)
+    try:
+        if (files := raise_limit()) < MIN_FILES:
+            raise _too_few_files(files, f"more than {MIN_FILES}")
+        repair = check_directory(config.data_dir, config.node, () if config.join else config.cluster)
+        warnings = list(filter(None, (*_startup_warnings(config), repair, check_ports(config))))
+    except ZraftError as error:
+        raise ConfigError(str(error)) from error
+    for warning in warnings:
         log.warning("%s", warning)
+    return not warnings and not (auth and auth.last_error)
 
 
 def short_name(actors: Sequence[str]) -> str:
@@ -392,9 +409,7 @@ def run(
     signal.signal(signal.SIGINT, on_signal)
     places = [f"{what} at {' and '.join(endpoints)}" for what, endpoints in node.listens_on.items()]
     log.info("zraft %s: %s", __version__, ", ".join(places))
-    for warning in config.warnings:
-        log.warning("%s", warning)
-    if warning := memory_warning(usable_memory_bytes(), config.history_bytes, config.quota_bytes):
+    for warning in _startup_warnings(config):
         log.warning("%s", warning)
     with handling_hangups(node.reload, partial(node.stop, "the terminal was closed")):
         status = node.run()

@@ -30,6 +30,13 @@ MAX_UNSENT_BYTES = 64 * 1024 * 1024
 """The output of all connections together. Beyond it, those that have not read for the longest time are closed."""
 
 
+def create_listener(endpoint: str, backlog: int = 128) -> socket.socket:
+    host, port = split_endpoint(endpoint)
+    address = "" if host in WILDCARD_HOSTS else host, int(port)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server(address, family=family, backlog=backlog, dualstack_ipv6=host == "::")
+
+
 class _Connection:
     def __init__(self, peer: socket.socket) -> None:
         self.socket = peer
@@ -80,13 +87,7 @@ class TcpPort:
         return [join_endpoint(*map(str, listener.getsockname()[:2])) for listener in self._listeners]
 
     def _bind(self, endpoint: str) -> None:
-        host, port = split_endpoint(endpoint)
-        listener = socket.create_server(
-            ("" if host in WILDCARD_HOSTS else host, int(port)),
-            family=socket.AF_INET6 if ":" in host else socket.AF_INET,
-            backlog=128,
-            dualstack_ipv6=host == "::",
-        )
+        listener = create_listener(endpoint)
         listener.setblocking(False)
         self._listeners.append(listener)
 

@@ -8,6 +8,7 @@ import pytest
 from tests.unit.cli.programs import run_node as run
 from zraft import __version__
 from zraft.errors import StorageError
+from zraft.node.config import load_config
 
 FILE = "node: n1\ndata_dir: x\ncluster: {n1: {client: 'tcp://127.0.0.1:1', peer: 'tcp://127.0.0.1:2'}}\n"
 
@@ -34,6 +35,13 @@ def test_the_exit_status_comes_from_the_node(tmp_path, started):
     assert run(str(tmp_path / "n1.yaml")).exit_code == 4
     assert run(str(tmp_path / "n1.yaml"), "--log-level", "debug").exit_code == 4
     assert started == [("n1", None), ("n1", "debug")], "without the option, the configuration sets the level"
+
+
+def test_a_log_level_may_be_spelled_as_in_the_logs(tmp_path, started):
+    (tmp_path / "n1.yaml").write_text(FILE + "log_level: WARNING\n")
+    assert load_config(tmp_path / "n1.yaml").log_level == "warning"
+    run(str(tmp_path / "n1.yaml"), "--log-level", "DEBUG")
+    assert started == [("n1", "debug")]
 
 
 def test_a_fatal_error_takes_one_line(tmp_path, started):

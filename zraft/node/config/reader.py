@@ -372,9 +372,9 @@ class _Reader:
 
     def _log_level(self) -> str:
         value = self._values.get("log_level", "info")
-        if value not in LOG_LEVELS:
+        if str(value).lower() not in LOG_LEVELS:  # the logs spell the levels in capitals
             self._reject(("log_level",), f"expected one of {', '.join(LOG_LEVELS)}, got {describe_value(value)}")
-        return str(value)
+        return str(value).lower()
 
     def _json_role(self, json: str | None) -> str:
         """Return the role granted on the JSON lines port at `json`: "read", "write", or "" if none is set."""

@@ -3,31 +3,39 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
 from zraft.errors import StorageError, is_safety_stop
+from zraft.messages import EntryKind
 from zraft.node.offline.data_directory import MARK_NAME, UNFINISHED
 from zraft.node.offline.new_cluster import NoData, ignore_progress
 from zraft.node.offline.old_data import last_set_aside
 from zraft.node.offline.replacement import STAGING_NAME
-from zraft.node.offline.state import READ_BYTES, Progress
+from zraft.node.offline.state import READ_BYTES, Progress, members_in
+from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.wire.peers import unpack_entries
+from zraft.protocol.wire.values import WireError
+from zraft.raft import Membership
+from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 from zraft.storage.checksums import read_readable
 from zraft.storage.disk import Disk, closing_file
 from zraft.storage.errors import CorruptSnapshot, UnsupportedVersion
-from zraft.storage.files import COPY_NAME, MARKER_NAME, META_NAME
+from zraft.storage.files import COPY_NAME, MARKER_NAME, META_NAME, is_store_file
 from zraft.storage.log.meta import Meta
-from zraft.storage.log.opening import NO_BOOTSTRAP, identify, intact_meta
+from zraft.storage.log.opening import LOCK_NAME, NO_BOOTSTRAP, identify, intact_meta, require_owner
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
 from zraft.storage.marker import Marker, Stage, load_marker
 from zraft.storage.read_only import ReadOnlyDisk
 from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
+
+_REPAIR_BEGUN = "a repair has begun, and continues when the node starts"
 
 
 class DataHealth(str, Enum):
@@ -103,7 +111,7 @@ class Inspection:
         if self.unfinished:
             return DataHealth.UNFINISHED, self.unfinished
         if self.marker is not None and self.marker.stage in (Stage.APPROVED, Stage.MOVED):
-            return DataHealth.NEEDS_REPAIR, "a repair has begun, and continues when the node starts"
+            return DataHealth.NEEDS_REPAIR, _REPAIR_BEGUN
         if self.log_loss or self.recorded_stop or self.scan is None:
             return DataHealth.NEEDS_REPAIR, self.log_loss or self.recorded_stop
         covered = max((file.last_index for file in self.snapshots if not file.damage), default=0)
@@ -155,12 +163,61 @@ def inspect_directory(directory: Path, on_progress: Progress = ignore_progress, 
         elif meta is not None:
             scan = Scan(disk, path, meta, numbers).run(lambda done, _: on_progress(done, total))
             damage += map(str, scan.damage)
-        snapshots = []
+        # A running node may have replaced its snapshots during the scan.
+        snapshots, indexes = [], snapshot_indexes(disk.list_directory(path))
         for done, index in enumerate(reversed(indexes), len(numbers) + 1):
             snapshots.append(_verify(disk, snapshot_path(path, index), index))
             on_progress(done, total)
     damage += [f"{file.path}: {file.damage}" for file in snapshots if file.damage]
     return Inspection(disk, directory, meta, marker, scan, snapshots, damage, unfinished)
+
+
+def check_directory(directory: Path, node: str, initial_voters: Iterable[str]) -> str:
+    """Raise StorageError if `node` could not start on the directory, which may be in use. Return a warning or ""."""
+    names = []
+    with reading(directory), suppress(FileNotFoundError):
+        names = os.listdir(directory)
+    if MARK_NAME in names:
+        raise StorageError(f"{directory}: {UNFINISHED}")
+    nearest = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+    files = [directory / name for name in names if is_store_file(name) or name in (LOCK_NAME, MARKER_NAME)]
+    for path in (nearest, *files):
+        if not os.access(path, os.R_OK | os.W_OK) and os.path.lexists(path):  # a running node removes old files
+            raise StorageError(f"{path}: this user cannot read and write it: check its owner, and `data_dir`")
+    if not any(map(is_store_file, names)):
+        return ""
+    found = inspect_directory(directory)
+    require_owner(str(directory), found.meta, node)
+    members, (health, reason) = recorded_members(found), found.verdict
+    if members.level > HIGHEST_LEVEL:
+        raise UnsupportedVersion(f"{directory}: uses feature level {members.level}: start the version that wrote it")
+    # The writes of a running node can look like damage, but not twice in the same place.
+    if health is not DataHealth.NEEDS_REPAIR or inspect_directory(directory).verdict != found.verdict:
+        return ""
+    if is_safety_stop(found.recorded_stop):
+        raise StorageError(f"{found.recorded_stop}; see 'Resolve a safety stop' in docs/guides/recovery.md")
+    voters = {*members.voters, *members.target} or set(initial_voters)
+    if node in voters and len(voters) < MIN_VOTERS_FOR_REPAIR and reason != _REPAIR_BEGUN:
+        raise StorageError(f"{reason}; a repair from peers needs three voters: run `zraft-cli inspect` on {directory}")
+    return f"{node} needs a repair from its peers: {reason}"
+
+
+def recorded_members(found: Inspection) -> Membership:
+    """Return the last readable membership without loading the state. It is empty if there is none."""
+    for header in filter(None, (file.header for file in found.snapshots)):
+        with suppress(CorruptSnapshot):
+            return members_after(found, header.index, header.term) or members_in(header)
+    return members_after(found, 0, 0) or Membership(0, {})
+
+
+def members_after(found: Inspection, index: int, term: int) -> Membership | None:
+    """Return the last membership in the log, unless the state after entry `index` of `term` supersedes it."""
+    batch = found.scan.last_marked if found.scan is not None else None
+    if batch is not None and batch.first_index + batch.count - 1 > index and batch.term >= term:
+        with suppress(WireError, ValueError, LookupError):
+            configs = [entry.data for entry in unpack_entries(batch.payload) if entry.kind == EntryKind.CONFIG]
+            return Membership.decode(configs[-1])
+    return None
 
 
 def _unfinished(names: list[str]) -> str:

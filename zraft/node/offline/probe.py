@@ -14,6 +14,7 @@ from zraft.diagnosis import ClusterView, FailedReport, Report, survivors
 from zraft.net.addresses import split_endpoint
 from zraft.node.config import Config
 from zraft.node.offline.new_cluster import Survivor
+from zraft.ports.tcp import create_listener
 from zraft.raft import Address
 
 CONNECT_SECONDS = 1.0
@@ -39,12 +40,9 @@ class Findings(NamedTuple):
 @contextmanager
 def occupied_peer_port(config: Config) -> Iterator[None]:
     """Listen on the node's peer port, so that simultaneous recoveries on several members notice each other."""
-    host, port = split_endpoint(config.bind_peer)
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with ExitStack() as listening:
         with suppress(OSError):  # the disk may have been moved to a machine with another address
-            address = ("" if host == "*" else host, int(port))
-            listening.enter_context(socket.create_server(address, family=family, backlog=socket.SOMAXCONN))
+            listening.enter_context(create_listener(config.bind_peer, socket.SOMAXCONN))
         yield
 
 

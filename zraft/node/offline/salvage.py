@@ -10,11 +10,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from typing import NamedTuple
 
-from zraft.messages import EntryKind
-from zraft.node.offline.inspection import Inspection, blocks_of, reading
+from zraft.node.offline.inspection import Inspection, blocks_of, members_after, reading
 from zraft.node.offline.new_cluster import apply_batch, ignore_progress
-from zraft.node.offline.state import Progress, State, members_in, read_state
-from zraft.protocol.wire.peers import unpack_entries
+from zraft.node.offline.state import Progress, State, read_state
 from zraft.protocol.wire.values import WireError
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
@@ -132,22 +130,4 @@ def _missing(found: Inspection, state: State) -> list[str]:
 
 def newest_members(found: Inspection, state: State) -> Membership:
     """Return the last readable membership, which may follow a gap in the log."""
-    return _members_after(found, state.machine.last_applied, state.term) or state.members
-
-
-def recorded_members(found: Inspection) -> Membership:
-    """Return the last readable membership without loading the state. It is empty if there is none."""
-    for header in filter(None, (file.header for file in found.snapshots)):
-        with suppress(CorruptSnapshot):
-            return _members_after(found, header.index, header.term) or members_in(header)
-    return _members_after(found, 0, 0) or Membership(0, {})
-
-
-def _members_after(found: Inspection, index: int, term: int) -> Membership | None:
-    """Return the last membership in the log, unless the state after entry `index` of `term` supersedes it."""
-    batch = found.scan.last_marked if found.scan is not None else None
-    if batch is not None and batch.first_index + batch.count - 1 > index and batch.term >= term:
-        with suppress(WireError, ValueError, LookupError):
-            configs = [entry.data for entry in unpack_entries(batch.payload) if entry.kind == EntryKind.CONFIG]
-            return Membership.decode(configs[-1])
-    return None
+    return members_after(found, state.machine.last_applied, state.term) or state.members

@@ -76,16 +76,20 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
     meta = identify(disk, directory, node_id)
     if meta is None:
         raise corrupt(os.path.join(directory, META_NAME), 0, "the file is missing or damaged")
-    if meta.node_id != node_id:
-        raise WrongNode(
-            f"{directory}: belongs to node {meta.node_id[:80]!r}, not {node_id!r}: "
-            "check `node` and `data_dir` in the configuration, or use an empty directory"
-        )
+    require_owner(directory, meta, node_id)
     if marker is not None and marker.stage is Stage.LOST and marker.store_id == meta.store_id:
         raise CorruptLog(marker.reason)
     if intact_meta(disk, directory) is None:
         damaged.append(META_NAME)
     return Opened(meta, marker, damaged)
+
+
+def require_owner(directory: str, meta: Meta | None, node_id: str) -> None:
+    if meta is not None and meta.node_id not in ("", node_id):  # only an intact `meta` file has the name
+        raise WrongNode(
+            f"{directory}: belongs to node {meta.node_id[:80]!r}, not {node_id!r}: "
+            "check `node` and `data_dir` in the configuration, or use an empty directory"
+        )
 
 
 def intact_meta(disk: Disk, directory: str) -> Meta | None:
