@@ -26,6 +26,7 @@ except ModuleNotFoundError as error:
 
 TESTS = Path(__file__).parent
 NO_PROXY_VARIABLES = ("no_proxy", "NO_PROXY")
+TEST_VARIABLES = ("ZRAFT_TEST_", "ZRAFT_REQUIRE_ALL", "ZRAFT_REWRITE_SCENARIOS", "ZRAFT_IN_USER_NAMESPACE")
 LOOPBACK_HOSTS = "localhost,127.0.0.1,::1"
 CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop", "web")
 
@@ -33,8 +34,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Otherwise, a test that runs a script in bin/ with another PATH could rebuild the .venv that the tests run in.
-os.environ.pop("ZRAFT_PYTHON", None)
+# The user's variables would direct the tests to a real cluster, or make a script in bin/ rebuild the tests' .venv.
+for variable in [name for name in os.environ if name.startswith("ZRAFT_") and not name.startswith(TEST_VARIABLES)]:
+    del os.environ[variable]
 
 # A proxy cannot reach the tests' servers, but the tests that install packages may need it.
 if (direct := next(filter(None, map(os.environ.get, NO_PROXY_VARIABLES)), "")) != "*":

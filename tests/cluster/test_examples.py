@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from bin.checkout_files import shipped
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 
@@ -35,7 +36,7 @@ def start(cluster):
         process.stdout.close()
 
 
-@pytest.mark.parametrize("name", sorted(path.name for path in EXAMPLES.glob("*.py")))
+@pytest.mark.parametrize("name", [path.name for path in shipped("examples/*.py")])
 def test_an_example_runs_or_prints_its_usage_without_arguments_and_with_help(start, name):
     helped, bare = start(name, "--help"), start(name)
     assert helped.communicate(timeout=30)[0].startswith(f"usage: {name}") and helped.returncode == 0

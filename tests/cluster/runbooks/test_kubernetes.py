@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from bin.checkout_files import copy_shipped
 from tests.cluster.runbooks import manual
 from tests.cluster.runbooks.host import Host, install_zraft, new_subnet, wait_for
 from tests.cluster.runbooks.kubernetes import Kubernetes
@@ -19,7 +20,8 @@ class Deployment(Host):
 
     def __init__(self, root, operator, cleanup, images):
         super().__init__(root / "own", f"{new_subnet()}.1", ())
-        self.operator, self.home = operator, shutil.copytree(manual.DEPLOY, root / "deploy")
+        self.operator, self.home = operator, root / "deploy"
+        copy_shipped(root, "deploy/**/*")
         self.kubernetes = Kubernetes(root, self.subnet, self.home, images)
         self.stand_ins = [StandIn(self.root / "bin", "kubectl", self.kubernetes.kubectl)]
         cleanup.callback(self.stand_ins[0].close)

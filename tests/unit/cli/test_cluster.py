@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from bin.checkout_files import copy_shipped
 from tests.unit.cli.fake_client import member, report
 from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cluster as run
@@ -119,10 +120,12 @@ def test_bad_configs_start_nothing(configs, tmp_path):
     assert "both configure node n1" in result.stderr
 
 
-def test_the_one_node_configuration_of_the_checkout_is_separate():
-    single = load_config(ROOT / "configs" / "single.yaml")
+def test_the_one_node_configuration_of_the_checkout_is_separate(tmp_path, monkeypatch):
+    copy_shipped(tmp_path, "configs/n[1-5].yaml", "configs/single.yaml")
+    monkeypatch.setattr("zraft.cli.cluster.CHECKOUT", tmp_path)
+    single = load_config(tmp_path / "configs" / "single.yaml")
     assert [at.client for at in single.cluster.values()] == [DEFAULT_ENDPOINTS[0]]
-    others = [load_config(path) for path in (ROOT / "configs").glob("n*.yaml")]
+    others = [load_config(path) for path in (tmp_path / "configs").glob("n*.yaml")]
     assert all(single.data_dir != other.data_dir and single.bind_peer != other.bind_peer for other in others)
     assert [config.node for config in _load([]) if not config.join] == ["n1", "n2", "n3"]
     assert _load([single.source]) == [single]

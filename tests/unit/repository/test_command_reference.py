@@ -4,11 +4,11 @@ import re
 
 import pytest
 
+from bin.checkout_files import shipped
 from tests.docs.command_reference import PAGE, PROGRAMS, render, visible_commands
 from tests.docs.markdown import COMMAND
 from tests.unit.cli.programs import run
 from zraft.cli import chaos, main
-from zraft.system.commands import CHECKOUT
 
 
 def test_the_page_is_up_to_date():
@@ -16,7 +16,7 @@ def test_the_page_is_up_to_date():
 
 
 def test_every_program_is_documented():
-    assert {program.PROGRAM for program in PROGRAMS} == {path.name for path in CHECKOUT.glob("bin/zraft-*")}
+    assert {program.PROGRAM for program in PROGRAMS} == {path.name for path in shipped("bin/zraft-*")}
 
 
 def test_a_command_without_a_section_is_an_error(monkeypatch):

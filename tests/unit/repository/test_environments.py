@@ -32,6 +32,13 @@ print(resource.getrlimit(resource.RLIMIT_NOFILE)[0], *filter(urllib.request.prox
     assert done.stdout == "512 127.0.0.1:7101 localhost mirror.test\n", done.stderr
 
 
+def test_the_tests_ignore_the_variables_of_the_users_cluster():
+    program = "import os, tests.conftest; print(*os.environ)"
+    own = dict.fromkeys(["ZRAFT_ENDPOINTS", "ZRAFT_CREDENTIALS", "ZRAFT_CLUSTER_KEY_DATA", "ZRAFT_PYTHON"], "x")
+    kept = python(program, **own, ZRAFT_REQUIRE_ALL="1").stdout.split()
+    assert "ZRAFT_REQUIRE_ALL" in kept and own.keys().isdisjoint(kept)
+
+
 @pytest.mark.parametrize("module", ["hypothesis", "pytest_timeout", "flask"])
 def test_plain_pytest_names_the_command_that_installs_a_missing_package(tmp_path, module):
     (tmp_path / "test_application.py").write_text("import flask")

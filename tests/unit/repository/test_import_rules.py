@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 import pytest
 
+from bin.checkout_files import shipped
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -303,7 +305,8 @@ def test_zraft_has_no_import_cycles():
 
 
 def sources_in(directory):
-    return {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in (ROOT / directory).rglob("*.py")}
+    paths = (ROOT / directory).rglob("*.py") if directory in ("tests", "zraft") else shipped(f"{directory}/**/*.py")
+    return {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in paths}
 
 
 def test_benchmarks_have_no_import_cycles():

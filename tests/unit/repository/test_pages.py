@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from bin.checkout_files import shipped
 from zraft.node.config import load_config, reader
 
 ROOT = Path(__file__).resolve().parents[3]
-PATHS = [*ROOT.glob("*.md"), ROOT / "benchmarks/README.md", *(ROOT / "docs").rglob("*.md")]
+PATHS = shipped("*.md", "benchmarks/README.md", "docs/**/*.md")
 PAGES = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in sorted(PATHS)}
 FENCED = re.compile(r"^ *```.*?^ *```", re.DOTALL | re.MULTILINE)
 
@@ -52,7 +53,7 @@ def test_the_installed_manual_has_every_page_and_all_that_they_link_to():
         for path in ROOT.glob(pattern)
     }
     assert {*PATHS, *(path for name in PAGES for path, _ in links(name))} - installed == set()
-    assert {path for path in (ROOT / "deploy").rglob("[!.]*") if path.is_file()} - installed == set()
+    assert set(shipped("deploy/**/[!.]*")) - installed == set()
 
 
 def test_the_contents_list_every_page():
@@ -62,8 +63,7 @@ def test_the_contents_list_every_page():
 
 def test_the_pages_and_headings_that_other_files_name_exist():
     """Messages and comments send their readers there."""
-    paths = [path for folder in ("zraft", "examples") for path in (ROOT / folder).rglob("*.py")]
-    paths += [path for folder in ("configs", "deploy") for path in (ROOT / folder).rglob("*") if path.is_file()]
+    paths = [*(ROOT / "zraft").rglob("*.py"), *shipped("examples/**/*.py", "configs/*.yaml", "deploy/**/[!.]*")]
     text = "".join(path.read_text("utf-8") for path in paths)
     assert set(re.findall(r"[\w/-]+\.md\b", text)) - PAGES.keys() == set()
     headings = re.findall(r"see '(.*?)' in (\S+\.md)", text)

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from bin.checkout_files import shipped
 from tests.wording import facts, mentions
 
 SOURCE = Path(__file__).resolve().parents[3] / "bin" / "setup_venv.py"
@@ -285,7 +286,7 @@ def test_the_minimum_protobuf_can_load_the_generated_code():
     assert list(map(int, required.split("."))) >= list(map(int, generated.split(".")))
 
 
-@pytest.mark.parametrize("program", sorted(SOURCE.parent.glob("zraft-*")), ids=lambda path: path.name)
+@pytest.mark.parametrize("program", shipped("bin/zraft-*"), ids=lambda path: path.name)
 def test_each_wrapper_starts_the_installed_program_with_its_name(program, monkeypatch):
     started = []
     monkeypatch.setitem(sys.modules, "setup_venv", SimpleNamespace(run=started.append))

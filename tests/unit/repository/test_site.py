@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from bin.checkout_files import DIRECTORIES, copy_shipped
+
 ROOT = Path(__file__).resolve().parents[3]
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
@@ -17,8 +19,10 @@ def build(source, site):
     return subprocess.run([sys.executable, "-m", "sphinx", *options, source, site], capture_output=True, text=True)
 
 
-def test_the_site_builds_with_navigation_and_search(tmp_path):
-    done = build(ROOT, tmp_path)
+def test_the_site_builds_with_navigation_and_search(tmp_path, tmp_path_factory):
+    source = tmp_path_factory.mktemp("source")  # a user's notes in docs/ would be pages that nothing links to
+    copy_shipped(source, "*", *(f"{directory}/**/*" for directory in DIRECTORIES))
+    done = build(source, tmp_path)
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "index.html").is_file()
     assert 'href="../guides/backups.html"' in (tmp_path / "docs/reference/glossary.html").read_text("utf-8")

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from bin import checkout_files
 from tests.conftest import CLUSTER_DIRECTORIES
 
 BIN = Path(__file__).resolve().parents[3] / "bin"
@@ -73,6 +74,7 @@ def load(name, path):
 def run(monkeypatch):
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     monkeypatch.setitem(sys.modules, "setup_venv", load("setup_venv", BIN / "setup_venv.py"))
+    monkeypatch.setitem(sys.modules, "checkout_files", checkout_files)
     program = load("bin_test", BIN / "test")
     runs = Runs(program)
     monkeypatch.setattr(program, "run", runs.run)
@@ -169,8 +171,10 @@ def test_only_the_default_tier_ignores_cluster_modules_without_essential_tests(r
 def test_each_tier_lints_and_checks_the_format_of_all_python_code(run, tier):
     run(*tier)
     check, formatting, mypy = run.linters
-    assert (check[:2], formatting[:3], mypy) == (["ruff", "check"], ["ruff", "format", "--check"], ["mypy"])
-    assert {path.parent.name for path in BIN.parent.glob("[a-z]*/*.py")} <= set(check) & set(formatting)
+    assert (check[:2], formatting[:3], mypy[:1]) == (["ruff", "check"], ["ruff", "format", "--check"], ["mypy"])
+    linted = {BIN.parent / word for word in set(check) & set(formatting)}
+    scripts = checkout_files.shipped("[a-z]*/*.py", "benchmarks/**/*.py", "docs/**/*.py")
+    assert scripts and [path for path in scripts if linted.isdisjoint((path, path.parent))] == []
 
 
 def test_only_a_failing_linter_is_quoted(run, capsys):
