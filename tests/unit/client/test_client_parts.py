@@ -5,6 +5,7 @@ import random
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ from zraft.client.endpoints import DEFAULT_ENDPOINTS, is_endpoint, resolve_endpo
 from zraft.client.values import KeyValue
 from zraft.errors import ConfigError
 from zraft.flow.limits import MAX_IN_FLIGHT
+from zraft.local.ports import PortReservation
 
 
 def test_endpoints_come_from_the_argument_then_the_environment_then_the_default(monkeypatch):
@@ -54,11 +56,12 @@ def test_hosts_that_zeromq_rejects_are_invalid(host):
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "[::1]", "[::1%lo]", "127.0.0.1;localhost"])
 def test_hosts_that_zeromq_accepts_are_valid(host):
-    """Only loopback, because ZeroMQ connects at once."""
-    with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
+    """Only loopback and an unused port, because ZeroMQ connects at once."""
+    with closing(PortReservation()) as ports, zmq.Context() as context, context.socket(zmq.DEALER) as socket:
+        endpoint = f"tcp://{host}:{ports.take()}"
         socket.setsockopt(zmq.LINGER, 0)
-        socket.connect(f"tcp://{host}:7101")
-    assert is_endpoint(f"tcp://{host}:7101")
+        socket.connect(endpoint)
+    assert is_endpoint(endpoint)
 
 
 @pytest.mark.parametrize("host", ["a", "a-b_c.d", "192.0.2.1", "[fe80::1%eth0]"])

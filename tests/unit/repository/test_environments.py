@@ -55,4 +55,4 @@ def test_mypy_checks_for_linux_on_macos_too(monkeypatch):
 
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr(sys, "platform", "darwin")
-    assert process_options(["zraft/version.py"])[1].platform == "linux"
+    assert process_options(["--config-file=pyproject.toml", "zraft/version.py"])[1].platform == "linux"
