@@ -185,7 +185,7 @@ def test_only_a_failing_linter_is_quoted(run, capsys):
 
 def test_the_linters_are_pinned():
     """Otherwise their next release could fail an unchanged checkout."""
-    assert len(re.findall(r"^ +(ruff|mypy)==[\d.]+$", (BIN.parent / "setup.cfg").read_text(), re.MULTILINE)) == 2
+    assert len(re.findall(r"^\s+(ruff|mypy)==[\d.]+$", (BIN.parent / "setup.cfg").read_text(), re.MULTILINE)) == 2
 
 
 @pytest.mark.parametrize(
