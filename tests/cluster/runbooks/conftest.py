@@ -5,7 +5,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cluster.runbooks.manual import DEPLOY
 from tests.cluster.runbooks.terminal import Operator
 from tests.cluster.runbooks.three_machines import Site
 from tests.compatibility.released import unpack_released_code
@@ -38,6 +37,4 @@ def site(tmp_path, operator, cleanup):
 @pytest.fixture(scope="session")
 def previous_release(tmp_path_factory):
     """A checkout of the last release with a lower feature level, so that there is an upgrade to finalize."""
-    checkout = unpack_released_code("0.5.0", tmp_path_factory.mktemp("released"))
-    (checkout / "deploy").symlink_to(DEPLOY)
-    return checkout
+    return unpack_released_code("0.5.0", tmp_path_factory.mktemp("released"))

@@ -1,17 +1,19 @@
 """A machine with a stand-in for systemd, which runs the units that the manual installs."""
 
+import os
 import re
 import shlex
 import shutil
 import socket
 import threading
 from contextlib import suppress
-from pathlib import Path
 
 from tests.cluster.runbooks.host import SECONDS, TUNING, Host, install_zraft
+from tests.cluster.runbooks.manual import DEPLOY
+from tests.cluster.runbooks.packages import Packages
 from tests.cluster.runbooks.stand_in import Failed, StandIn, install
 
-PATHS = ("/etc/zraft", "/etc/systemd/", "/opt/zraft", "/var/lib/zraft")
+PATHS = ("/etc/zraft", "/etc/systemd/", "/opt/zraft", "/usr/local/sbin", "/var/lib/zraft")
 DATA_DIRS = {"n1": "../../var/lib/zraft", "n2": '"/var/lib/zraft"', "n3": "'../../var/lib/zraft/'  # a comment"}
 """Other spellings of the manual's `data_dir`, which every runbook must accept. Other nodes keep the manual's."""
 
@@ -23,20 +25,24 @@ class Machine(Host):
         super().__init__(root, address, PATHS)
         self.home = home
         self.config, self.data = root / "etc/zraft/node.yaml", root / "var/lib/zraft"
-        self.node = None
+        self.link = root / "opt/zraft"
+        self.node = self.gateway = None
         self.enabled = set()
-        self.code = None
         self._jobs = threading.Lock()
-        (root / "etc/systemd/system").mkdir(parents=True)
+        for directory in ("etc/systemd/system", "opt", "usr/local/sbin"):
+            (root / directory).mkdir(parents=True)
+        self.environment["PATH"] = f"{root / 'usr/local/sbin'}:{self.environment['PATH']}"
+        self.environment.pop("PYTHONPATH", None)  # it would override the installed version
         programs = root / "bin"
         install_zraft(programs)
         (programs / "zraft-node").unlink()  # the one on a real PATH is the installed version, which may be old
         # All processes have the user of the test.
         install(programs, "useradd", "")
-        install(programs, "runuser", '[ "$1 $3" = "-u --" ] && exec "${@:4}"')
+        install(programs, "runuser", '[ "$1 $3" = "-u --" ] && USER=$2 exec "${@:4}"')
         install(programs, "install", f'[ "$2" = -o ] && set -- "$1" "${{@:4}}"\nexec {shutil.which("install")} "$@"')
-        install(programs, "python3", f'[ "$1 $2" = "-m venv" ] && mkdir -p "$3/bin" && cp "{programs}/pip" "$3/bin"')
-        self.stand_ins = [StandIn(programs, "systemctl", self._systemctl), StandIn(programs, "pip", self._pip)]
+        install(programs, "sync", "")  # it would wait for the writes of all other tests
+        self.packages = Packages(programs)
+        self.stand_ins = [StandIn(programs, "systemctl", self._systemctl), self.packages.pip]
 
     def configure(self, text, node):
         """Install a configuration from the manual, and the keys."""
@@ -50,12 +56,17 @@ class Machine(Host):
     def check_out(self, code):
         """Switch this machine's checkout to `code`, and return its path. As with git, ignored files remain."""
         checkout = self.root / "checkout"
-        checkout.mkdir(exist_ok=True)
-        for name in ("zraft", "deploy"):
-            (checkout / name).unlink(missing_ok=True)
-            (checkout / name).symlink_to(code / name)
-        install_zraft(checkout / "bin", code)
+        shutil.copytree(DEPLOY, checkout / "deploy", dirs_exist_ok=True)
+        (checkout / "deploy/zraft-env").write_text(self.localize((DEPLOY / "zraft-env").read_text()))
+        (checkout / "zraft").unlink(missing_ok=True)
+        (checkout / "zraft").symlink_to(code / "zraft")
         return checkout
+
+    def add_gateway(self):
+        """Install the gateway's unit, with options for plain HTTP on this machine's address."""
+        options = f"--listen http://{self.address}:2379 --credentials {self.home}/auth/admin.key"
+        unit = (DEPLOY / "zraft-etcd.service").read_text().replace("\\\n", "")
+        (self.root / "etc/systemd/system/zraft-etcd.service").write_text(re.sub(r"--listen .*", options, unit))
 
     def copy_node_from(self, other):
         """Copy a node's files, and change its own addresses to those of this machine."""
@@ -69,9 +80,9 @@ class Machine(Host):
         return self.node is not None and self.node.poll() is None
 
     def crash(self):
-        if self.node is not None:
-            self.node.kill()
-            self.node.wait()
+        for process in filter(None, (self.node, self.gateway)):
+            process.kill()
+            process.wait()
 
     def lose_disk(self):
         self.crash()
@@ -83,39 +94,14 @@ class Machine(Host):
         with suppress(OSError):  # a file is being moved
             files = {path for path in self.root.glob("var/lib/*/*") if path.suffix not in (".wal", ".snapshot")}
             files.add(self.config.stat().st_mtime_ns)
-        return files, self.is_running and self.node.pid, self.code
+        environments = {name: os.path.realpath(self.link.parent / name) for name in os.listdir(self.link.parent)}
+        return files, self.is_running and self.node.pid, environments
 
     def close(self):
         self.crash()
         for stand_in in self.stand_ins:
             stand_in.close()
         self.crash()
-
-    def _pip(self, arguments, _streams):
-        match arguments:
-            case ["install", checkout]:
-                self._install(self._build(checkout))
-            case ["wheel", "--wheel-dir", directory, checkout]:
-                code = self._build(checkout)
-                Path(directory).mkdir()
-                Path(directory, "zraft.whl").write_text(str(code))
-            case ["install", "--no-index", "--force-reinstall", wheel]:
-                self._install(Path(Path(wheel).read_text()))
-            case _:
-                raise NotImplementedError(arguments)
-
-    def _build(self, checkout):
-        built = Path(checkout, "build/lib")
-        assert not built.exists(), "setuptools would also install the modules of the previous build"
-        built.mkdir(parents=True)
-        code = Path(checkout, "zraft").readlink().parent
-        if not code.is_dir():
-            raise Failed("error: the build failed")
-        return code
-
-    def _install(self, code):
-        self.code = code
-        install_zraft(self.root / "opt/zraft/bin", code)
 
     def _systemctl(self, arguments, _streams):
         with self._jobs:
@@ -127,6 +113,11 @@ class Machine(Host):
                 case ["restart", "zraft"]:
                     self._stop()
                     self._start()
+                case ["stop", "zraft-etcd"]:
+                    self._terminate(self.gateway)
+                case ["restart", "zraft-etcd"]:
+                    self._terminate(self.gateway)
+                    self.gateway = self._launch("zraft-etcd.service")
                 case ["enable", "--now", "zraft"]:
                     self.enabled.add("zraft")
                     self._start()
@@ -148,7 +139,7 @@ class Machine(Host):
 
     def _launch(self, name, **environment):
         unit = self._unit(name)
-        (self.root / "var/lib" / unit["StateDirectory"]).mkdir(parents=True, exist_ok=True)
+        (self.root / "var/lib" / unit.get("StateDirectory", "")).mkdir(parents=True, exist_ok=True)
         environment |= dict(pair.split("=") for pair in unit.get("Environment", "").split())
         credentials = self.root / "run" / name
         credentials.mkdir(parents=True, exist_ok=True)
@@ -172,6 +163,9 @@ class Machine(Host):
         raise Failed(f"zraft.service failed with status {self.node.returncode}")
 
     def _stop(self):
-        if self.is_running:
-            self.node.terminate()
-            self.node.wait(SECONDS)
+        self._terminate(self.node)
+
+    def _terminate(self, process):
+        if process is not None:
+            process.terminate()
+            process.wait(SECONDS)

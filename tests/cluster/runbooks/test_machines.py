@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.cluster.runbooks.host import wait_for
-from tests.cluster.runbooks.manual import ROOT
+from tests.cluster.runbooks.manual import ROOT, blocks
 from zraft import __version__
 from zraft.protocol.levels import HIGHEST_LEVEL
 
@@ -62,28 +62,26 @@ def test_replace(site, operator):
 
 
 def test_rolling_upgrade_and_restart(site, operator, previous_release):
-    backup, upgrade, compare, finalize = operator.steps("Rolling upgrade")
+    backup, compare, finalize = operator.steps("Rolling upgrade")
+    _, build, switch, restart_node, _ = blocks("Upgrade a machine")
+    [switch_back] = blocks("Roll back")
     restart, check = operator.steps("Rolling restart")
     machines = m1, m2, m3 = site.start(previous_release)
 
     operator.follow(site.own, backup, again="exists")
-    running, settings = m2.node, m2.config.read_text()
-    m2.config.write_text(settings + "heartbeat: 70\n")
-    assert "unknown setting" in operator.run(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT)).output
-    m2.config.write_text(settings)
-    assert "the build failed" in operator.run(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT / "none")).output
-    assert m2.node is running and m2.is_running
-    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=m2.check_out(ROOT))
+    for machine in machines:
+        operator.once(machine, build, NEW="second", PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
+    operator.once(m2, switch + restart_node, NEW="second")
     wait_for(lambda: "0.5.0.dev0 on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
     # Unlike an upgraded leader, an old one sees no reason to refuse.
     transfer = "zraft-cli leader transfer n1"
     wait_for(lambda: "already the leader" in operator.run(site.own, transfer).output, "n1 as the leader")
     refusal = operator.run(site.own, finalize)
     assert refusal.status == 1 and "n1, n3" in refusal.output
-    roll_back = re.sub(r".* --check .*\n", "", upgrade)
-    operator.once(m2, roll_back, PATH_OF_THE_CHECKOUT=m2.check_out(previous_release))
+    assert "this version cannot check" in operator.once(m2, switch_back + restart_node, OLD="first")
+    assert {report["version"] for report in site.writer.client.status()} == {"0.5.0.dev0"}
     for machine in machines:
-        operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
+        operator.once(machine, switch + restart_node, NEW="second")
     site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it
     versions = operator.run(site.own, compare).output
     assert __version__ in versions and "0.5.0.dev0" not in versions

@@ -29,9 +29,7 @@ def test_interrupting_the_wait_stops_no_node(block, tmp_path):
     install(tmp_path / "bin", "sleep", f"echo waiting; exec {shutil.which('sleep')} {SECONDS}")
     for program in ("systemctl", "kubectl"):
         install(tmp_path / "bin", program, f'echo "$@" >>"{log}"')
-    for program in ("bin/zraft-node", "bin/runuser", "opt/zraft/bin/pip"):  # the steps before the wait
-        install((tmp_path / program).parent, (tmp_path / program).name, "")
-    block = block.replace("PATH_OF_THE_CHECKOUT", str(tmp_path))
+    install(tmp_path / "bin", "runuser", "")  # the check before the wait
     keyboard, terminal = os.openpty()
 
     def expect(text):

@@ -1,0 +1,184 @@
+"""deploy/zraft-env on a machine without a running node, and the mistakes that it must survive."""
+
+import fcntl
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.cluster.runbooks.host import SECONDS
+from tests.cluster.runbooks.machine import Machine
+from tests.cluster.runbooks.manual import ROOT, blocks
+from tests.cluster.runbooks.stand_in import install
+from tests.cluster.runbooks.terminal import Operator
+from tests.cluster.runbooks.three_machines import WITHOUT_A_LINK
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")
+
+REPORT_PATHS = """
+import json, sys
+print(flush=True)
+input()
+import zraft
+assert len(set(sys.path)) == len(sys.path)
+print(json.dumps([sys.prefix, sys.exec_prefix, sys.executable, zraft.__file__]))
+"""
+
+
+class Shell:
+    def __init__(self, machine):
+        self.machine, self.link, self._operator = machine, machine.link, Operator("once")
+        self.checkout = machine.check_out(ROOT)
+        self.run(blocks("Upgrade a machine")[0])
+
+    def run(self, command):
+        return self._operator.once(self.machine, command.replace("PATH_OF_THE_CHECKOUT", str(self.checkout)))
+
+    def fail(self, command, message):
+        self._operator.fail(self.machine, command.replace("PATH_OF_THE_CHECKOUT", str(self.checkout)), message)
+
+    def build(self, name):
+        return self.run(f"zraft-env build {name} PATH_OF_THE_CHECKOUT")
+
+    def environment(self, name):
+        return self.link.with_name(f"zraft-{name}")
+
+    def entries(self):
+        return sorted(path.name for path in self.link.parent.iterdir())
+
+
+@pytest.fixture
+def shell(tmp_path, cleanup):
+    machine = Machine(tmp_path / "machine", "127.0.0.1", tmp_path)
+    cleanup.callback(machine.close)
+    return Shell(machine)
+
+
+@pytest.mark.parametrize("name", ["original", "b"])
+def test_a_process_that_was_started_through_the_link_keeps_its_environment(shell, name):
+    shell.run(WITHOUT_A_LINK)
+    shell.build("a")
+    shell.build("b")
+    shell.run(f"zraft-env switch a && zraft-env switch {name}")
+    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([shell.link / "bin/python", "-I", "-c", REPORT_PATHS], **options) as process:
+        process.stdout.readline()
+        assert f"to switch back: zraft-env switch {name}\n" in shell.run("zraft-env switch a")
+        paths = json.loads(process.communicate("\n", SECONDS)[0])
+    assert all(f"{path}/".startswith(f"{shell.environment(name)}/") for path in paths), paths
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_the_scripts_of_the_original_environment_stay_in_it(shell, is_interrupted):
+    shell.run(WITHOUT_A_LINK)
+    shell.build("a")
+    if is_interrupted:
+        shell.run("mv /opt/zraft /opt/zraft-original && zraft-env switch original")
+    shell.run("zraft-env switch a")
+    programs = shell.environment("original") / "bin"
+    assert (programs / "zraft-node").read_text().startswith(f"#!{programs}/python\n")
+    assert (programs / "python").is_symlink()
+
+
+def test_the_original_environment_is_not_moved_into_another(shell):
+    shell.run(WITHOUT_A_LINK)
+    shell.build("original")
+    shell.fail("zraft-env switch original", "which exists")
+    assert not shell.link.is_symlink()
+
+
+def test_a_process_is_found_by_the_files_that_it_has_mapped(shell):
+    """A program that was found on the PATH does not have the environment in its arguments."""
+    shell.build("a")
+    program = "import mmap, sys; file = open(sys.argv[1], 'r+b'); held = mmap.mmap(file.fileno(), 0); print(); input()"
+    command = [sys.executable, "-uc", program, shell.environment("a") / "pyvenv.cfg"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        shell.fail("zraft-env remove a", f"{process.pid} {sys.executable}")
+        process.communicate(b"\n", SECONDS)
+    shell.run("zraft-env remove a")
+    assert shell.entries() == []
+
+
+def test_a_failed_or_interrupted_build_cannot_be_selected_and_can_be_repeated(shell):
+    shell.build("a")
+    shell.run("zraft-env switch a")
+    shell.machine.packages.has_index = False
+    shell.fail("zraft-env build b PATH_OF_THE_CHECKOUT", "could not build")
+    assert shell.entries() == ["zraft", "zraft-a"]
+    shell.fail("zraft-env switch b", "is not built; these are: a\n")
+
+    shell.machine.packages.has_index = True
+    install(shell.machine.root / "bin", "sync", "kill -KILL $PPID")
+    shell.fail("zraft-env build b PATH_OF_THE_CHECKOUT", "")
+    shell.fail("zraft-env switch b", "is not built; these are: a\n")
+    install(shell.machine.root / "bin", "sync", "")
+    shell.build("b")
+    shell.run("zraft-env switch b")
+    assert shell.link.readlink() == shell.environment("b")
+    assert not list(shell.environment("a").glob("zraft*")), "the link was created inside the old environment"
+
+
+def test_the_current_environment_is_neither_built_over_nor_removed(shell):
+    shell.build("a")
+    shell.run("zraft-env switch a")
+    shell.fail("zraft-env build a PATH_OF_THE_CHECKOUT", "already exists")
+    shell.fail("zraft-env remove a", "is the current environment")
+    assert "already points" in shell.run("zraft-env switch a")
+
+
+def test_the_check_runs_as_the_user_of_the_node_and_a_failure_changes_nothing(shell):
+    shell.build("a")
+    programs = shell.environment("a") / "bin"
+    install(programs, "zraft-node", 'echo "broken for $USER" >&2; exit 1')
+    shell.fail("zraft-env switch a", "broken for nobody")
+
+    shell.run("mkdir /etc/zraft && touch /etc/zraft/node.yaml")
+    install(programs, "zraft-node", '[ "$1" = --help ] && exec echo --check; echo "$USER: $*"; exit 1')
+    shell.fail("zraft-env switch a", f"zraft: --check {shell.machine.config}")
+    assert shell.entries() == ["zraft-a"]
+
+
+def test_every_user_can_read_an_environment_whatever_the_umask(shell):
+    shell.run("umask 077 && zraft-env build a PATH_OF_THE_CHECKOUT")
+    [pin] = shell.environment("a").rglob("00-zraft-env.pth")
+    assert [path.stat().st_mode & 0o777 for path in (shell.environment("a"), pin.parent, pin)] == [0o755, 0o755, 0o644]
+
+
+@pytest.mark.parametrize(("extra", "packages"), [("", ""), ("[web]", "aiohttp"), ("[etcd]", "aiohttp protobuf")])
+def test_a_build_keeps_the_extras_and_names_other_missing_packages(shell, extra, packages):
+    shell.run(f"zraft-env build a 'PATH_OF_THE_CHECKOUT{extra}' shop && zraft-env switch a")
+    assert f"are not in {shell.environment('b')}: shop\n" in shell.build("b")
+    installed = {path.name.partition("-")[0] for path in shell.environment("b").rglob("*.dist-info")}
+    assert installed == {"zraft", *packages.split()}
+
+
+def test_a_build_does_not_depend_on_the_python_of_the_current_environment(shell):
+    """The virtualenvs of Python 3.10 link to the path by which it was started."""
+    install(shell.machine.root / "base", "python3", 'echo "started as $0"; exit 1')
+    shell.run(f"mkdir -p /opt/zraft/bin && ln -s {shell.machine.root}/base/python3 /opt/zraft/bin/")
+    command = "PATH=/opt/zraft/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT"
+    shell.fail(command, f"started as {shell.machine.root}/base/python3")
+
+
+def test_bad_arguments_change_nothing(shell):
+    shell.run("mkdir -p /opt/zraft-checkout/build")
+    for arguments, message in {
+        "": "usage",
+        "build a": "usage",
+        "switch a b": "usage",
+        "build a /opt/zraft-checkout": "is not a checkout",
+        "build checkout PATH_OF_THE_CHECKOUT": "already exists",
+        "remove checkout": "is not an environment",
+        "remove ''": "is not a valid name",
+        "switch /opt/zraft-a": "is not a valid name",
+    }.items():
+        shell.fail(f"zraft-env {arguments}", message)
+    assert [path.name for path in shell.link.parent.rglob("*")] == ["zraft-checkout", "build"]
+
+
+def test_only_one_command_runs_at_a_time(shell):
+    with open(shell.machine.root / "usr/local/sbin/zraft-env") as script:
+        fcntl.flock(script, fcntl.LOCK_EX)
+        shell.fail("zraft-env build a PATH_OF_THE_CHECKOUT", "another zraft-env is running")

@@ -1,0 +1,99 @@
+"""An upgrade from the layout of 0.7.0, where /opt/zraft is not a link, with a gateway and a worker on one machine."""
+
+import json
+import urllib.request
+from contextlib import suppress
+
+import pytest
+
+from tests.cluster.runbooks.host import SECONDS, wait_for
+from tests.cluster.runbooks.manual import ROOT
+from tests.cluster.runbooks.three_machines import WITHOUT_A_LINK
+from tests.compatibility.released import unpack_released_code
+from zraft import __version__
+from zraft.recipes import Queue
+
+pytestmark = pytest.mark.timeout(600)
+
+OLD_VERSION = "0.7.0.dev0"
+WORKER = """
+import zraft, zraft.recipes
+with zraft.Client() as client:
+    queue = zraft.recipes.Queue(client, "jobs")
+    queue.work(lambda job: client.set(job.value, zraft.__file__), handle_signals=True)
+"""
+
+
+def gateway_reads(machine):
+    body = json.dumps({"key": "bG9hZC8w"}).encode()
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with suppress(OSError), opener.open(f"http://{machine.address}:2379/v3/kv/range", body, SECONDS) as response:
+        return "header" in json.load(response)
+
+
+def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory):
+    install, build, switch, restart, restart_gateway = operator.steps("Upgrade a machine")
+    stop_gateway, stop = operator.steps("The first switch")
+    [switch_back] = operator.steps("Roll back")
+    [remove] = operator.steps("Remove an old version")
+    m1, m2, m3 = site.start(unpack_released_code("0.7.0", tmp_path_factory.mktemp("released")), WITHOUT_A_LINK)
+    client, jobs = site.writer.client, (f"job/{number}" for number in range(100))
+
+    def start_worker():
+        process = m2.spawn([m2.link / "bin/python", "-c", WORKER], **m2.variables | credentials)
+        cleanup.callback(process.wait)
+        cleanup.callback(process.kill)
+        return process
+
+    def stop_worker():
+        worker.terminate()
+        assert worker.wait(SECONDS) == 0
+
+    def expect(version, environment):
+        """Check that the node, the gateway and the worker of n2 run from this environment."""
+        site.expect_voters(n1=m1, n2=m2, n3=m3)
+        assert [report["version"] for report in client.status()] == [OLD_VERSION, version, OLD_VERSION]
+        wait_for(lambda: gateway_reads(m2), "the gateway")
+        for process in (m2.node, m2.gateway):
+            with open(f"/proc/{process.pid}/cmdline") as arguments:
+                assert arguments.read().startswith(f"{environment}/bin/python")
+        Queue(client, "jobs").put(job := next(jobs))
+        assert wait_for(lambda: client.get(job), "the worker").startswith(f"{environment}/lib/".encode())
+
+    credentials = {"ZRAFT_CREDENTIALS": str(site.home / "auth/admin.key")}
+    m2.add_gateway()
+    operator.once(m2, restart_gateway)
+    worker = start_worker()
+    expect(OLD_VERSION, m2.link)
+
+    checkout = m2.check_out(ROOT)
+    operator.follow(m2, install, PATH_OF_THE_CHECKOUT=checkout)
+    operator.follow(m2, build, again="already exists", NEW="second", PATH_OF_THE_CHECKOUT=checkout)
+    m2.packages.has_index = False
+    settings = m2.config.read_text()
+    m2.config.write_text(settings + "heartbeat: 70\n")
+    operator.fail(m2, switch, "unknown setting", NEW="second")
+    m2.config.write_text(settings)
+    status, output = operator.run(m2, switch, NEW="second")
+    listed = {int(line.split()[0]) for line in output.splitlines() if line[:1].isdigit()}
+    assert status == 1 and listed == {m2.node.pid, m2.gateway.pid, worker.pid}
+
+    operator.follow(m2, stop_gateway)
+    stop_worker()
+    operator.follow(m2, stop)
+    operator.follow(m2, switch, NEW="second")
+    for step in (restart, restart_gateway):
+        operator.follow(m2, step)
+    worker = start_worker()
+    expect(__version__, f"{m2.link}-second")
+
+    operator.follow(m2, switch_back, OLD="original")
+    operator.once(m2, restart + restart_gateway)
+    operator.fail(m2, remove, f"{worker.pid} {m2.link}/bin/python", OLD="second")
+    stop_worker()
+    worker = start_worker()
+    expect(OLD_VERSION, f"{m2.link}-original")
+
+    operator.follow(m2, remove, again="is not an environment", OLD="second")
+    assert sorted(path.name for path in m2.link.parent.iterdir()) == ["zraft", "zraft-original"]
+    site.writer.verify()
