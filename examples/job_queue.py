@@ -25,7 +25,7 @@ def main() -> None:
     commands.add_parser("work", help="process jobs until Ctrl-C or SIGTERM")
     arguments = parser.parse_args()
     with zraft.Client() as client:
-        queue = Queue(client, "greetings", ttl=2, max_attempts=5)
+        queue = Queue(client, "greetings", ttl=2, max_attempts=20)
         if arguments.command == "put":
             for name in arguments.names:
                 queue.put(name)

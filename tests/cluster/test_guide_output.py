@@ -45,9 +45,23 @@ def programs():
 
 
 @pytest.mark.parametrize("code", list(programs()))
-def test_a_program_prints_what_it_shows(cluster, code):
+def test_a_program_prints_what_it_shows(cluster, code, tmp_path):
+    (script := tmp_path / "example.py").write_text(code)  # a child process cannot import the code of `-c`
     for _ in range(2):
-        run(cluster, code, "-c", code)
+        run(cluster, code, script)
+
+
+@pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])
+def test_two_queues_stop_together(cluster, ending):
+    (code,) = (each for each in blocks("guides/queues") if "def serve(" in each)
+    code += f"""
+import os, signal, sys, zraft
+with zraft.Client() as client:
+    Queue(client, "emails").put("")
+    serve(client, lambda job: Queue(client, "reports").put(""), lambda job: {ending})
+"""
+    done = subprocess.run([sys.executable, "-c", code], env=cluster.environment, timeout=50)
+    assert done.returncode == (3 if "exit" in ending else 0)
 
 
 def test_a_replicated_object_is_opened_upgraded_and_checked(cluster, tmp_path):

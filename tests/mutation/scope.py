@@ -85,11 +85,12 @@ SCOPE = {
         recipes/queue/test_work.py recipes/test_failure_handling.py""",
     "recipes/queue/delivery.py recipes/queue/intake.py recipes/queue/runners.py recipes/queue/work.py": """
         recipes/queue/test_work.py recipes/queue/test_work_threads.py recipes/queue/test_queue.py
-        recipes/queue/test_isolation.py recipes/queue/test_records.py recipes/queue/test_mass_failure.py
+        recipes/queue/test_bad_handlers.py recipes/queue/test_records.py recipes/queue/test_mass_failure.py
         recipes/test_failure_handling.py""",
     "recipes/queue/admin/cancellation.py recipes/queue/delays.py recipes/queue/moves.py recipes/queue/records.py": """
         recipes/queue/test_records.py recipes/queue/test_mass_failure.py recipes/queue/test_jobs.py""",
-    "recipes/queue/quarantine.py": "recipes/queue/test_isolation.py",
+    "recipes/queue/isolation/*.py": "recipes/queue/test_child_processes.py",
+    "recipes/queue/quarantine.py recipes/queue/attempts.py": "recipes/queue/test_quarantine.py",
     # replicated objects
     "recipes/replicated/*.py recipes/replicated/*/*.py": """
         recipes/replicated/test_inspection.py recipes/replicated/test_lagging.py

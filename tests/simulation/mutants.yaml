@@ -64,7 +64,7 @@ never-scrubs: {profile: latent-damage, invariant: liveness}
 no-check-quorum: {profile: two-nodes, invariant: a leader reaches a quorum}
 no-fence: {profile: kills-in-writes, invariant: recovered state matches the disk}
 no-pre-vote: {profile: one-link, invariant: a healthy leader is not deposed}
-no-quarantine: {profile: recipes, invariant: abandoned jobs run in isolation}
+no-quarantine: {profile: recipes, invariant: a last attempt after a crash runs alone}
 no-restore: {profile: snapshots, invariant: no unexpected actor crash}
 no-stickiness: {profile: one-link, invariant: a healthy leader is not deposed}
 overwrites-committed: {profile: slow-links, invariant: a committed entry stays}

@@ -12,8 +12,11 @@ from collections import deque
 from collections.abc import Hashable
 from contextlib import suppress
 from math import inf
+from typing import Any, TypeVar, cast
 
 from zraft.client.waiting import Signal, Waiting
+
+T = TypeVar("T")
 
 STALL_SECONDS = 0.5
 BURST_ATTEMPTS = 3
@@ -27,6 +30,11 @@ class Turns:
         self.waiting = waiting
         # The process id is part of the key, because a forked child must not wait for its parent's threads.
         self.lines: dict[tuple[int, Hashable], deque[Signal]] = {}
+        self._shared: dict[tuple[int, type], Any] = {}
+
+    def shared(self, kind: type[T]) -> T:
+        """Return the client's one instance of `kind`, for callers whose turns need more state than a line."""
+        return cast(T, self._shared.setdefault((os.getpid(), kind), kind()))
 
     def is_contended(self, subject: Hashable) -> bool:
         return bool(self.lines.get((os.getpid(), subject)))

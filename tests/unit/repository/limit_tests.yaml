@@ -33,7 +33,7 @@ Queues:
   a job's error: permanent
   delayed retries per: recipes/queue/test_mass_failure.py::test_concurrent_workers_fill_one_lease_at_a_time
   delayed retries: recipes/queue/test_mass_failure.py::test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay
-  handlers: recipes/queue/test_isolation.py::test_abandoned_handlers_are_bounded
+  handlers: recipes/queue/test_bad_handlers.py::test_stuck_handlers_are_bounded
 Sessions:
   sessions: MAX_SESSIONS
   unacknowledged results: MAX_CACHED_BYTES

@@ -115,7 +115,9 @@ RULES = {
             "zraft/recipes/replicated/machine/basic_values.py",
         ),
     ),
-    "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
+    "pickle stays between a worker and its children": Reserved(
+        ("pickle", "marshal", "shelve"), ("zraft/recipes/queue/isolation/",)
+    ),
     "threading is restricted": Reserved(
         ("threading", "_thread", "concurrent.futures", "multiprocessing"),
         (
@@ -412,7 +414,7 @@ def test_functions_fit_on_a_page():
         ("only zraft-bench imports bench", "zraft/node/process.py", "from zraft.bench import cpu", True),
         ("only zraft-bench imports bench", "zraft/cli/node.py", "import zraft.bench.run", True),
         ("only codecs use msgpack", "zraft/actors/applier/actor.py", "from msgpack import packb", True),
-        ("pickle is not used", "zraft/bus/encoding.py", "import pickle", True),
+        ("pickle stays between a worker and its children", "zraft/bus/encoding.py", "import pickle", True),
         ("threading is restricted", "zraft/client/aio.py", "from threading import Thread", True),
         ("threading is restricted", "zraft/client/io/thread.py", "from threading import Thread", False),
     ],

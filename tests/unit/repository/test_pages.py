@@ -10,6 +10,7 @@ import pytest
 
 from bin.checkout_files import shipped
 from zraft.node.config import load_config, reader
+from zraft.recipes.queue import exponential_backoff
 
 ROOT = Path(__file__).resolve().parents[3]
 PATHS = shipped("*.md", "benchmarks/README.md", "docs/**/*.md")
@@ -80,6 +81,12 @@ def test_named_files_exist(name):
     shown = re.findall(r"^```python\n# (\S+)$", PAGES[name], re.MULTILINE)
     named = set(re.findall(r"`([\w/]+\.py)`", PAGES[name])).difference(shown)
     assert [path for path in sorted(named) if not any((folder / path).is_file() for folder in folders)] == []
+
+
+def test_queues_in_examples_retry_for_ten_minutes():
+    texts = [*PAGES.values(), *(path.read_text("utf-8") for path in (ROOT / "examples").glob("job_*.py"))]
+    limits = [int(limit) for text in texts for limit in re.findall(r"Queue\(.*max_attempts=(\d+)", text)]
+    assert sum(map(exponential_backoff, range(1, min(limits)))) > 600
 
 
 def test_every_key_of_the_configuration_is_explained():

@@ -64,6 +64,6 @@ def test_no_class_of_the_queue_uses_the_private_members_of_another():
         and node.attr.startswith("_")
         and not node.attr.startswith("__")
         and node.attr != "_replace"  # of named tuples
-        and ast.unparse(node.value) not in ("self", "cls", "sys", "_Queue", "_Item")
+        and ast.unparse(node.value) not in ("self", "cls", "os", "sys", "_Queue", "_Item")
     ]
     assert found == []

@@ -3,13 +3,36 @@
 From the top down:
 
 - `api` has the public classes, and `item` the handle that a holder gets.
-- `work` runs handlers, with the help of `runners`, `quarantine` and `signals`.
+- `work` runs handlers, with the help of `runners`, `isolation`, `quarantine` and `signals`.
 - `intake` turns claims into deliveries, and `delivery` has the ways in which one ends. Those that keep the job are
-  `moves`, which follow the policy in `retries` and write `records` and `delays`.
+  `moves`, which follow the policy in `retries` and write `records` and `delays`. `attempts` counts them.
 - `search` decides when to claim, from the leader's `hints`. `claimer` sends the transactions.
 - `layout` names the keys.
 
 `fallbacks` serves older clusters. `admin` inspects queues, and handles jobs that no worker holds.
+
+A job has up to three keys: its *item*, a *claim* with the same name, and, once it has failed, a *record*. The item's
+name ends with a count N. These are its states, and the transactions that leave them:
+
+| state   | item              | claim      | attempts used   | what leaves the state                          |
+| ------- | ----------------- | ---------- | --------------- | ---------------------------------------------- |
+| waiting | version 1         | none       | N               | a claim rewrites the item: *claimed*           |
+| claimed | version 2 or more | a worker's | N + version - 1 | an acknowledgment deletes all three keys       |
+|         |                   |            |                 | a failure renames the item, and writes the     |
+|         |                   |            |                 | record: *waiting*, *delayed* or *dead*         |
+|         |                   |            |                 | a put-back renames it, and undoes the          |
+|         |                   |            |                 | attempt: *waiting* or *delayed*                |
+|         |                   |            |                 | the claim's lease ends: *crashed*              |
+| crashed | version 2 or more | none       | N + version - 1 | a claim, then a record of the crash: *claimed* |
+| delayed | version 1         | a delay    | N               | the delay's lease ends: *waiting*              |
+| dead    | in `NAME/dead`    | none       | in the record   | a requeue resets the attempts: *waiting*       |
+
+A job without a worker can also be canceled. Once a record says that a job has crashed, it counts the attempts instead
+of N, until the job fails in another way.
+
+Three words describe what can go wrong. A job has *crashed* if its claim has ended without an outcome, whatever the
+cause. A worker is *stuck* while its handler runs on after the job was withdrawn. A claim is *dropped* when its worker
+stops renewing it.
 """
 
 from zraft.recipes.queue.api import AsyncQueue, Queue

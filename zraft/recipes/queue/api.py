@@ -27,6 +27,7 @@ from zraft.recipes.queue.admin.listing import count_items
 from zraft.recipes.queue.delays import Delays
 from zraft.recipes.queue.delivery import Delivery, Source
 from zraft.recipes.queue.intake import Intake
+from zraft.recipes.queue.isolation import processes
 from zraft.recipes.queue.item import AsyncItem, Item
 from zraft.recipes.queue.layout import DEAD, MAX_DELAY, MAX_NAME_BYTES, Layout, Write, id_text
 from zraft.recipes.queue.retries import RetryPolicy, exponential_backoff
@@ -325,6 +326,7 @@ class Queue(_Queue[Client, Item]):
         grace: Duration = 5.0,
         handle_signals: bool = False,
         timeout: Duration | None = None,
+        isolate: bool = False,
     ) -> None:
         """Call `handler(job)` for each job until `stop` is called, through any outage.
 
@@ -340,14 +342,20 @@ class Queue(_Queue[Client, Item]):
             handle_signals: Stop on SIGTERM and SIGINT during this call. This requires the main thread.
             timeout: The time limit for an attempt. Then it fails, the job becomes `lost`, and another starts. An
                 asynchronous handler is canceled; a blocking one may run on. None means no limit.
+            isolate: Run the handler in reusable child processes, one for each unit of `concurrency`. A timeout or
+                the end of `grace` then kills it, and a crash or `sys.exit` fails only its job. The children import
+                the handler, as with the "spawn" method of `multiprocessing`. Only for `Queue`, and not on Windows.
 
         Raises:
-            TypeError: `handler` does not take a job, or is of the wrong kind, blocking or asynchronous.
+            TypeError: `handler` does not take a job, or is of the wrong kind, blocking or asynchronous. With
+                `isolate`, also if it cannot be pickled.
             InvalidRequest: Another argument is invalid, or the credentials do not allow taking jobs.
-            RuntimeError: Too many handlers have not returned after their `timeout`; restart the process.
+            RuntimeError: Too many handlers have not returned after their `timeout`; restart the process. With
+                `isolate`, a child process cannot load the handler.
             Closed: The client was closed.
         """
-        finish(self._work(Threads(), handler, concurrency, until_empty, grace, handle_signals, timeout))
+        runner = processes(grace) if isolate else Threads()
+        finish(self._work(runner, handler, concurrency, until_empty, grace, handle_signals, timeout))
 
 
 class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
@@ -385,5 +393,9 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
         handle_signals: bool = False,
         timeout: Duration | None = None,
     ) -> None:
-        """See `Queue.work`. Canceling this call stops it without a grace period."""
+        """Like `Queue.work`, without `isolate`. Canceling this call stops it without a grace period.
+
+        Args:
+            handler, concurrency, until_empty, grace, handle_signals, timeout: See `Queue.work`.
+        """
         await self._work(Tasks(), handler, concurrency, until_empty, grace, handle_signals, timeout)

@@ -4,7 +4,7 @@ A delivery begins as `HELD`, and changes its state only once: the first thread t
 that has seen its job as lost never sees it as held or settled again.
 
 The claim is separate from the state. It can survive a loss, as after an outage, and then `done` still succeeds. It is
-dropped when it ends, or an old job would keep the lease of a later one alive.
+forgotten when it ends, or an old job would keep the lease of a later one alive.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from zraft.client.txn import Comparison, Held, Operation, delete
 from zraft.errors import OutcomeUnknown, PermissionDenied, QuotaExceeded, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import records
+from zraft.recipes.queue.attempts import used_attempts
 from zraft.recipes.queue.claimer import Claim, Claimer, Release
 from zraft.recipes.queue.delays import Delays
-from zraft.recipes.queue.layout import Layout, Mark, deliveries, id_text, is_id, mark_of, position_of
+from zraft.recipes.queue.layout import Layout, Mark, id_text, is_id, mark_of, position_of
 from zraft.recipes.queue.moves import Moves, with_room_for
 from zraft.recipes.queue.records import Record
 from zraft.recipes.queue.retries import RetryPolicy
@@ -69,10 +70,11 @@ class Delivery:
         self._stored: Record | None = None  # as far as this delivery has read or written it
         self._record: Record | None = None  # the same, with what a quota has kept from being written
         self.entry = claim.entry
+        self.value = claim.entry.value
         self.name = claim.entry.key.removeprefix(source.layout.items)
         # A job that no queue has written gets a valid position if it is renamed.
         self._position = position_of(self.name) if is_id(self.name) else source.layout.new_name()
-        self.attempts = deliveries(claim.entry) + 1
+        self.attempts = used_attempts(claim.entry) + 1
         self.token = claim.token
 
     def __str__(self) -> str:
@@ -87,9 +89,9 @@ class Delivery:
         return None if self._record is None else self._record.error or None
 
     @property
-    def was_abandoned(self) -> bool:
+    def has_crashed(self) -> bool:
         """Whether the job's last failure was a crash."""
-        return self._record is not None and self._record.is_abandoned
+        return self._record is not None and self._record.has_crashed
 
     @property
     def is_last_attempt(self) -> bool:
@@ -119,9 +121,10 @@ class Delivery:
     def held(self) -> Comparison:
         # Revisions can repeat in a cluster that has replaced this one, so a lost claim must never match again.
         token = self.token if self.state is State.HELD else -1
-        return Held(self._fence.create_revision == token, lambda: self.is_lost, self._on_rejected)
+        return Held(self._fence.create_revision == token, lambda: self.is_lost, self.on_rejected)
 
-    def _on_rejected(self) -> None:
+    def on_rejected(self) -> None:
+        """A write has found that the fence does not hold."""
         claim = self._claim
         if claim is not None:
             note_deleted(claim.lease, self.token)
@@ -129,29 +132,19 @@ class Delivery:
     # ---- before the job runs
 
     async def load(self) -> None:
-        """Read the job's record, and add the crash if the previous worker has abandoned it. This is safe to repeat."""
+        """Read the job's record, and add the crash if the previous claim had no outcome. This is safe to repeat."""
         source = self._source
         found = await records.read_of(source.client, source.layout, [self.entry])
         self._record = self._stored = found.get(self.entry.key)
-        claims = deliveries(self.entry)
-        earlier = self._count_attempts(claims)
+        earlier = used_attempts(self.entry, self._record, source.policy.max_attempts)
         if self.entry.version > 1:
-            self._record = self._failure(CRASHED)._replace(attempts=earlier, is_abandoned=True)
-            if not await self._store(self._record):
-                earlier = claims
+            self._record = self._failure(CRASHED)._replace(attempts=earlier, has_crashed=True)
+            if not await self._store(self._record):  # so only the item can count this attempt
+                earlier = used_attempts(self.entry)
         self.attempts = earlier + 1
 
-    def _count_attempts(self, claims: int) -> int:
-        """Return how many of the earlier claims count as attempts."""
-        if self._record is not None and self._record.is_abandoned:
-            return self._record.attempts
-        # The workers after the first crash may have died before they could write a record, and so before the job
-        # started. Older workers write none, so those claims count, but they never use up the last attempt.
-        uncertain = max(0, self.entry.version - 2)
-        return max(claims - uncertain, self._source.policy.below_maximum(claims))
-
     async def start(self) -> None:
-        """Count this attempt of an abandoned job, which its claim has not done. This is safe to repeat."""
+        """Count this attempt of a crashed job, which its claim has not done. This is safe to repeat."""
         assert self._record is not None
         self._record = self._record._replace(attempts=self.attempts)
         await self._store(self._record)
@@ -166,7 +159,7 @@ class Delivery:
             if await self._claimer.write(claim, [record.put(self._source.layout)]):
                 self._stored = record
             else:
-                self._abandon()
+                self._drop()
             return True
 
         return is_id(self.name) and await with_room_for(wanted, self._stored, write)
@@ -197,7 +190,7 @@ class Delivery:
 
         Without an `error`, the job keeps its last one.
         """
-        return await self._fail(self._failure(error)._replace(attempts=self.attempts, is_abandoned=False), delay)
+        return await self._fail(self._failure(error)._replace(attempts=self.attempts, has_crashed=False), delay)
 
     async def fail_unstarted(self) -> bool:
         """Like `fail`, on behalf of the previous worker."""
@@ -226,6 +219,7 @@ class Delivery:
             else:
                 was_held = await self._moves().to_end(record, delay)
         # One in 16 new records pays for checking 64, so the records that older workers leave behind stay a minority.
+        # An id ends with a random hexadecimal digit, which picks them.
         if was_held and record.id.endswith(b"0") and (self._stored is None or layout is not self._source.layout):
             with suppress(ZraftError):
                 await records.sweep_some(client, layout, layout.record_key(record.id))
@@ -235,7 +229,7 @@ class Delivery:
         """Undo this delivery, and return whether the job got the delay. If the request fails, the claim expires."""
         count = self.attempts - 1
         stored = self._stored
-        record = stored._replace(attempts=count) if stored is not None and stored.is_abandoned else None
+        record = stored._replace(attempts=count) if stored is not None and stored.has_crashed else None
         mark = mark_of(self.name)
         if self.entry.version > 1:  # the record may not have been read
             mark = max(mark, Mark.RECORDED)
@@ -246,7 +240,7 @@ class Delivery:
                     return True
             await self._moves().in_place(count, record, mark)
         except ZraftError as error:
-            self._abandon()
+            self._drop()
             log.warning("%s could not be put back, so this attempt may count: %s", self, error)
         return False
 
@@ -286,10 +280,11 @@ class Delivery:
             self._ends.append(State.SETTLED)
             self._claim = None
         else:
-            self._abandon()
+            self._drop()
         return result
 
-    def _abandon(self) -> None:
+    def _drop(self) -> None:
+        """Stop renewing the claim."""
         claim = self._claim
         if claim is not None:  # otherwise another thread has ended it, and its lease may have a new claim
             abandon(claim.lease)

@@ -53,7 +53,7 @@ class Intake:
         return None
 
     async def accept(self, claim: Claim, deadline: Deadline) -> Delivery | None:
-        """Return the delivery of a claimed job, unless that is not due, or has been abandoned too often to run now."""
+        """Return the delivery of a claimed job, unless that is not due, or has crashed too often to run now."""
         delivery = Delivery(self._source, self._claimer, claim)
         owed = self._owed_delay(claim)
         if owed:
@@ -70,7 +70,7 @@ class Intake:
         return delivery
 
     async def start(self, delivery: Delivery, deadline: Deadline) -> None:
-        if delivery.was_abandoned:
+        if delivery.has_crashed:
             await self._prepare(delivery, deadline, delivery.start)
 
     async def postpone(self, delivery: Delivery, seconds: float, deadline: Deadline) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from typing import Protocol
 
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.txn import Comparison
@@ -11,19 +12,44 @@ from zraft.client.waiting import finish
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.recipes.adapters import sync_method
 from zraft.recipes.naming import naming
-from zraft.recipes.queue.delivery import Delivery
 from zraft.recipes.queue.layout import MAX_DELAY
 from zraft.recipes.queue.records import describe
 
 
+class AnyDelivery(Protocol):
+    """A `Delivery`, or what stands for it in a child process."""
+
+    value: bytes
+    attempts: int
+    token: int
+
+    @property
+    def id(self) -> str: ...
+    @property
+    def error(self) -> str | None: ...
+    @property
+    def held(self) -> Comparison: ...
+    @property
+    def is_lost(self) -> bool: ...
+    @property
+    def has_claim(self) -> bool: ...
+    @property
+    def is_inherited(self) -> bool: ...
+
+    async def acknowledge(self) -> bool: ...
+    async def fail(self, error: str | None, delay: float | None = None) -> bool: ...
+    async def give_up(self) -> None: ...
+    def warn_of_loss(self) -> None: ...
+
+
 class _Item:
-    def __init__(self, delivery: Delivery) -> None:
+    def __init__(self, delivery: AnyDelivery) -> None:
         self._delivery = delivery
         self.id = delivery.id
         self.attempts = delivery.attempts
         self.token = delivery.token
         self.error = delivery.error
-        self.value = delivery.entry.value
+        self.value = delivery.value
 
     @property
     def held(self) -> Comparison:

@@ -9,7 +9,7 @@
 - `NAME/.idle/...` is written only by idle workers of older versions.
 
 Each claim rewrites the item, so its version counts deliveries even if workers crash. A worker that gives an item back
-renames it, and N then has the count so far. So an item whose version is above 1 when it is claimed was abandoned.
+renames it, and N then has the count so far. So an item whose version is above 1 when it is claimed has crashed.
 
 Older versions ignore leading zeros in N. Pairs of them encode a `Mark`, and a single further one makes a name differ
 from the previous one.

@@ -65,7 +65,7 @@ class Moves:
             name = name_at(record.id, 0, Mark.NONE if kept is None else Mark.RECORDED)
             return await self._replace(dead.items + name, [] if kept is None else [*deletes, kept.put(dead)])
 
-        record = record._replace(position=record.id, is_abandoned=False)
+        record = record._replace(position=record.id, has_crashed=False)
         return await with_room_for(record, self._stored, write) is not None
 
     async def to_end(self, record: Record, delay: float) -> bool:

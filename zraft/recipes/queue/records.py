@@ -32,9 +32,7 @@ _VALUE = re.compile(rb"([0-9a-f]{16}-[0-9a-f]{8}) (\d{1,15}) (\d{1,11}) (failure
 class Record(NamedTuple):
     """`error` is empty if there is none. `failed_at` is in seconds since 1970, on the worker's clock.
 
-    A job `is_abandoned` if its last failure was a crash. Its `attempts` then count only those that have started, and
-    take precedence over the item's count of claims. Otherwise a job that waits for its turn, beside the one that kills
-    their process, would lose attempts without running.
+    `has_crashed` says that the last failure was a crash. `attempts.used_attempts` explains what `attempts` then means.
     """
 
     id: bytes
@@ -42,7 +40,7 @@ class Record(NamedTuple):
     attempts: int = 0
     failed_at: int = 0
     error: str = ""
-    is_abandoned: bool = False
+    has_crashed: bool = False
 
     @property
     def error_bytes(self) -> int:
@@ -54,7 +52,7 @@ class Record(NamedTuple):
         return self._replace(error=self.error.encode()[:size].decode(errors="ignore"))
 
     def put(self, layout: Layout) -> txn.Operation:
-        kind = b"crashed" if self.is_abandoned else b"failure"  # of equal length (see `moves`)
+        kind = b"crashed" if self.has_crashed else b"failure"  # of equal length (see `moves`)
         value = b"%s %d %010d %s %s" % (self.position, self.attempts, self.failed_at, kind, self.error.encode())
         return txn.put(layout.record_key(self.id), value)
 
@@ -62,17 +60,18 @@ class Record(NamedTuple):
         return txn.delete(layout.record_key(self.id))
 
 
-def describe(error: BaseException) -> str:
-    """Return the type and the message of an exception, in at most `MAX_ERROR_BYTES`."""
+def describe(error: BaseException, causes: int = 3) -> str:
+    """Return the type and the message of an exception, or else its first `causes`, in at most `MAX_ERROR_BYTES`."""
     kind = type(error)
-    text = (
-        kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
-    )
+    is_plain = kind.__module__ in ("builtins", "__main__", "__mp_main__")  # the last is the script in a child process
+    text = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
     with suppress(Exception):  # `__str__` is the application's code
         if message := str(error):
             text += f": {message}"
+        elif error.__cause__ is not None and causes:
+            text += f" from {describe(error.__cause__, causes - 1)}"
         if inner := getattr(error, "exceptions", None):  # the message of a group says nothing about its cause
-            text += f"; the first is {describe(inner[0])}"
+            text += f"; the first is {describe(inner[0], causes)}"
     encoded = text[: MAX_ERROR_BYTES + 1].encode(errors="backslashreplace")
     if len(encoded) > MAX_ERROR_BYTES:
         encoded = encoded[: MAX_ERROR_BYTES - 3] + b"..."
@@ -94,7 +93,7 @@ def parse_all(layout: Layout, entries: Iterable[KeyValue]) -> list[Record]:
 
 
 def may_have_record(layout: Layout, item: KeyValue) -> bool:
-    """The record of an abandoned job is written without renaming its item, so that has no mark."""
+    """The record of a crashed job is written without renaming its item, so that has no mark."""
     name = item.key.removeprefix(layout.items)
     return (item.version > 1 or mark_of(name) is not Mark.NONE) and is_id(name)
 

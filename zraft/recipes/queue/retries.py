@@ -25,14 +25,10 @@ class RetryPolicy:
             raise InvalidRequest(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
         self._name = name
         self._delay = delay if callable(delay) else to_seconds(delay, "retry_delay", maximum=MAX_DELAY)
-        self._max_attempts = max_attempts
+        self.max_attempts = max_attempts
 
     def is_exhausted(self, attempts: int) -> bool:
-        return self._max_attempts is not None and attempts >= self._max_attempts
-
-    def below_maximum(self, attempts: int) -> int:
-        """Lower a count of attempts, if necessary, so that one is left."""
-        return attempts if self._max_attempts is None else min(attempts, self._max_attempts - 1)
+        return self.max_attempts is not None and attempts >= self.max_attempts
 
     def delay_after(self, attempts: int) -> float:
         if not callable(self._delay):

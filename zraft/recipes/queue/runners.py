@@ -1,4 +1,4 @@
-"""What `work` does differently with threads and with tasks."""
+"""What `work` does differently with threads and with tasks. `isolation` adds child processes to the threads."""
 
 from __future__ import annotations
 
@@ -9,22 +9,61 @@ import inspect
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Coroutine, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from math import inf
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
-from typing import Any
+from typing import Any, NamedTuple
 
 from zraft.client.waiting import finish
 from zraft.recipes.queue.delivery import Delivery
 from zraft.recipes.queue.item import AsyncItem, Item
+from zraft.recipes.waiting import Deadline
 
 Handler = Callable[[Any], object]
 Body = Callable[[], Coroutine[Any, Any, object]]
 
-Result = BaseException | bool
-"""What a handler has raised, or else whether it was of the right kind."""
+
+class Failure(NamedTuple):
+    """A failed attempt in another process: the job's error, and what the log says."""
+
+    error: str
+    details: str
+
+
+Result = BaseException | Failure | bool
+"""How a handler has failed, or else whether it was of the right kind."""
+
+
+class Caller(ABC):
+    """Calls the handler for one worker, one job after the other. The supervisor uses `locate` and `cancel`."""
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a job could start now."""
+        return True
+
+    async def prepare(self, working: Deadline) -> None:
+        """Become ready, unless the deadline is interrupted."""
+        return
+
+    @abstractmethod
+    async def call(self, delivery: Delivery) -> Result:
+        """Call the handler, in a context of its own."""
+
+    @abstractmethod
+    def locate(self) -> str:
+        """Return where the handler is, as in a traceback."""
+
+    def cancel(self) -> None:
+        """End the handler, if that is possible. The worker takes no more jobs."""
+        return
+
+    def close(self) -> None:
+        """The worker has ended."""
+        return
 
 
 class Threads:
@@ -34,8 +73,8 @@ class Threads:
     return_seconds = 2.0
     """How long a stop waits for handlers to see that their jobs are lost."""
 
-    def __init__(self) -> None:
-        self._threads: dict[Delivery, int] = {}
+    is_isolated = False
+    after_timeout = "; its thread may run on, so pass isolate=True to kill such jobs"
 
     def start(self, body: Body) -> None:
         context = contextvars.copy_context()
@@ -44,27 +83,28 @@ class Threads:
     def notify(self, callback: Callable[[], None]) -> None:
         callback()
 
-    async def call(self, handler: Handler, delivery: Delivery) -> Result:
-        """Call the handler in a context of its own."""
-        self._threads[delivery] = threading.get_ident()
-        try:
-            return _has_run(contextvars.copy_context().run(handler, Item(delivery)))
-        except BaseException as error:
-            return error
-        finally:
-            del self._threads[delivery]
-
-    def locate(self, delivery: Delivery) -> str:
-        """Return where the job's handler is, as in a traceback."""
-        frame = sys._current_frames().get(self._threads.get(delivery, 0))
-        frames = [] if frame is None else [each for each, _ in traceback.walk_stack(frame)]
-        return _format_handler(frames[::-1])
-
-    def cancel(self, delivery: Delivery) -> None:
-        """A thread cannot be canceled."""
+    def caller(self, handler: Handler) -> Caller:
+        """Call this in the worker's thread."""
+        return _ThreadCaller(handler)
 
     def cancel_all(self) -> None:
-        """See `cancel`."""
+        """A thread cannot be canceled."""
+
+
+class _ThreadCaller(Caller):
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+        self._thread = threading.get_ident()
+        greenlet = sys.modules.get("greenlet")  # under gevent, that is what a thread is
+        self._greenlet = None if greenlet is None else greenlet.getcurrent()
+
+    async def call(self, delivery: Delivery) -> Result:
+        return call_blocking(self._handler, Item(delivery))
+
+    def locate(self) -> str:
+        frame = sys._current_frames().get(self._thread) or getattr(self._greenlet, "gr_frame", None)
+        frames = [] if frame is None else [each for each, _ in traceback.walk_stack(frame)]
+        return format_handler(map(_place_of, reversed(frames)))
 
 
 class Tasks:
@@ -72,11 +112,12 @@ class Tasks:
 
     requirement = "AsyncQueue.work requires an `async def` function that awaits the job: use Queue for blocking code"
     return_seconds = inf
+    is_isolated = False
+    after_timeout = ""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._workers: dict[asyncio.Task[object], None] = {}
-        self._jobs: dict[Delivery, asyncio.Task[None]] = {}
 
     def start(self, body: Body) -> None:
         task = self._loop.create_task(body())
@@ -88,35 +129,53 @@ class Tasks:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(callback)
 
-    async def call(self, handler: Handler, delivery: Delivery) -> Result:
-        """Call the handler in a task of its own, so that no job inherits a context or a cancellation from another."""
-        results: list[Result] = []
-
-        async def run() -> None:
-            try:
-                called = handler(AsyncItem(delivery))
-                results.append(inspect.isawaitable(called) and _has_run(await called))
-            except BaseException as error:  # a task would pass `SystemExit` on to the event loop, and end that
-                results.append(error)
-
-        task = self._jobs[delivery] = self._loop.create_task(run())
-        try:
-            await task
-        except asyncio.CancelledError as error:  # before its first step, or after its last
-            results.append(error)
-        finally:
-            del self._jobs[delivery]
-        return results[0]
-
-    def locate(self, delivery: Delivery) -> str:
-        return _format_handler(list(_frames_of(self._jobs[delivery].get_coro())))
-
-    def cancel(self, delivery: Delivery) -> None:
-        self._jobs[delivery].cancel()
+    def caller(self, handler: Handler) -> Caller:
+        return _TaskCaller(handler, self._loop)
 
     def cancel_all(self) -> None:
         for task in self._workers:
             task.cancel()
+
+
+class _TaskCaller(Caller):
+    _task: asyncio.Task[None]
+
+    def __init__(self, handler: Handler, loop: asyncio.AbstractEventLoop) -> None:
+        self._handler = handler
+        self._loop = loop
+
+    async def call(self, delivery: Delivery) -> Result:
+        """Each job gets a task of its own, so that none inherits a context or a cancellation from another."""
+        results: list[Result] = []
+
+        async def run() -> None:
+            try:
+                called = self._handler(AsyncItem(delivery))
+                results.append(inspect.isawaitable(called) and _has_run(await called))
+            except BaseException as error:  # a task would pass `SystemExit` on to the event loop, and end that
+                results.append(error)
+
+        self._task = self._loop.create_task(run())
+        try:
+            await self._task
+        except asyncio.CancelledError as error:  # before its first step, or after its last
+            results.append(error)
+        finally:
+            del self._task
+        return results[0]
+
+    def locate(self) -> str:
+        return format_handler(map(_place_of, _frames_of(self._task.get_coro())))
+
+    def cancel(self) -> None:
+        self._task.cancel()
+
+
+def call_blocking(handler: Handler, item: Item) -> BaseException | bool:
+    try:
+        return _has_run(contextvars.copy_context().run(handler, item))
+    except BaseException as error:
+        return error
 
 
 def _frames_of(awaited: object) -> Iterator[FrameType]:
@@ -126,12 +185,15 @@ def _frames_of(awaited: object) -> Iterator[FrameType]:
         awaited = getattr(awaited, "cr_await", None)
 
 
-def _format_handler(frames: list[FrameType]) -> str:
+def _place_of(frame: FrameType) -> traceback.FrameSummary:
+    return traceback.FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name)
+
+
+def format_handler(stack: Iterable[traceback.FrameSummary]) -> str:
     """Format the frames, outermost first, that follow the last one of this module."""
-    own = [at for at, frame in enumerate(frames) if frame.f_code.co_filename == __file__]
-    inner = frames[own[-1] + 1 :] if own else []
-    lines = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in inner).format()
-    return "".join(lines).rstrip() or "  (unknown)"
+    frames = list(stack)
+    own = [at for at, frame in enumerate(frames) if frame.filename == __file__]
+    return "".join(traceback.format_list(frames[own[-1] + 1 :] if own else [])).rstrip() or "  (unknown)"
 
 
 def _has_run(result: object) -> bool:

@@ -78,10 +78,10 @@ class QueueModel:
         self._canceling: Counter[bytes] = Counter()  # payload -> the calls that have removed it, or may still do so
         self._reported_canceled: set[bytes] = set()
 
-    def is_abandoned(self, job: bytes, token: int) -> bool:
+    def has_crashed(self, job: bytes, token: int) -> bool:
         """Return whether the claim still exists, and the job's last failure was a crash."""
         record = self._records[QUEUE].get(self.ids[job])
-        return record is not None and record.is_abandoned and token in self._tokens.values()
+        return record is not None and record.has_crashed and token in self._tokens.values()
 
     # --- changes of the store
 

@@ -116,9 +116,9 @@ def _shares_an_earlier_delay(patch: Any) -> None:
 
 @mutant("no-quarantine", "one-worker-an-item")
 def _no_quarantine(patch: Any) -> None:
-    """Runs abandoned jobs like any others."""
+    """Runs the last attempts of crashed jobs like any others."""
 
-    async def take_turn(self: Quarantine, worker: Deadline, alone: bool) -> float:
+    async def take_turn(self: Quarantine, worker: Deadline, job: object) -> float:
         return 0.0
 
     patch(Quarantine, "take_turn", take_turn)

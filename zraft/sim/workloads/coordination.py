@@ -50,32 +50,27 @@ MAX_ITEMS = 10
 GUARDED = b"guarded"
 TIMED_OUT = "TimeoutError"
 LOSS_IS_FINAL = "a loss is final"
-ISOLATED = "abandoned jobs run in isolation"
+RUNS_ALONE = "a last attempt after a crash runs alone"
 
 
 class _WorkCall:
-    """One call of `work`, which must run one abandoned job at a time, and run it alone on its last attempt."""
+    """One call of `work`, which must run a crashed job alone on its last attempt."""
 
     def __init__(self, timeout: float | None, max_attempts: int | None) -> None:
         self.timeout = inf if timeout is None else timeout
         self._max_attempts = max_attempts
-        self._running: list[AsyncItem] = []
-        self._abandoned: list[AsyncItem] = []
+        self._running: dict[AsyncItem, bool] = {}  # whether each must run alone
 
     @contextmanager
-    def running(self, program: Program, item: AsyncItem, is_abandoned: bool) -> Iterator[None]:
-        groups = [self._running, self._abandoned] if is_abandoned else [self._running]
-        for group in groups:
-            group.append(item)
-        is_last = any(each.attempts == self._max_attempts for each in self._abandoned)
-        if len(self._running if is_last else self._abandoned) > 1:
+    def running(self, program: Program, item: AsyncItem, has_crashed: bool) -> Iterator[None]:
+        self._running[item] = has_crashed and item.attempts == self._max_attempts
+        if len(self._running) > 1 and any(self._running.values()):
             what = f"{program.name} runs the jobs {[each.value.decode() for each in self._running]} together"
-            program.fail(Violation(ISOLATED, what))
+            program.fail(Violation(RUNS_ALONE, what))
         try:
             yield
         finally:
-            for group in groups:
-                group.remove(item)
+            del self._running[item]
 
 
 class Coordination:
@@ -275,9 +270,9 @@ class Coordination:
     async def _handle(self, program: Program, call: _WorkCall, item: AsyncItem) -> None:
         self._trace(program, f"handles job {item.value.decode()} with token {item.token}")
         started = program.loop.time()
-        is_abandoned = self._on_delivery(program, item)
+        has_crashed = self._on_delivery(program, item)
         try:
-            with call.running(program, item, is_abandoned):
+            with call.running(program, item, has_crashed):
                 await self._work(program)
                 if not self._is_calm and program.rng.random() < HANG_PROBABILITY:
                     await program.loop.create_future()
@@ -301,16 +296,16 @@ class Coordination:
         self._model.finished[item.token] = item.value
 
     def _on_delivery(self, program: Program, item: AsyncItem) -> bool:
-        """Check a job that is about to run, and return whether it was abandoned."""
+        """Check a job that is about to run, and return whether it has crashed."""
         try:
             self.poll()
             self._model.check_delivery(item.value, item.id.encode(), item.token, program.loop.time())
         except Violation as violation:
             program.fail(violation)
             return False
-        is_abandoned = self._model.is_abandoned(item.value, item.token)
-        self._shared.counts["items-abandoned"] += is_abandoned
-        return is_abandoned
+        has_crashed = self._model.has_crashed(item.value, item.token)
+        self._shared.counts["items-abandoned"] += has_crashed
+        return has_crashed
 
     def _on_interrupted(self, program: Program, call: _WorkCall, item: AsyncItem, started: float) -> None:
         """Announce that a stop or a timeout has ended an attempt. After a pause, a handler cannot tell when."""

@@ -315,6 +315,11 @@ class Group(Exception):
     exceptions = (KeyError("inner"),)
 
 
+def caused(error, cause):
+    error.__cause__ = cause
+    return error
+
+
 @pytest.mark.parametrize(
     ("error", "text"),
     [
@@ -324,8 +329,11 @@ class Group(Exception):
         (Unprintable(), f"{__name__}.Unprintable"),
         (Group("2 failed"), f"{__name__}.Group: 2 failed; the first is KeyError: 'inner'"),
         (ValueError("é" * 10**6), "ValueError: " + "é" * ((MAX_ERROR_BYTES - 15) // 2) + "..."),
+        (caused(RuntimeError(), KeyError("k")), "RuntimeError from KeyError: 'k'"),
+        (caused(RuntimeError("own"), KeyError("k")), "RuntimeError: own"),
+        (caused(cycle := OSError(), cycle), " from ".join(["OSError"] * 4)),
     ],
-    ids=range(6),
+    ids=range(9),
 )
 def test_any_exception_is_described_in_a_bounded_text(error, text):
     assert describe(error) == text

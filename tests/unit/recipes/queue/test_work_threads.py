@@ -14,8 +14,10 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import Store
 from tests.unit.eventually import eventually
+from zraft.client.waiting import finish
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue, Queue
+from zraft.recipes.queue.runners import Threads
 
 pytestmark = pytest.mark.slow
 
@@ -213,6 +215,25 @@ def test_a_timeout_replaces_the_thread_of_a_hung_job(client, caplog):
     eventually(lambda: seen == [True])
     assert queue.dead_letters.take(0).error.startswith("TimeoutError")
     assert "timed out after 0.7 s" in caplog.text and "in call_the_service" in caplog.text
+    assert "pass isolate=True" in caplog.text
+
+
+def test_a_handler_is_located_in_a_greenlet(queue, monkeypatch):
+    greenlet = pytest.importorskip("greenlet")
+
+    def wait_for_the_service(item):
+        greenlet.getcurrent().parent.switch(callers[0].locate)
+
+    def work():
+        with monkeypatch.context() as patch:
+            patch.setattr(threading, "get_ident", lambda: id(greenlet.getcurrent()))  # as gevent does
+            callers.append(Threads().caller(wait_for_the_service))
+        finish(callers[0].call(queue.take(0)._delivery))
+
+    callers = []
+    worker = greenlet.greenlet(work)
+    assert "in wait_for_the_service" in worker.switch()()
+    worker.switch()
 
 
 def test_a_stop_lets_a_handler_see_that_its_item_is_lost(queue, monkeypatch):

@@ -16,7 +16,8 @@ from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LIST, MAX_OPERATIONS
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import records
 from zraft.recipes.queue.admin import QueueCounts
-from zraft.recipes.queue.layout import DEAD, DELAYED, Layout, deliveries, position_of
+from zraft.recipes.queue.attempts import used_attempts
+from zraft.recipes.queue.layout import DEAD, DELAYED, Layout, position_of
 from zraft.recipes.queue.records import Record
 
 STATES = ("waiting", "delayed", "claimed", "dead")
@@ -189,11 +190,11 @@ def _listed(
 ) -> ListedItem:
     job_id = position_of(entry.key.removeprefix(layout.items)) if record is None else record.id
     state = "dead" if is_dead else _state_of(claim)
-    attempts: int | None = deliveries(entry)
-    if is_dead or (record is not None and record.is_abandoned):
+    attempts: int | None = used_attempts(entry, record)
+    if is_dead:  # it starts again at 0 in its own queue, so show what it had used before
         attempts = None if record is None else record.attempts
     elif state == "claimed":
-        attempts = max(1, deliveries(entry))  # 0.2.0 does not count deliveries
+        attempts = attempts or 1  # 0.2.0 does not count deliveries
     return ListedItem(job_id, entry, state, attempts, claim.lease if claim else 0, record)
 
 

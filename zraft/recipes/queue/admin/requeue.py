@@ -105,7 +105,7 @@ class _Requeuing:
         name = name_at(position, 0, Mark.RECORDED) if keeps_id else position
         writes = [txn.delete(stored), txn.put(self._layout.items + name, letter.value)]
         if keeps_id:
-            requeued = record._replace(position=position, attempts=0, is_abandoned=False)
+            requeued = record._replace(position=position, attempts=0, has_crashed=False)
             writes += [record.delete(self._dead), requeued.put(self._layout)]
         is_unclaimed = txn.key(claim_of(self._dead.name, letter.key)).version == 0
         return txn.txn([stored.mod_revision == letter.mod_revision, is_unclaimed], writes, [txn.range(stored, limit=0)])

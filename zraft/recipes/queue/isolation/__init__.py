@@ -1,0 +1,38 @@
+"""`work(isolate=True)`: each worker thread calls the handler in a child process, which it can kill.
+
+The worker keeps the claim, so nothing that a handler does can lose it. `parent` has the worker's side, `process`
+the system calls, and `child` the other side. They exchange pickled messages over a socket, strictly in turn:
+
+| the worker sends | the child responds with |
+| --- | --- |
+| `Setup`, once | `True` when it has loaded the handler, or a `Failure` |
+| `Job` | the `Result`. Before that, it may send any number of `Request`s, and waits for each `Response` |
+| `None` | nothing; it exits |
+
+Invariants:
+
+- A child is ready before its worker claims a job, so its start costs no job an attempt or a part of its timeout.
+- A child leads a process group, and whenever it ends, the whole group is killed. A job that is taken from its handler
+  returns to the queue only after that.
+- A child does not outlive its worker. It holds one end of a pipe, the *lifeline*, and the worker holds the other. When
+  that closes, Linux kills the group. Elsewhere a thread of the child does, once it gets the GIL.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from zraft.client.durations import Duration, to_seconds
+from zraft.errors import InvalidRequest
+from zraft.recipes.queue.runners import Threads
+
+
+def processes(grace: Duration) -> Threads:
+    """Return the runner of one call of `work`."""
+    if sys.platform == "win32":
+        raise InvalidRequest("work: isolate is not supported on Windows; run the worker on Linux or macOS")
+    if getattr(sys, "frozen", False):
+        raise InvalidRequest("work: isolate is not supported in a frozen program; run the worker with Python")
+    from zraft.recipes.queue.isolation.parent import Processes  # it imports modules that Windows lacks
+
+    return Processes(to_seconds(grace, "grace"))

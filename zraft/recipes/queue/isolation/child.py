@@ -1,0 +1,204 @@
+"""The program of a child process, and the messages that it exchanges with its worker."""
+
+from __future__ import annotations
+
+import faulthandler
+import io
+import os
+import pickle
+import signal
+import sys
+import threading
+import time
+import traceback
+from contextlib import nullcontext, suppress
+from multiprocessing import spawn
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple, NoReturn
+
+from zraft.client.txn import Comparison, Held, Keys
+from zraft.errors import InvalidRequest, ZraftError
+from zraft.recipes.queue.item import Item
+from zraft.recipes.queue.records import describe
+from zraft.recipes.queue.runners import Failure, Handler, call_blocking
+from zraft.recipes.queue.signals import listening
+
+DUMP_SIGNAL = signal.SIGURG
+"""Makes a child write its stack, even while it holds the GIL. Few programs use it, and by default it does nothing."""
+
+FRESH_SECONDS = 0.05
+"""How long a handler relies on the worker's last word that its job is not lost."""
+
+is_loading = False
+"""Whether this process is a child that is importing its worker's script or handler."""
+
+
+class Setup(NamedTuple):
+    preparation: dict[str, Any]  # for `spawn.prepare`
+    handler: bytes  # pickled, because it can be loaded only after that
+    survives_signals: bool
+
+
+class Job(NamedTuple):
+    id: str
+    value: bytes
+    attempts: int
+    token: int
+    error: str | None
+    fence: Keys
+
+
+class Request(NamedTuple):
+    """A call of a method of the job's `Delivery`. Without a method, it asks only for the state."""
+
+    number: int
+    method: str | None
+    arguments: tuple[object, ...]
+
+
+class Response(NamedTuple):
+    number: int
+    result: object  # or the exception
+    is_lost: bool
+    has_claim: bool
+
+
+class RemoteDelivery:
+    """What an `Item` needs of the `Delivery` in the worker.
+
+    The child asks whether the job is lost, instead of being told. So if the worker is paused, and cannot know, a
+    handler that checks `job.lost` or uses the fence waits for it.
+    """
+
+    def __init__(self, connection: Connection, job: Job) -> None:
+        self.id, self.value, self.attempts, self.token, self.error, self._fence = job
+        self.has_claim = True
+        self._connection: Connection | None = connection
+        self._lock = threading.Lock()  # a handler may share its job with other threads
+        self._pid = os.getpid()
+        self._number = 0
+        self._is_lost = False
+        self._asked_at = time.monotonic()
+
+    @property
+    def is_inherited(self) -> bool:
+        return self._pid != os.getpid()
+
+    @property
+    def is_lost(self) -> bool:
+        # A request that is in progress may take long, and its response has the state too.
+        is_stale = time.monotonic() - self._asked_at > FRESH_SECONDS
+        if is_stale and not (self._is_lost or self._lock.locked() or self.is_inherited):
+            self._ask(None)
+        return self._is_lost
+
+    @property
+    def held(self) -> Comparison:
+        token = self.token if not self.is_lost and self.has_claim else -1
+        return Held(self._fence.create_revision == token, lambda: self.is_lost, self._on_rejected)
+
+    def _on_rejected(self) -> None:
+        if not self.is_inherited:
+            self._ask("on_rejected")
+
+    async def acknowledge(self) -> bool:
+        return self._ask("acknowledge")
+
+    async def fail(self, error: str | None, delay: float | None = None) -> bool:
+        return self._ask("fail", error, delay)
+
+    async def give_up(self) -> None:
+        self._ask("give_up")
+
+    def warn_of_loss(self) -> None:
+        self._ask("warn_of_loss")
+
+    def detach(self) -> None:
+        """The handler has returned, and the connection now belongs to the next job."""
+        with self._lock:
+            self._connection = None
+            self.has_claim = False
+
+    def _ask(self, method: str | None, *arguments: object) -> bool:
+        if self.is_inherited:
+            raise InvalidRequest(f"job {self.id} is isolated, so a forked process cannot end it; let the handler do so")
+        with self._lock:
+            if self._connection is None:
+                return False
+            self._number += 1
+            self._asked_at = time.monotonic()
+            self._connection.send(Request(self._number, method, arguments))
+            while (response := self._connection.recv()).number != self._number:
+                pass  # an exception from a signal handler has ended the wait for that one
+            self._is_lost, self.has_claim = response.is_lost, response.has_claim
+        if isinstance(response.result, ZraftError):
+            raise response.result
+        return bool(response.result)
+
+
+def main(connection_fd: int, lifeline_fd: int, dump_fd: int) -> None:
+    for fd in (connection_fd, lifeline_fd, dump_fd):
+        os.set_inheritable(fd, False)
+    if sys.platform != "linux":
+        threading.Thread(target=_end_with_the_worker, args=[lifeline_fd], daemon=True).start()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # or a kill would lose what the jobs have printed
+    try:
+        _serve(Connection(connection_fd), dump_fd)
+    except (EOFError, ConnectionError):  # the worker has died, and an exit would close the lifeline too early
+        os.killpg(0, signal.SIGKILL)
+
+
+def _serve(connection: Connection, dump_fd: int) -> None:
+    setup: Setup = connection.recv()
+    # A handler that does nothing, because the job's own subprocesses would inherit `SIG_IGN`.
+    with listening(lambda _: None) if setup.survives_signals else nullcontext():
+        try:
+            handler = _load(setup)
+        except BaseException as error:
+            connection.send(_failure(error))
+            return
+        faulthandler.register(DUMP_SIGNAL, dump_fd, all_threads=False)
+        connection.send(True)
+        while (message := connection.recv()) is not None:
+            if isinstance(message, Job):  # or else a response that nobody has waited for
+                connection.send(_run(handler, RemoteDelivery(connection, message)))
+
+
+def _end_with_the_worker(lifeline_fd: int) -> None:
+    os.read(lifeline_fd, 1)
+    os.killpg(0, signal.SIGKILL)
+
+
+def _load(setup: Setup) -> Handler:
+    global is_loading
+    is_loading = True
+    spawn.prepare(setup.preparation)
+    handler: Handler = pickle.loads(setup.handler)
+    is_loading = False
+    return handler
+
+
+def _run(handler: Handler, delivery: RemoteDelivery) -> Failure | bool:
+    result = call_blocking(handler, Item(delivery))
+    if isinstance(result, SystemExit):
+        _exit(result.code)
+    if delivery.is_inherited:  # the handler has forked, and the job stays with the parent
+        _exit(_failure(result).details if isinstance(result, BaseException) else 0)
+    delivery.detach()
+    return _failure(result) if isinstance(result, BaseException) else result
+
+
+def _failure(error: BaseException) -> Failure:
+    traceback.clear_frames(error.__traceback__)  # after a `MemoryError`, they hold the memory that is needed here
+    return Failure(describe(error), "\n" + "".join(traceback.format_exception(error)).rstrip())
+
+
+def _exit(code: object) -> NoReturn:
+    """Like `sys.exit`, but do not wait for the threads that the handler has started."""
+    with suppress(Exception):
+        if not isinstance(code, int | None):
+            print(code, file=sys.stderr)
+        sys.stdout.flush()
+        sys.stderr.flush()
+    os._exit(code & 255 if isinstance(code, int) else int(code is not None))
