@@ -4,7 +4,6 @@ import os
 import re
 import resource
 from contextlib import ExitStack, suppress
-from types import SimpleNamespace
 
 import pytest
 
@@ -253,9 +252,18 @@ def test_file_descriptor_exhaustion_shows_in_the_metrics():
     assert {"process_open_fds 64", "process_max_fds 64"} <= set(lines)
 
 
-def test_metrics_work_without_a_boot_time_in_proc(monkeypatch):
-    monkeypatch.setattr(metrics, "Path", lambda path: SimpleNamespace(read_text=lambda: "cpu 1 2 3"))
-    assert "zraft_term 1" in expose({"term": 1})
+@pytest.mark.skipif(not os.path.exists("/proc/self/stat"), reason="needs /proc")
+def test_the_start_time_does_not_move_with_a_step_of_the_clock(monkeypatch):
+    def start_time():
+        return next(line for line in expose({}).splitlines() if line.startswith("process_start_time_seconds "))
+
+    def read_text(path, real=metrics.Path.read_text):
+        return real(path).replace("btime 1", "btime 2")
+
+    before = start_time()
+    monkeypatch.setattr(metrics.Path, "read_text", read_text)
+    monkeypatch.setattr("time.time", lambda: 1.0)
+    assert start_time() == before and float(before.split()[1]) > 1e9
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -16,6 +17,8 @@ from zraft.system.platforms import IS_UNIX
 
 if IS_UNIX:  # the simulator imports this module on Windows too
     import resource
+
+_STARTED = time.time()  # /proc counts from the boot time, which moves with each step of the clock
 
 Labels = Mapping[str, str]
 Samples = Iterable[tuple[Labels, float | LatencyHistogram]]
@@ -199,9 +202,6 @@ def process_metrics() -> Iterator[tuple[Metric, Samples]]:
     try:
         open_files = len(os.listdir("/proc/self/fd"))
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-        booted = next(line for line in Path("/proc/stat").read_text().splitlines() if line.startswith("btime"))
-    except StopIteration:  # some sandboxes do not report the boot time
-        return
     except OSError as error:
         if error.errno != errno.EMFILE:
             return
@@ -213,8 +213,7 @@ def process_metrics() -> Iterator[tuple[Metric, Samples]]:
                 (int(fields[11]) + int(fields[12])) / ticks,
             ("process_resident_memory_bytes", "gauge", "Resident memory size of the node."):
                 int(fields[21]) * os.sysconf("SC_PAGE_SIZE"),
-            ("process_start_time_seconds", "gauge", "When the node started, in Unix time."):
-                int(booted.split()[1]) + int(fields[19]) / ticks,
+            ("process_start_time_seconds", "gauge", "When the node started, in Unix time."): _STARTED,
         }  # fmt: skip
     values["process_open_fds", "gauge", "Open files and connections."] = open_files
     values["process_max_fds", "gauge", "Maximum number of open file descriptors."] = max_files
