@@ -82,6 +82,12 @@ QUEUES = {b"app": True, b"app/q": True, b"cfg/q": True, b"ap": False, b"app0": F
 QUERIES = WATCHES | {
     Query.AVAILABLE: [((queue, 0, False), permitted) for queue, permitted in QUEUES.items()],
     Query.WAITERS: [((b"", None, 9), True)],
+    Query.QUEUES: [
+        *[((b"", queue + b"/", b"", limit), permitted) for queue, permitted in QUEUES.items() for limit in (0, 9)],
+        ((b"app/", b"", b"", 9), True),
+        ((b"", b"", b"app/", 9), False),
+        ((b"other/", b"app/", b"", 9), False),
+    ],
     Query.GET: [*keys(READ), ((b"",), True)],
     Query.RANGE: ranges(READ, after=(100, 10_000)),
     Query.READ: ranges(READ, (0, 10_000)) + ranges(READ, (1, 10_000)),

@@ -714,6 +714,8 @@ class QueueRow(NamedTuple):
     clients: int = 0
     oldest_due_ms: int = 0  # by the name of the first waiting job
     wait_ms: int = 0  # as observed by the surveys
+    failing: int = 0  # among the waiting, delayed and claimed jobs
+    failing_ms: int = 0  # as observed by the surveys
 
 
 class QueueReport(NamedTuple):

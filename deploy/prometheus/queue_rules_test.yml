@@ -53,3 +53,35 @@ tests:
               summary: "The queue mail has dead letters: read their errors with `zraft-cli queues show`."
       - {eval_time: 11m, alertname: ZraftQueueDeadLetters, exp_alerts: *dead}
       - {eval_time: 15m, alertname: ZraftQueueDeadLetters, exp_alerts: []}
+  - name: jobs fail through two leader changes, one before the alert and one during it, until they are fixed
+    interval: 1m
+    input_series:
+      - series: 'zraft_queue_failing_seconds{job="zraft", instance="n1", queue="mail"}'
+        values: '0+60x6 stale'
+      - series: 'zraft_queue_failing_seconds{job="zraft", instance="n2", queue="mail"}'
+        values: '_x8 0+60x20 stale'
+      - series: 'zraft_queue_failing_seconds{job="zraft", instance="n3", queue="mail"}'
+        values: '_x30 0+60x15 0x9'
+    alert_rule_test:
+      - {eval_time: 12m, alertname: ZraftQueueFailing, exp_alerts: []}
+      - eval_time: 13m
+        alertname: ZraftQueueFailing
+        exp_alerts: &failing
+          - exp_labels: {severity: warning, job: zraft, queue: mail}
+            exp_annotations:
+              summary: "Jobs of the queue mail keep failing: read their errors with `zraft-cli queues show`."
+      - {eval_time: 22m, alertname: ZraftQueueFailing, exp_alerts: *failing}
+      - {eval_time: 30m, alertname: ZraftQueueFailing, exp_alerts: *failing}
+      - {eval_time: 40m, alertname: ZraftQueueFailing, exp_alerts: *failing}
+      - {eval_time: 44m, alertname: ZraftQueueFailing, exp_alerts: *failing}
+      - {eval_time: 49m, alertname: ZraftQueueFailing, exp_alerts: []}
+  - name: some job is always failing, but each recovers within four minutes, also across a leader change
+    interval: 1m
+    input_series:
+      - series: 'zraft_queue_failing_seconds{job="zraft", instance="n1", queue="mail"}'
+        values: '240x20 stale'
+      - series: 'zraft_queue_failing_seconds{job="zraft", instance="n2", queue="mail"}'
+        values: '_x21 0+60x4 240x15'
+    alert_rule_test:
+      - {eval_time: 20m, alertname: ZraftQueueFailing, exp_alerts: []}
+      - {eval_time: 30m, alertname: ZraftQueueFailing, exp_alerts: []}

@@ -40,10 +40,13 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} has no working connection to the leader: the cluster tolerates fewer failures."
       - alert: ZraftMemberBehind
+        # A member that does not respond is down or cut off, which have alerts of their own.
         expr: |
-          max without (problem) (zraft_problem{problem="behind"}) == 1
-            or zraft_peer_lag_seconds > 5
-            or (zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000) unless on (instance) zraft_problem
+          (
+            max without (problem) (zraft_problem{problem="behind"}) == 1
+              or zraft_peer_lag_seconds > 5
+              or (zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000) unless on (instance) zraft_problem
+          ) unless on (job, instance, peer) zraft_peer_active == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -172,6 +175,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Jobs of the queue {{ $labels.queue }} wait for more than 5 minutes: check its workers."
+      - alert: ZraftQueueFailing
+        # Each leader measures from 0, so their times are added. The second line ends the alert after a fix.
+        expr: |
+          sum by (job, queue) (max_over_time(zraft_queue_failing_seconds[15m])) > 10 * 60
+            and max by (job, queue) (max_over_time(zraft_queue_failing_seconds[3m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of the queue {{ $labels.queue }} keep failing: read their errors with `zraft-cli queues show`."
       - alert: ZraftQueueDeadLetters
         expr: max by (job, queue) (max_over_time(zraft_queue_jobs{state="dead"}[2m])) > 0
         for: 5m

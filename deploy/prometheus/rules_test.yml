@@ -71,6 +71,26 @@ tests:
           - exp_labels: {severity: warning, job: zraft, instance: n1, peer: n2}
             exp_annotations:
               summary: "A member has been far behind for 5 minutes: n1 n2"
+  - name: of two members that lag, one is down
+    interval: 1m
+    input_series:
+      - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n2"}'
+        values: '30+60x8'
+      - series: 'zraft_peer_lag_entries{job="zraft", instance="n1", peer="n2"}'
+        values: '20000x8'
+      - series: 'zraft_peer_active{job="zraft", instance="n1", peer="n2"}'
+        values: '0x8'
+      - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n3"}'
+        values: '30x8'
+      - series: 'zraft_peer_active{job="zraft", instance="n1", peer="n3"}'
+        values: '1x8'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: ZraftMemberBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1, peer: n3}
+            exp_annotations:
+              summary: "A member has been far behind for 5 minutes: n1 n3"
   - name: a member catches up
     interval: 15s
     input_series:

@@ -55,6 +55,15 @@ def test_the_states_are_those_of_the_recipe():
     assert queues.STATES == queue_admin.STATES
 
 
+def test_failing_jobs_are_counted_besides_their_state(client, run):
+    queue = Queue(client, "app/failing", retry_delay=600)
+    queue.put("bad")
+    queue.take().give_back()
+    queue.put("later", delay=600)
+    listed = run("list", "app/failing", credentials="reader")
+    assert listed.endswith("\tCLIENTS\tFAILING\napp/failing\t0\t2\t0\t0\t-\t0\t1\n")
+
+
 def test_counts_and_items_with_their_holders(client, run, monkeypatch):
     monkeypatch.setattr(queues, "PAGE_ROWS", 1)
     queue = Queue(client, "app/jobs")
@@ -63,8 +72,8 @@ def test_counts_and_items_with_their_holders(client, run, monkeypatch):
     queue.put("later", delay=600)
     Queue(client, "app/other").dead_letters.put("dead")
     with queue.take():
-        assert re.fullmatch(r"NAME.*\napp/jobs\t1\t1\t1\t0\t\d+ s\t0\napp/other\t0\t0\t0\t1\t-\t0\n", run())
-        counts = {"name": "app/other", "waiting": 0, "delayed": 0, "claimed": 0, "dead": 1}
+        assert re.fullmatch(r"NAME.*\napp/jobs\t1\t1\t1\t0\t\d+ s\t0\t0\napp/other\t0\t0\t0\t1\t-\t0\t0\n", run())
+        counts = {"name": "app/other", "waiting": 0, "delayed": 0, "claimed": 0, "dead": 1, "failing": 0}
         assert json.loads(run("-o", "json"))[1] == {**counts, "oldest_due_seconds": None, "waiting_clients": 0}
         held, waiting, delayed = json.loads(run("show", "app/jobs", "-o", "json", credentials="reader"))
         lease = client.range("app/jobs/claims/")[0].lease

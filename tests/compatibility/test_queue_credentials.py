@@ -5,8 +5,11 @@ import pytest
 from tests.compatibility.released import CURRENT_CODE, Cluster
 from zraft import Client
 from zraft.auth import directory
+from zraft.client.waiting import finish
 from zraft.protocol.kinds import Role
-from zraft.recipes import Queue
+from zraft.recipes import Queue, QueueCounts
+from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.admin.summaries import summarize_one
 
 LONG_SECONDS = 613
 WRITABLE = [b"jobs/items/", b"jobs/claims/", b"jobs/dead/items/"]
@@ -102,3 +105,13 @@ def test_a_job_that_another_worker_has_recorded_is_retried_and_ended(queue, admi
         assert queue.cancel(item.key.removeprefix(b"jobs/items/").decode())
     unrestricted.work(print, until_empty=True, grace=30)
     assert admin.range("jobs/") == []
+
+
+@pytest.mark.parametrize(("name", "failing"), [("narrow", 0), ("reader", 1)])
+def test_the_console_can_summarize_the_queue(cluster, admin, name, failing):
+    queue = Queue(admin, "jobs", retry_delay=LONG_SECONDS)
+    queue.put("bad")
+    fail(queue)
+    with Client(cluster.endpoints, 30, cluster.key.with_name(f"{name}.key")) as client:
+        summary = finish(summarize_one(awaited(client), b"jobs"))
+    assert (summary.counts, summary.failing) == (QueueCounts(0, 1, 0, 0), failing)

@@ -9,8 +9,7 @@ from zraft.client.waiting import finish
 from zraft.protocol.kinds import Role
 from zraft.recipes import QueueCounts
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue.admin.discovery import all_queues
-from zraft.recipes.queue.admin.summaries import Summary, summarize
+from zraft.recipes.queue.admin.summaries import Summary, summarize_all
 from zraft.recipes.queue.hints import count_available, wait_for_items, waited_queues
 from zraft.recipes.waiting import Deadline
 
@@ -86,7 +85,7 @@ def test_queues_are_listed_without_their_waiting_clients(releases, version):
         with cluster.client(15) as client:
             client.set_many({name + b"/items/0000000000000001-0123abcd": "job" for name in names})
             client.set(names[0] + b"/claims/0000000000000001-0123abcd", "")
-            assert finish(all_queues(awaited(client), b"")) == names
-            claimed, *waiting = finish(summarize(awaited(client), names, estimates=True))
-    assert claimed == Summary(QueueCounts(0, 0, 1, 0), None, None)
+            queues = finish(summarize_all(awaited(client), b""))
+    claimed, *waiting = queues.values()
+    assert list(queues) == names and claimed == Summary(QueueCounts(0, 0, 1, 0), None, None, 0)
     assert all(each.oldest_due_seconds > 86_400 and each.waiting_clients is None for each in waiting)

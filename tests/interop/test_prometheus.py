@@ -343,20 +343,25 @@ def test_queue_alerts_fire_and_resolve_but_spare_a_busy_queue(cluster: Cluster, 
     name = 'mail"}\n'
     over = threading.Event()
     firing = 'ALERTS{alertstate="firing", queue!=""}'
-    expected = {("ZraftQueueStuck", 'mail"}\\x0a'), ("ZraftQueueDeadLetters", "images")}
+    expected = {("ZraftQueueStuck", 'mail"}\\x0a'), ("ZraftQueueDeadLetters", "images"), ("ZraftQueueFailing", "bad")}
     with cluster.client(30) as client, ThreadPoolExecutor() as pool:
         busy = Queue(client, "busy")
         stuck = Queue(client, name)
         dead = Queue(client, "images").dead_letters
+        bad = Queue(client, "bad", retry_delay=3600)
         working = pool.submit(keep_busy)
         try:
             wait_for_scrapes(fast_prometheus)
             for queue in (stuck, dead):
                 queue.put("job")
-            eventually("both alerts fire", lambda: queues(firing) == expected, 120)
+            job = bad.put("job")
+            failed = bad.take(30)
+            assert isinstance(failed, Item) and failed.give_back()
+            eventually("the alerts fire", lambda: queues(firing) == expected, 120)
             for queue in (stuck, dead):
                 queue.work(lambda _: None, until_empty=True)
-            eventually("both alerts resolve", lambda: not queues(firing), 60)
+            assert bad.cancel(job)
+            eventually("the alerts resolve", lambda: not queues(firing), 60)
         finally:
             over.set()
         working.result()

@@ -79,6 +79,8 @@ SCOPE = {
         statemachine/test_quiet_ranges.py statemachine/test_deletions.py actors/test_resumed_watches.py""",
     # queues
     "actors/applier/queue_waiters.py": "actors/test_queue_waiters.py actors/test_queue_waiters_under_faults.py",
+    "statemachine/queue_census.py actors/applier/queue_survey.py": """
+        actors/test_queue_survey.py recipes/queue/test_summaries.py recipes/queue/test_failing_jobs.py""",
     "recipes/queue/hints.py client/long_poll.py": "recipes/queue/test_hints.py",
     "recipes/queue/claimer.py recipes/queue/search.py recipes/queue/fallbacks/*.py": """
         recipes/queue/test_search.py recipes/queue/test_idle_workers.py recipes/queue/test_fallbacks.py

@@ -41,13 +41,13 @@ def test_a_requeue_must_say_which_letters(console, client):
 
 def test_inspect_and_requeue(page, console, client):
     queue = Queue(client, f"view/{MARKUP}")
-    client.set_many({f"view/0/{number}": "" for number in range(25_000)})  # more than one request scans
+    client.set_many({f"view/0/{number}": "" for number in range(25_000)})  # the search has to pass these
     queue.put(MARKUP)
     for value in "abc":
         queue.dead_letters.put(value)
     with queue.take():
         browse(page, console, "view/", "queues")
-        expect(page.locator("#data tbody td")).to_have_text([f"view/{MARKUP}", "0", "0", "1", "3", "–", "0"])
+        expect(page.locator("#data tbody td")).to_have_text([f"view/{MARKUP}", "0", "0", "1", "3", "0", "–", "0"])
         page.get_by_role("link", name=f"view/{MARKUP}").click()
         lease = client.range(f"view/{MARKUP}/claims/")[0].lease
         expect(page.locator("#data tbody td")).to_contain_text(
@@ -81,6 +81,33 @@ def test_a_failure_is_shown_as_text(page, console, client, width):
     for each in (failure.locator("bdi"), button(page, "Requeue").first):
         box = each.bounding_box()
         assert box["x"] + box["width"] <= width
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_the_first_page_leads_to_failing_and_dead_jobs(page, make_cluster, make_console, width):
+    cluster = make_cluster(1)
+    page.set_viewport_size({"width": width, "height": 800})
+    page.clock.install()
+    page.goto(make_console(cluster).url)
+    expect(page.locator(".summary h2")).to_have_text("Healthy")
+    with cluster.client(15) as client:
+        for name, jobs in (("few", 1), (MARKUP, 2)):
+            queue = Queue(client, name, retry_delay=600)
+            for _ in range(jobs):
+                queue.put("job")
+                queue.take().give_back()
+        Queue(client, "few").dead_letters.put("job")
+    page.clock.fast_forward(300_000)
+    expect(page.locator(".summary a")).to_have_text(["3 failing jobs", "1 dead job"])
+    expect(page.locator(".summary h2")).to_have_text("Healthy")
+    page.get_by_role("link", name="3 failing jobs").click()
+    expect(page.locator("#data header strong")).to_have_text(MARKUP)
+    expect(page.locator(".queue-waits")).to_contain_text("2 failing")
+    page.get_by_role("link", name="All queues").click()
+    failing = page.locator("#data tbody a.warn")
+    expect(failing).to_have_text(["2", "1"])
+    box = failing.first.bounding_box()
+    assert box["x"] + box["width"] <= width
 
 
 def test_the_oldest_due_job_and_the_waiting_clients_are_shown(page, console, client):

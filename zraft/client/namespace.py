@@ -160,6 +160,7 @@ _QUERIES: dict[int, _Rule] = {
     Query.POSITION: _with_key,
     Query.AVAILABLE: _with_key,
     Query.WAITERS: _with_range,
+    Query.QUEUES: _with_key,
 }
 
 _REVISION = (requests.GET_REVISION, requests.PING)

@@ -47,6 +47,7 @@ class Query(IntEnum):
     - QUOTAS: none
     - AVAILABLE: name of a queue, wait_ms (matters only in a WATCH request), has_lease (ignored)
     - WAITERS: start, end, limit
+    - QUEUES: root, prefix, start, limit (0 for only the queue whose keys have the prefix NAME/)
     """
 
     GET = 1
@@ -64,6 +65,7 @@ class Query(IntEnum):
     QUOTAS = 13
     AVAILABLE = 14
     WAITERS = 15
+    QUEUES = 16
 
 
 class WatchDetails(NamedTuple):
@@ -186,6 +188,15 @@ def _check_waiters(arguments: Arguments) -> None:
     check_integer("waiters limit", limit, 1, MAX_QUEUE_NAMES)
 
 
+def _check_queues(arguments: Arguments) -> None:
+    check_count("queues", arguments, 4, "root, prefix, start, limit")
+    root, prefix, start, limit = arguments
+    check_key(root)
+    check_key(prefix)
+    check_bounds(start, None)
+    check_integer("queues limit", limit, 0, MAX_QUEUE_NAMES)
+
+
 def _check_position(arguments: Arguments) -> None:
     check_count("position", arguments, 2, "key, skip")
     key, skip = arguments
@@ -224,4 +235,5 @@ _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.QUOTAS: _check_quotas,
     Query.AVAILABLE: _check_available,
     Query.WAITERS: _check_waiters,
+    Query.QUEUES: _check_queues,
 }

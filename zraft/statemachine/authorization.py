@@ -62,6 +62,9 @@ def authorize_query(permissions: Permissions, query: int, arguments: Arguments) 
             read.check_range(arguments[0], prefix_end(arguments[0]))
     elif query == Query.AVAILABLE:
         _check_queue(read, arguments[0])
+    elif query == Query.QUEUES:
+        prefix = arguments[0] + arguments[1]
+        read.check_range(prefix, prefix_end(prefix))
     elif query not in (Query.LEASE, Query.LEASES, Query.QUOTAS, Query.WAITERS):
         raise Denied(permissions.name, f"needs unrestricted credentials for query {query}")
 

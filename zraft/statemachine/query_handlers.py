@@ -11,6 +11,7 @@ from zraft.protocol.permissions import Denied, Permissions, split_header
 from zraft.protocol.query_schema import MAX_AVAILABLE, Query
 from zraft.protocol.txn_schema import Read, Transaction
 from zraft.protocol.wire.values import Packer
+from zraft.statemachine import queue_census as census
 from zraft.statemachine.authorization import authorize_query, may_read_queue, not_owner
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.history import WatchResult, Withheld
@@ -50,6 +51,8 @@ def start_query(store: Store, data: bytes, now_ms: int, step: int, waiters: Coun
         return _get(store, *arguments)
     if query == Query.WAITERS:
         return _waiters(waiters, step, permissions, *arguments)
+    if query == Query.QUEUES:
+        return _queues(store, waiters, *arguments)
     return _execute(store, query, arguments, now_ms, step, permissions)
 
 
@@ -192,6 +195,21 @@ def _waiters(
     yield len(counts) // 8  # for the copy
     names = yield from smallest((name if is_listed(name) else None for name in counts), limit, step)
     return encode_result(_OK, [(name, counts[name]) for name in names])
+
+
+def _queues(store: Store, waiters: CountWaiters, root: bytes, prefix: bytes, start: bytes, limit: int) -> Work[bytes]:
+    clients = dict(waiters())
+    names, following = [prefix.removesuffix(b"/")], b""
+    if limit:
+        names, following = yield from census.find_queues(store, clients, limit, root, prefix, start)
+    rows = []
+    for name in names:
+        queue = root + name
+        counts = yield from census.count_jobs(store, queue)
+        failing = len((yield from census.find_failing(store, queue, {}, 0)))
+        first = (yield from census.find_waiting(store, queue)) if counts[0] else None
+        rows.append((counts, failing, clients.get(queue, 0), first and first.rpartition(b"/")[2], name))
+    return encode_result(_OK, rows, following)
 
 
 def _contenders(store: Store, name: bytes, limit: int, with_processes: bool = False) -> bytes:

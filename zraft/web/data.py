@@ -19,8 +19,7 @@ from zraft.protocol.key_layout import ITEMS, claim_of
 from zraft.recipes.locks.holders import Line
 from zraft.recipes.queue.admin import listing as queue_admin
 from zraft.recipes.queue.admin import requeue as queue_requeue
-from zraft.recipes.queue.admin.discovery import find_queues
-from zraft.recipes.queue.admin.summaries import summarize
+from zraft.recipes.queue.admin.summaries import summarize, summarize_all, summarize_one
 from zraft.recipes.queue.layout import DEAD, is_id
 from zraft.web.api import CLIENT, ApiError, json_body
 from zraft.web.data_folders import delete_batch
@@ -175,15 +174,18 @@ async def get_locks(request: web.Request) -> web.Response:
 
 @routes.get("/api/queues")
 async def get_queues(request: web.Request) -> web.Response:
-    """Return a page of queues. Among many other keys, it may be short or empty although another one follows."""
     (prefix, start), client = _page_bounds(request), AsyncAdapter(request.app[CLIENT])
-    names, cursor = await find_queues(client, prefix, start, PAGE_ROWS)
-    summaries = await summarize(client, names, estimates=True)
-    rows = [
-        {"name": _encode(name), **asdict(each.counts), **each.waits()}
-        for name, each in zip(names, summaries, strict=True)
-    ]
-    return web.json_response({"rows": rows, "next": _encode(cursor) or None, "is_full": len(rows) == PAGE_ROWS})
+    queues, cursor = await summarize(client, prefix, start, PAGE_ROWS)
+    rows = [{"name": _encode(name), **each.as_json()} for name, each in queues.items()]
+    return web.json_response({"rows": rows, "next": _encode(cursor) or None, "is_full": len(rows) >= PAGE_ROWS})
+
+
+@routes.get("/api/queues/failed")
+async def get_failed_queues(request: web.Request) -> web.Response:
+    """Return the queues that have failing or dead jobs. An older leader is not asked to send all its keys for that."""
+    queues = await summarize_all(AsyncAdapter(request.app[CLIENT]), b"", falls_back=False)
+    rows = [{"name": _encode(name), **each.as_json()} for name, each in queues.items()]
+    return web.json_response({"rows": [row for row in rows if row["failing"] or row["dead"]]})
 
 
 @routes.get("/api/queue")
@@ -192,13 +194,13 @@ async def get_queue(request: web.Request) -> web.Response:
     name, state = _bytes(fields, "name"), fields.get("state")
     if state not in (None, *queue_admin.STATES):
         raise ApiError(400, "invalid", f"state: expected one of {', '.join(queue_admin.STATES)}")
-    [summary] = await summarize(client, [name], estimates=True)
+    summary = await summarize_one(client, name)
     start = _bytes(fields, "cursor")
     items, cursor = await queue_admin.list_items(client, name, state, start, PAGE_ROWS, estimates=True)
     leases = await queue_admin.read_leases(client, items)
     rows = [_queue_item(item, leases.get(item.lease)) for item in items]
-    counts = asdict(summary.counts)
-    return web.json_response({"counts": counts, **summary.waits(), "rows": rows, "next": _encode(cursor) or None})
+    body = {**summary._asdict(), "counts": asdict(summary.counts), "rows": rows, "next": _encode(cursor) or None}
+    return web.json_response(body)
 
 
 @routes.post("/api/queue/requeue")

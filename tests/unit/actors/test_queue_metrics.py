@@ -19,7 +19,8 @@ from zraft.actors.monitor.queue_metrics import (
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
 from zraft.messages import QueueReport, QueueRow, SurveyQueues
 
-REPORT = QueueReport((QueueRow(b"mail", 5_003, 7, 3, 14, 2, 61_250, 45_500),), (QueueRow(b"", dead=9),), 207, 5_000)
+MAIL = QueueRow(b"mail", 5_003, 7, 3, 14, 2, 61_250, 45_500, 6, 612_500)
+REPORT = QueueReport((MAIL,), (QueueRow(b"", dead=9),), 207, 5_000)
 HOSTILE = [b"", b'a"} 1\nzraft_has_leader{x="', b"\xff", b"\\xff", b"\xc3\xbf", b"\x1b[2J\r\0", OTHERS.encode()]
 HOSTILE += [b"\\", "\u2028".encode(), b"x" * 900 + b"1", b"x" * 900 + b"2", b"\xff" * 900]
 
@@ -57,6 +58,8 @@ def test_concurrent_and_frequent_scrapes_share_a_survey(scene):
         'zraft_queue_waiting_clients{queue="mail"} 2',
         'zraft_queue_oldest_due_seconds{queue="mail"} 61.25',
         'zraft_queue_wait_seconds{queue="mail"} 45.5',
+        'zraft_queue_failing_jobs{queue="mail"} 6',
+        'zraft_queue_failing_seconds{queue="mail"} 612.5',
     } <= set(queue_lines(scene))
     scene.wait(REPORT.reuse_ms)
     assert scrape(scene, 4)

@@ -13,9 +13,14 @@ from zraft.actors.applier.queue_survey import MAX_ROWS, PAUSE_MS, REUSE_MS, Queu
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.messages import QueueReport, QueueRow, SnapshotRead, SurveyQueues
 from zraft.protocol.codec import Op
+from zraft.recipes.queue.layout import Layout
 from zraft.statemachine.key_order import KeyOrder
 
 UNIX_MS = 1_767_000_000_123
+
+
+def record_of(name, queue=b"q"):
+    return Layout(queue).record_key(name)
 
 
 class Leader:
@@ -42,6 +47,10 @@ class Leader:
         if claim is not None:
             self.set([queue + b"/claims/" + name for name in names], claim)
         return names
+
+    def fail(self, name, attempts=2, queue=b"q"):
+        """Write the record of a job, on a worker whose clock is decades behind."""
+        self.set([record_of(name, queue)], b"%s %d 0000000001 failure ValueError" % (name, attempts))
 
     def delete(self, *keys):
         batch(self.user, *((Op.DELETE, key) for key in keys))
@@ -156,25 +165,58 @@ def test_a_job_has_not_waited_while_it_had_a_claim(leader):
     assert [leader.row(15_013).wait_ms for _ in range(2)] == [0, 15_013]
 
 
+def test_a_job_has_been_failing_since_a_survey_first_saw_that(leader):
+    first, second = leader.put(2, age_ms=3_600_000)
+    leader.row()
+    leader.fail(first)
+    assert leader.row(15_013)[-2:] == (1, 0)
+    leader.fail(first, 3)
+    leader.fail(second)
+    assert leader.row(15_013)[-2:] == (2, 15_013)
+    leader.delete(b"q/items/" + first, record_of(first))
+    assert leader.row(7_001)[-2:] == (1, 7_001)
+    leader.delete(b"q/items/" + second)
+    assert leader.survey().rows == () and leader.surveys._failing == {}
+
+
+def test_jobs_that_recover_do_not_add_up(leader):
+    names = leader.put(40)
+    for number, name in enumerate(names):
+        leader.fail(name)
+        assert leader.row(15_013).failing_ms == 15_013 * min(number, 2)
+        if number >= 2:
+            leader.delete(b"q/items/" + names[number - 2], record_of(names[number - 2]))
+
+
+def test_a_job_that_was_requeued_between_two_surveys_starts_again(leader):
+    [name] = leader.put()
+    leader.fail(name)
+    leader.row()
+    leader.delete(record_of(name))
+    leader.fail(name, 1)
+    assert leader.row(86_400_000)[-2:] == (1, 0)
+
+
 def test_small_queues_in_trouble_are_named_among_many_large_ones(leader):
     leader.put(1, b"stuck")
     leader.survey()
     leader.put(1, b"failing/dead")
+    leader.fail(*leader.put(1, b"retrying", claim=b"delayed"), queue=b"retrying")
     for number in range(MAX_ROWS + 37):
         leader.put(3, b"busy%d" % number, age_ms=3_600_000)
     report = leader.survey(15_013)
-    assert (len(report.rows), report.queues) == (MAX_ROWS, MAX_ROWS + 39)
-    assert {b"stuck", b"failing"} <= {row.name for row in report.rows}
-    assert [others.waiting for others in report.others] == [3 * 39]
+    assert (len(report.rows), report.queues) == (MAX_ROWS, MAX_ROWS + 40)
+    assert {b"stuck", b"failing", b"retrying"} <= {row.name for row in report.rows}
+    assert [others.waiting for others in report.others] == [3 * 40]
 
 
 def test_the_row_of_the_other_queues_shows_their_trouble(leader):
     for number in range(MAX_ROWS + 2):
-        leader.put(1, b"q%d" % number)
+        leader.fail(*leader.put(1, b"q%d" % number), queue=b"q%d" % number)
         leader.put(3, b"q%d/dead" % number)
     leader.survey()
     [others] = leader.survey(400_013).others
-    assert (others.waiting, others.dead) == (2, 6)
+    assert (others.waiting, others.dead, others.failing) == (2, 6, 2) and 400_000 < others.failing_ms < 401_000
     assert 400_000 < others.wait_ms < 401_000 and 400_000 < others.oldest_due_ms < 401_000
 
 
@@ -185,8 +227,9 @@ def test_the_cost_does_not_depend_on_the_backlog(leader):
 
 def test_a_long_survey_pauses_and_survives_changes(leader, monkeypatch):
     monkeypatch.setattr(queue_survey, "SLICE_UNITS", 1)
-    monkeypatch.setattr(queue_survey, "STEP_KEYS", 16)
-    names = leader.put(301, age_ms=9_001, claim=b"delayed") + leader.put(97)
+    names = leader.put(1_301, age_ms=9_001, claim=b"delayed") + leader.put(97)
+    for name in names[:300]:
+        leader.fail(name)
     leader.put(7, b"untouched")
     random = Random(5)
 
@@ -196,7 +239,7 @@ def test_a_long_survey_pauses_and_survives_changes(leader, monkeypatch):
         leader.surveys.run_slice()  # too early
         leader.surveys.begin(SurveyQueues(0), leader.waiters.items)  # already running
         for name in random.sample(names, 20):
-            leader.delete(b"q/items/" + name, b"q/claims/" + name)
+            leader.delete(b"q/items/" + name, b"q/claims/" + name, record_of(name))
 
     began_ms = leader.context.now_ms()
     report = leader.survey(between_slices=change)

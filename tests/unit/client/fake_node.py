@@ -27,7 +27,8 @@ class Store:
     """The state machine that the fake nodes of one cluster share, at the given feature level.
 
     Attributes:
-        knows_hints: Set it to False for nodes that lack the queries AVAILABLE and WAITERS.
+        knows_hints: Set it to False for nodes that lack the queries AVAILABLE, WAITERS and QUEUES.
+        counts_queues: Set it to False for nodes that lack only QUEUES.
     """
 
     def __init__(self, level=2, cluster_id=7):
@@ -36,7 +37,7 @@ class Store:
         self.machine = StateMachine()
         if level > 1:
             self.machine.skip(1, 0, level)
-        self.knows_hints = level > 1
+        self.knows_hints = self.counts_queues = level > 1
         self.time_ms = 0
         self.sessions_opened = 0
         self.lock = threading.Lock()
@@ -50,7 +51,10 @@ class Store:
 
     def read(self, body, waiters=None):
         query, arguments = decode_query(body)
-        if (self.level == 1 and query > Query.WATCH) or (query >= Query.AVAILABLE and not self.knows_hints):
+        is_too_new = (query >= Query.AVAILABLE and not self.knows_hints) or (
+            query == Query.QUEUES and not self.counts_queues
+        )
+        if is_too_new or (self.level == 1 and query > Query.WATCH):
             return encode_result(
                 ResultCode.BAD_COMMAND, f"unknown query {query}; known are 1 (GET), 2 (RANGE), 3 (WATCH)"
             )
@@ -58,7 +62,7 @@ class Store:
             start, end, limit, max_bytes = arguments
             body = encode_query(query, start, end, min(limit, 10), max_bytes)  # so that a test has pages
         with self.lock:
-            if query == Query.WAITERS and waiters is not None:
+            if query in (Query.WAITERS, Query.QUEUES) and waiters is not None:
                 return finish(self.machine.start_query(body, self.time_ms, waiters=waiters.counts))
             return self.machine.query(body, self.time_ms)
 

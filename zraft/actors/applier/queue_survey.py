@@ -1,17 +1,18 @@
-"""Measures all queues for `/metrics`. Writes do nothing for it: a scrape starts a survey, which runs in short slices.
-
-A queue is known only by its keys, so a survey searches the whole key index, but skips the jobs of each queue that it
-finds. Entries are applied between slices, so the result is not from a single revision.
+"""Measures all queues for `/metrics`. A scrape starts a survey, which runs the `queue_census` in short slices.
 
 The time in a job's name does not prove that it has waited. The job may have been running or delayed until a moment ago,
 or its producer's clock may be wrong. So each queue has *witnesses*: jobs that earlier surveys saw waiting. A claim
 rewrites its job, so a witness that is unchanged and has no claim has been waiting ever since. New witnesses come from
 the end of the line, and therefore also show a queue that moves but falls behind.
+
+Nothing stored says when a job began to fail: its record has only the last failure, by the worker's clock, and its id
+may precede a delay, a backlog or a requeue. So that time too is when a survey first saw it. A new leader starts both
+times from 0, and the alerts make up for that.
 """
 
 from __future__ import annotations
 
-import re
+import sys
 from collections import deque
 from collections.abc import Iterable
 from itertools import islice, zip_longest
@@ -19,18 +20,18 @@ from typing import NamedTuple
 
 from zraft.bus.actor import Context
 from zraft.messages import QueueReport, QueueRow, SurveyQueues
-from zraft.protocol.codec import prefix_end
-from zraft.protocol.key_layout import CLAIMS, DEAD, DELAYED, ITEM_NAME, ITEMS, claim_of
+from zraft.protocol.key_layout import ITEMS, claim_of
+from zraft.statemachine import queue_census as census
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.query_handlers import CountWaiters
-from zraft.statemachine.record import mod_revision_of, value_of
-from zraft.statemachine.work import Work, smallest
+from zraft.statemachine.record import mod_revision_of
+from zraft.statemachine.work import STEP_KEYS, Work, smallest
 
 MAX_ROWS = 200
 """The queues that are reported by name."""
 
-SLICE_UNITS = 16_384
-"""About a millisecond. A unit is the cost of searching one key."""
+SLICE_UNITS = 5_000
+"""About a millisecond (see `flow.costs`)."""
 
 PAUSE_MS = 3
 """The pause after a slice, in which the other actors get the GIL."""
@@ -38,19 +39,9 @@ PAUSE_MS = 3
 REUSE_MS = 125
 """How long a report is reused for each slice that it took, which bounds the CPU time at any rate of scrapes."""
 
-STEP_KEYS = 1_024
-FIRST_STEP_KEYS = 8
-"""The search resumes with few keys after a queue, because the next one probably follows."""
-
 MIN_WITNESS_GAP_MS = 1_000
 WITNESSES_PER_WAIT = 8
 """Witnesses are this fraction of the wait apart, so their number grows only with its logarithm."""
-
-_LOOKUP_UNITS = 8
-_QUEUE_UNITS = 512
-_find_item = re.compile(ITEMS + ITEM_NAME).search
-_match_item = re.compile(rb"(.*)%s%s" % (ITEMS, ITEM_NAME), re.DOTALL).fullmatch
-_match_name = re.compile(ITEM_NAME).fullmatch
 
 
 class _Witness(NamedTuple):
@@ -66,6 +57,7 @@ class QueueSurvey:
         self._context = context
         self._store = store
         self._witnesses: dict[bytes, deque[_Witness]] = {}  # by queue, the oldest first
+        self._failing: dict[bytes, census.Failing] = {}  # by queue
         self._work: Work[QueueReport] | None = None
         self._slices = 0
         self.next_ms: int | None = None
@@ -96,96 +88,43 @@ class QueueSurvey:
 
     def _survey(self, unix_ns: int, waiters: CountWaiters) -> Work[QueueReport]:
         rows: dict[bytes, QueueRow] = {}
-        dead: dict[bytes, int] = {}
-        witnesses: dict[bytes, deque[_Witness]] = {}
-        start = b""
-        while (queue := (yield from self._find_queue(start))) is not None:
-            end = _end_of(queue + ITEMS)
-            if queue.endswith(DEAD):
-                dead[queue.removesuffix(DEAD)] = self._store.order.count_between(queue + ITEMS, end)
-            else:
-                witnesses[queue] = self._witnesses.get(queue, deque())
-                rows[queue] = yield from self._measure(queue, unix_ns, witnesses[queue])
-            start = end
-            yield _QUEUE_UNITS
-        self._witnesses = witnesses
-        for queue, count in dead.items():
-            rows[queue] = rows.get(queue, QueueRow(queue))._replace(dead=count)
-            yield _QUEUE_UNITS // 16
-        for queue, count in list(waiters()):
-            if not queue.endswith(DEAD):
-                rows[queue] = rows.get(queue, QueueRow(queue))._replace(clients=count)
-            yield _QUEUE_UNITS // 16
+        clients = dict(waiters())
+        names, _ = yield from census.find_queues(self._store, clients, sys.maxsize - 1)
+        for queue in names:
+            counts = yield from census.count_jobs(self._store, queue)
+            if any(counts) or clients.get(queue):
+                waits = yield from self._measure_waits(queue, unix_ns)
+                now_ms = self._context.now_ms()
+                found = yield from census.find_failing(self._store, queue, self._failing.get(queue, {}), now_ms)
+                self._failing[queue] = found
+                failing_ms = now_ms - min(found.values(), default=now_ms)
+                rows[queue] = QueueRow(queue, *counts, clients.get(queue, 0), *waits, len(found), failing_ms)
+        self._witnesses = {queue: self._witnesses[queue] for queue in rows}
+        self._failing = {queue: self._failing[queue] for queue in rows}
         queues = len(rows)
         named = yield from _choose(rows)
         return QueueReport(tuple(named), (_total(rows.values()),) if rows else (), queues, self._slices * REUSE_MS)
 
-    def _find_queue(self, start: bytes) -> Work[bytes | None]:
-        """Return the queue of the first job from the key `start` on."""
-        count = FIRST_STEP_KEYS
-        while keys := self._store.order.first_between(start, None, count):
-            joined = b"".join(keys)  # one search of this is several times faster than one for each key
-            yield len(keys) + len(joined) // 128
-            if _find_item(joined):
-                for match in filter(None, map(_match_item, filter(_find_item, keys))):
-                    return match[1]
-                yield len(keys) * _LOOKUP_UNITS
-            start = keys[-1] + b"\0"
-            count = min(4 * count, STEP_KEYS)
-        return None
-
-    def _measure(self, queue: bytes, unix_ns: int, witnesses: deque[_Witness]) -> Work[QueueRow]:
-        claimed, delayed = yield from self._count_claims(queue)
-        total = self._store.order.count_between(queue + ITEMS, _end_of(queue + ITEMS))
-        # The claim of a job that an operator has deleted stays until its lease ends.
-        claimed = min(claimed, total)
-        delayed = min(delayed, total - claimed)
+    def _measure_waits(self, queue: bytes, unix_ns: int) -> Work[tuple[int, int]]:
+        """Return the time since the first waiting job was due, and the longest wait of a witness."""
+        witnesses = self._witnesses.setdefault(queue, deque())
         now_ms = self._context.now_ms()
         while witnesses and not self._is_still_waiting(queue, witnesses[0]):
             witnesses.popleft()
         wait_ms = now_ms - witnesses[0].seen_ms if witnesses else 0
-        oldest_due_ms = 0
-        first = yield from self._find_due(queue, unix_ns, reverse=False)
-        if first is not None:
-            oldest_due_ms = (unix_ns - int(first.key.removeprefix(queue + ITEMS)[:16], 16)) // 1_000_000
-            gap_ms = max(MIN_WITNESS_GAP_MS, wait_ms // WITNESSES_PER_WAIT)
-            if not witnesses or now_ms - witnesses[-1].seen_ms >= gap_ms:
-                last = yield from self._find_due(queue, unix_ns, reverse=True)
-                if not witnesses:
-                    witnesses.append(first)  # the newest jobs may always be canceled
-                if last is not None and last.key != witnesses[-1].key:
-                    witnesses.append(last)
-        return QueueRow(queue, total - claimed - delayed, delayed, claimed, 0, 0, oldest_due_ms, wait_ms)
+        first = yield from census.find_waiting(self._store, queue, b"%016x" % unix_ns)
+        if first is None:
+            return 0, wait_ms
+        if not witnesses or now_ms - witnesses[-1].seen_ms >= max(MIN_WITNESS_GAP_MS, wait_ms // WITNESSES_PER_WAIT):
+            if not witnesses:
+                witnesses.append(self._witness(first))  # the newest jobs may always be canceled
+            last = yield from census.find_waiting(self._store, queue, b"%016x" % unix_ns, reverse=True)
+            if last is not None and last != witnesses[-1].key:
+                witnesses.append(self._witness(last))
+        return (unix_ns - int(first.removeprefix(queue + ITEMS)[:16], 16)) // 1_000_000, wait_ms
 
-    def _count_claims(self, queue: bytes) -> Work[tuple[int, int]]:
-        """Return the number of claims that workers hold, and the number of delays."""
-        start, end = queue + CLAIMS, _end_of(queue + CLAIMS)
-        total = delayed = 0
-        while True:
-            keys = self._store.order.first_between(start, end, STEP_KEYS)
-            total += len(keys)
-            delayed += [*map(value_of, map(self._store.records.__getitem__, keys))].count(DELAYED)
-            yield len(keys) * _LOOKUP_UNITS
-            if len(keys) < STEP_KEYS:
-                return total - delayed, delayed
-            start = keys[-1] + b"\0"
-
-    def _find_due(self, queue: bytes, unix_ns: int, reverse: bool) -> Work[_Witness | None]:
-        """Return the first or the last job that is due and has no claim."""
-        records = self._store.records
-        items = queue + ITEMS
-        start, end = items, items + b"%016x" % unix_ns
-        while True:
-            count = 0
-            for count, key in enumerate(islice(self._store.order.irange(start, end, (False, False), reverse), 128), 1):
-                if claim_of(queue, key) not in records and _match_name(key, len(items)):
-                    found = _Witness(key, mod_revision_of(records[key])[0], self._context.now_ms())
-                    yield count * _LOOKUP_UNITS
-                    return found
-            if not count:
-                return None
-            start, end = (start, key) if reverse else (key, end)
-            yield count * _LOOKUP_UNITS
+    def _witness(self, key: bytes) -> _Witness:
+        return _Witness(key, mod_revision_of(self._store.records[key])[0], self._context.now_ms())
 
     def _is_still_waiting(self, queue: bytes, witness: _Witness) -> bool:
         records = self._store.records
@@ -194,17 +133,12 @@ class QueueSurvey:
         return is_unchanged and claim_of(queue, witness.key) not in records
 
 
-def _end_of(prefix: bytes) -> bytes:
-    end = prefix_end(prefix)
-    assert end is not None, "the prefix ends with a slash"
-    return end
-
-
 def _choose(rows: dict[bytes, QueueRow]) -> Work[list[QueueRow]]:
-    """Remove and return the queues that wait longest, have the most dead letters or are largest, in turns."""
+    """Remove and return the queues that wait or fail longest, have the most dead letters or are largest, in turns."""
     rankings = []
     for keys in (
         ((-row.wait_ms, -row.oldest_due_ms, row.name) if row.oldest_due_ms else None for row in rows.values()),
+        ((-row.failing_ms, -row.failing, row.name) if row.failing else None for row in rows.values()),
         ((-row.dead, row.name) if row.dead else None for row in rows.values()),
         ((-(row.waiting + row.delayed + row.claimed + row.clients), row.name) for row in rows.values()),
     ):
@@ -214,7 +148,5 @@ def _choose(rows: dict[bytes, QueueRow]) -> Work[list[QueueRow]]:
 
 
 def _total(rows: Iterable[QueueRow]) -> QueueRow:
-    _, waiting, delayed, claimed, dead, clients, oldest_due_ms, wait_ms = zip(*rows, strict=True)
-    return QueueRow(
-        b"", sum(waiting), sum(delayed), sum(claimed), sum(dead), sum(clients), max(oldest_due_ms), max(wait_ms)
-    )
+    _, *counts, oldest_due_ms, wait_ms, failing, failing_ms = zip(*rows, strict=True)
+    return QueueRow._make((b"", *map(sum, counts), max(oldest_due_ms), max(wait_ms), sum(failing), max(failing_ms)))

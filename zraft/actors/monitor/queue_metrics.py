@@ -29,6 +29,8 @@ QUEUE_METRICS = tuple(
         ("zraft_queue_waiting_clients", "Clients that are waiting for a job of the queue."),
         ("zraft_queue_oldest_due_seconds", "Time since the queue's first waiting job was due, or 0 if there is none."),
         ("zraft_queue_wait_seconds", "How long this node has seen the same job of the queue waiting, across scrapes."),
+        ("zraft_queue_failing_jobs", "The queue's jobs that have failed and are being retried."),
+        ("zraft_queue_failing_seconds", "How long this node has seen the same job failing, across scrapes."),
     )
 )
 
@@ -77,12 +79,14 @@ class QueueScrapes:
 def queue_metrics(report: QueueReport) -> Iterator[tuple[Metric, Samples]]:
     rows = [({"queue": label_of(row.name)}, row) for row in report.rows]
     rows += [({"queue": OTHERS}, row) for row in report.others]
-    queues, jobs, clients, oldest_due, wait = QUEUE_METRICS
+    queues, jobs, clients, oldest_due, wait, failing, failing_time = QUEUE_METRICS
     yield queues, [({}, report.queues)]
     yield jobs, [({**labels, "state": state}, getattr(row, state)) for labels, row in rows for state in STATES]
     yield clients, [(labels, row.clients) for labels, row in rows]
     yield oldest_due, [(labels, row.oldest_due_ms / 1000) for labels, row in rows]
     yield wait, [(labels, row.wait_ms / 1000) for labels, row in rows]
+    yield failing, [(labels, row.failing) for labels, row in rows]
+    yield failing_time, [(labels, row.failing_ms / 1000) for labels, row in rows]
 
 
 def label_of(queue: bytes) -> str:

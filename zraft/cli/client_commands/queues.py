@@ -39,25 +39,23 @@ def list_command(session: CliSession, prefix: str) -> None:
     """Count the jobs of each queue under PREFIX. Restricted credentials need a permitted prefix.
 
     OLDEST is the time since the first waiting job was due. CLIENTS is the number of clients that are waiting for a job,
-    which nodes up to 0.6.0 do not report.
+    which nodes up to 0.6.0 do not report. FAILING counts the jobs that have failed and are being retried; they are also
+    waiting, delayed or claimed.
     """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited
-    from zraft.recipes.queue.admin.discovery import all_queues
-    from zraft.recipes.queue.admin.summaries import summarize
+    from zraft.recipes.queue.admin.summaries import summarize_all
 
-    with session.connect() as connected:
-        client = awaited(connected)
-        names = finish(all_queues(client, os.fsencode(prefix)))
-        queues = dict(zip(names, finish(summarize(client, names)), strict=True))
+    with session.connect() as client:
+        queues = finish(summarize_all(awaited(client), os.fsencode(prefix)))
     if not queues:
         output.note_wildcard(os.fsencode(prefix))
-    data = [{"name": output.json_bytes(name), **asdict(each.counts), **each.waits()} for name, each in queues.items()]
+    data = [{"name": output.json_bytes(name), **each.as_json()} for name, each in queues.items()]
     rows = [
-        (output.printable(name), *map(str, astuple(counts)), _duration(oldest_due), output.shown(clients))
-        for name, (counts, oldest_due, clients) in queues.items()
+        (output.printable(name), *map(str, astuple(counts)), _duration(oldest_due), output.shown(clients), str(failing))
+        for name, (counts, oldest_due, clients, failing) in queues.items()
     ]
-    session.print_table(data, ("NAME", *map(str.upper, STATES), "OLDEST", "CLIENTS"), rows)
+    session.print_table(data, ("NAME", *map(str.upper, STATES), "OLDEST", "CLIENTS", "FAILING"), rows)
 
 
 @queues_group.command("show", short_help="List a queue's jobs.")

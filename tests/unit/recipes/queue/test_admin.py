@@ -12,9 +12,9 @@ from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin import listing as queue_admin
-from zraft.recipes.queue.admin.discovery import find_queues
 from zraft.recipes.queue.admin.listing import count_items, list_items, read_leases
 from zraft.recipes.queue.admin.requeue import _Requeuing, requeue
+from zraft.recipes.queue.admin.summaries import summarize
 from zraft.recipes.queue.layout import MAX_NAME_BYTES
 
 JOBS = [b"%03d" % number for number in range(300)]
@@ -33,10 +33,11 @@ async def values_in(client, prefix):
 
 
 async def all_names(client, prefix=b"", limit=50):
-    names, start = await find_queues(awaited(client), prefix, prefix, limit)
+    page, start = await summarize(awaited(client), prefix, prefix, limit)
+    names = list(page)
     while start:
-        more, start = await find_queues(awaited(client), prefix, start, limit)
-        names += more
+        page, start = await summarize(awaited(client), prefix, start, limit)
+        names += page
     return sorted(names)
 
 
@@ -87,9 +88,10 @@ async def test_a_claim_by_a_worker_that_counts_no_deliveries_is_an_attempt(node)
     assert (item.state, item.attempts) == ("claimed", 1)
 
 
+@pytest.mark.parametrize("counts_queues", [True, False])
 @in_virtual_time
-async def test_discovery_skips_the_items_and_ignores_other_keys(node, monkeypatch):
-    monkeypatch.setattr("zraft.recipes.queue.admin.discovery.SEARCH_KEYS", 100)
+async def test_discovery_skips_the_items_and_ignores_other_keys(node, counts_queues):
+    node.store.counts_queues = counts_queues
     client, names = node.client, [b"", b"a", b"a/b/items", b"big", b"only-dead", b"\xff\n"]
     await client.set_many({name + b"/items/" + item_id(1): "" for name in names if name != b"only-dead"})
     await client.set_many({b"big/items/" + item_id(number): "" for number in range(5000)})
@@ -99,7 +101,7 @@ async def test_discovery_skips_the_items_and_ignores_other_keys(node, monkeypatc
     await client.set((b"/items/" + item_id(1)).rjust(MAX_KEY_BYTES - 10, b"x"), "")
     frames = node.frames
     assert await all_names(client) == names
-    assert node.frames - frames < 15
+    assert node.frames - frames <= (1 if counts_queues else 6 * len(names))
     assert await all_names(client, limit=1) == names
     assert await all_names(client, b"a/") == [b"a", b"a/b/items"]
     assert await all_names(client, b"big/dead/") == [b"big/dead"]

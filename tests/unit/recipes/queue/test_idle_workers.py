@@ -12,7 +12,7 @@ from zraft.client.cluster_level import RECHECK_SECONDS
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue.admin.discovery import find_queues
+from zraft.recipes.queue.admin.summaries import summarize
 from zraft.recipes.queue.fallbacks.watch import WATCH_SECONDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("level", [pytest.param(4, marks=pytest.mark.thorough), 5])]
@@ -178,10 +178,12 @@ async def test_a_queue_with_only_idle_workers_is_listed(node, level, limit):
         await AsyncQueue(node.client, name).put("", delay=3600)
     takes = [asyncio.create_task(AsyncQueue(node.client, name).take(1)) for name in "acde"]
     await asyncio.sleep(0.1)
-    names, start = await find_queues(client, b"", b"", limit)
+    page, start = await summarize(client, b"", b"", limit)
+    names = list(page)
     while start:
-        page, start = await find_queues(client, b"", start, limit)
+        page, start = await summarize(client, b"", start, limit)
         names += page
     assert names == [b"a", b"b", b"c", b"d", b"e"]
-    assert await find_queues(client, b"c/", b"c/", limit) == ([b"c"], b"")
+    page, start = await summarize(client, b"c/", b"c/", limit)
+    assert (list(page), start) == ([b"c"], b"")
     await asyncio.gather(*takes)

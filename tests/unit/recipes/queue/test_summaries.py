@@ -1,4 +1,4 @@
-"""Many queues are found and summarized in few requests, and polling a queue does not read its delayed jobs."""
+"""The leader lists many queues in few requests, and a plain loop gets the same results from older nodes."""
 
 import asyncio
 from random import Random
@@ -7,14 +7,15 @@ import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Unsupported
+from zraft.protocol.codec import Query, encode_query
 from zraft.recipes import AsyncQueue, QueueCounts
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue import hints
-from zraft.recipes.queue.admin import discovery, listing, summaries
-from zraft.recipes.queue.admin.discovery import all_queues, find_queues
-from zraft.recipes.queue.admin.listing import FEW_CLAIMS, count_items, list_items
-from zraft.recipes.queue.admin.summaries import HEAD_KEYS, Summary, summarize
+from zraft.recipes.queue.admin import listing, old_nodes, summaries
+from zraft.recipes.queue.admin.listing import count_items, list_items
+from zraft.recipes.queue.admin.summaries import Summary, summarize, summarize_all, summarize_one
 from zraft.recipes.queue.layout import MAX_NAME_BYTES, Layout
+
+on_both = pytest.mark.parametrize("counts_queues", [True, False], ids=["leader", "old nodes"])
 
 UNIX_NS = 1_767_000_000_123_000_000
 
@@ -33,106 +34,149 @@ def jobs(queue, count, due_in=-1.0, claim=None):
     return {layout.items + name: b"" for name in names} | claims
 
 
-@pytest.mark.parametrize(
-    "name_of", [lambda number: b"customers/%d/mail" % number, lambda number: Random(number).randbytes(8).hex().encode()]
-)
-@pytest.mark.thorough
+@pytest.mark.slow
 @in_virtual_time
-async def test_two_thousand_busy_queues_take_a_few_dozen_requests(node, name_of):
-    names = sorted(map(name_of, range(2_000)))
+async def test_two_thousand_busy_queues_take_two_requests(node):
+    names = sorted(b"customers/%d/mail" % number for number in range(2_000))
     keys = {}
     for name in names:
-        keys |= jobs(name, 1, -9, b"") | jobs(name, 17) | jobs(name + b"/dead", 1)
+        keys |= jobs(name, 1, -9, b"") | jobs(name, 2) | jobs(name + b"/dead", 1)
     await node.client.set_many(keys)
-    client, frames = awaited(node.client), node.frames
-    assert await all_queues(client, b"") == names
-    assert {each.counts for each in await summarize(client, names)} == {QueueCounts(17, 0, 1, 1)}
-    assert node.frames - frames <= 60
+    frames, expected = node.frames, Summary(QueueCounts(2, 0, 1, 1), 1, 0, 0)
+    assert await summarize_all(awaited(node.client), b"") == dict.fromkeys(names, expected)
+    assert node.frames - frames == 2
 
 
-@pytest.mark.parametrize("seed", range(8))
+@on_both
+@pytest.mark.parametrize("seed", range(4))
 @in_virtual_time
-async def test_any_mixture_of_queues_and_other_keys_is_found(node, monkeypatch, seed):
-    monkeypatch.setattr(discovery, "SEARCH_KEYS", 37)
+async def test_any_mixture_of_queues_and_other_keys_is_found(node, counts_queues, seed):
+    node.store.counts_queues = counts_queues
     random = Random(seed)
     parts = [b"", b"a", b"a/", b"-", b"0", b"\0", b"\xff", b"e/", b"z"]
     names = {b"".join(random.choices(parts, k=4)) for _ in range(41)}
     keys = {}
     for name in sorted(names):
-        keys |= jobs(name + random.choice([b"", b"/dead"]), random.choice([1, 2, 19]), claim=random.choice([None, b""]))
+        claim = random.choice([None, b"", b"delayed"])
+        keys |= jobs(name + random.choice([b"", b"/dead"]), random.choice([1, 2, 19]), claim=claim)
         keys |= {name + random.choice(parts[1:]) + b"%d" % at: b"" for at in range(random.choice([0, 0, 1, 151]))}
     await node.client.set_many(keys)
-    assert await all_queues(awaited(node.client), b"") == sorted(names)
+    client = awaited(node.client)
+    queues = await summarize_all(client, b"")
+    expected = [(name, await count_items(client, name)) for name in sorted(names)]
+    assert [(name, each.counts) for name, each in queues.items()] == expected
     limit = random.choice([1, 7])
-    found, start = await find_queues(awaited(node.client), b"", b"", limit)
+    found, start = await summarize(client, b"", b"", limit)
     while start:
-        page, start = await find_queues(awaited(node.client), b"", start, limit)
-        found += page
-    assert set(found) == names
+        page, start = await summarize(client, b"", start, limit)
+        assert len(page) <= limit
+        found |= page
+    assert found == queues
 
 
+@on_both
+@pytest.mark.slow
 @in_virtual_time
-async def test_the_longest_names_fit_into_the_transactions(node):
-    names = [(b"%03d" % number).rjust(MAX_NAME_BYTES, b"q") for number in range(301)]
-    await node.client.set_many({key: value for name in names for key, value in jobs(name, 3, claim=b"").items()})
-    assert await all_queues(awaited(node.client), b"") == names
-    assert {each.counts.claimed for each in await summarize(awaited(node.client), names)} == {3}
+async def test_the_longest_names_fit_into_the_responses(node, counts_queues):
+    node.store.counts_queues = counts_queues
+    longest = MAX_NAME_BYTES - len(node.client.namespace_prefix)
+    names = [(b"%04d" % number).rjust(longest, b"q") for number in range(1_001 if counts_queues else 301)]
+    await node.client.set_many({key: value for name in names for key, value in jobs(name, 1).items()})
+    assert list(await summarize_all(awaited(node.client), b"")) == names
 
 
-@pytest.mark.parametrize("claimed", [0, 3, HEAD_KEYS + 5, FEW_CLAIMS + 5])
+@on_both
+@pytest.mark.parametrize("claimed", [0, 3, 261])
 @in_virtual_time
-async def test_the_oldest_due_job_is_the_first_one_without_a_claim(node, claimed):
+async def test_the_oldest_due_job_is_the_first_one_without_a_claim(node, counts_queues, claimed):
+    node.store.counts_queues = counts_queues
     delayed = 2 if claimed else 0
     keys = jobs(b"q", claimed, -900, b"") | jobs(b"q", 3, -313) | jobs(b"q", delayed, 600, b"delayed")
     await node.client.set_many(keys | jobs(b"early", 1, 600))
-    busy, early = await summarize(awaited(node.client), [b"q", b"early"])
-    assert busy == Summary(QueueCounts(3, delayed, claimed, 0), 313, 0)
-    assert early.oldest_due_seconds == 0
+    queues = await summarize_all(awaited(node.client), b"")
+    assert queues[b"q"] == Summary(QueueCounts(3, delayed, claimed, 0), 313, 0, 0)
+    assert queues[b"early"].oldest_due_seconds == 0
+
+
+@on_both
+@in_virtual_time
+async def test_claims_of_deleted_jobs_do_not_make_a_claimed_job_look_waiting(node, counts_queues):
+    node.store.counts_queues = counts_queues
+    deleted = {key: b"" for key in jobs(b"q", 32, -9_000, b"") if b"/claims/" in key}
+    await node.client.set_many(deleted | jobs(b"q", 1, -900, b"") | jobs(b"q", 33, -313))
+    assert (await summarize_one(awaited(node.client), b"q")).oldest_due_seconds == 313
+
+
+@on_both
+@in_virtual_time
+async def test_one_queue_is_summarized_whatever_is_nested_in_it(node, counts_queues):
+    node.store.counts_queues = counts_queues
+    await node.client.set_many(jobs(b"q/a", 5) | jobs(b"q/dead", 2) | jobs(b"q", 1))
+    found = [(await summarize_one(awaited(node.client), name)).counts for name in (b"q", b"q/dead", b"none", b"")]
+    assert found == [QueueCounts(1, 0, 0, 2), QueueCounts(2, 0, 0, 0), *[QueueCounts(0, 0, 0, 0)] * 2]
+
+
+@on_both
+@in_virtual_time
+async def test_a_namespace_lists_only_its_own_queues(node, counts_queues):
+    node.store.counts_queues = counts_queues
+    app = node.client.namespace("app/")
+    await node.client.set_many(jobs(b"app", 1) | jobs(b"app/dead", 2) | jobs(b"app/q", 3) | jobs(b"apps/q", 4))
+    waiting = asyncio.gather(AsyncQueue(app, "idle").take(1), AsyncQueue(node.client, "outside").take(1))
+    await asyncio.sleep(0.1)
+    found, start = await summarize(awaited(app), b"", b"", 1)
+    while start:
+        page, start = await summarize(awaited(app), b"", start, 1)
+        found |= page
+    rows = {name: (each.counts.waiting, each.waiting_clients) for name, each in found.items()}
+    assert rows == {b"dead": (2, 0), b"idle": (0, 1), b"q": (3, 0)}
+    assert await summarize_one(awaited(app), b"q") == found[b"q"]
+    await waiting
 
 
 @in_virtual_time
-async def test_claims_of_deleted_jobs_do_not_make_a_claimed_job_look_waiting(node):
-    deleted = {key: b"" for key in jobs(b"q", HEAD_KEYS, -9_000, b"") if b"/claims/" in key}
-    await node.client.set_many(deleted | jobs(b"q", 1, -900, b"") | jobs(b"q", HEAD_KEYS + 1, -313))
-    [summary] = await summarize(awaited(node.client), [b"q"])
-    assert summary.oldest_due_seconds == 313
-
-
-@in_virtual_time
-async def test_waiting_clients_are_counted_if_the_leader_knows_them(node, monkeypatch):
-    async def unsupported(*_):
-        raise Unsupported("unknown query")
-
+async def test_waiting_clients_are_counted_if_the_leader_knows_them(node):
+    client, idle = awaited(node.client), Summary(QueueCounts(0, 0, 0, 0), None, 1, 0)
     take = asyncio.create_task(AsyncQueue(node.client, "idle").take(1))
     await asyncio.sleep(0.1)
-    assert await summarize(awaited(node.client), [b"idle"]) == [Summary(QueueCounts(0, 0, 0, 0), None, 1)]
-    monkeypatch.setattr(hints, "waited_queues", unsupported)
-    assert await summarize(awaited(node.client), [b"idle"]) == [Summary(QueueCounts(0, 0, 0, 0), None, None)]
+    assert await summarize_all(client, b"") == {b"idle": idle}
+    node.store.counts_queues = False
+    assert await summarize_all(client, b"idle/") == {b"idle": idle}
+    with pytest.raises(Unsupported):
+        await summarize_all(client, b"", falls_back=False)
     await take
+    node.store.knows_hints = False
+    assert await summarize_one(client, b"idle") == idle._replace(waiting_clients=None)
 
 
+@pytest.mark.slow
 @in_virtual_time
-async def test_a_page_reads_only_its_part_of_the_waited_queues(node, monkeypatch):
-    names = [b"q%04d" % number for number in range(3_511)]
-    starts = []
+async def test_queues_without_keys_come_in_pages_too(node, monkeypatch):
+    client, names = awaited(node.client), [b"q%04d" % number for number in range(2_511)]
+    waiters = [(node.client.namespace_prefix + name, 1) for name in names]
+    monkeypatch.setattr(node.polls.waiters, "counts", lambda: waiters)
+    page, following = await summarize(client, b"", names[1_207], 50)
+    assert (list(page), following) == (names[1_207:1_257], names[1_257] + b"/")
+    assert list(await summarize_all(client, b"")) == names
+    assert list(await old_nodes.read_waiters(client, b"")) == names
 
-    async def waited_queues(client, start, end):
-        starts.append(start)
-        return [(name, 1) for name in names if name >= start][: discovery.MAX_QUEUE_NAMES]
 
-    monkeypatch.setattr(hints, "waited_queues", waited_queues)
-    assert await find_queues(awaited(node.client), b"", names[1_207], 50) == (names[1_207:1_257], names[1_257])
-    assert starts == [names[1_207]]
-    assert await all_queues(awaited(node.client), b"") == names
+@pytest.mark.slow
+@in_virtual_time
+async def test_a_large_census_runs_in_short_steps(node):
+    others = {b"other/%d" % number: b"" for number in range(5_000)}
+    records = {b"q/.errors/%08x-%016x" % (number, 1): b"" for number in range(1_000)}
+    await node.client.set_many(others | records | jobs(b"q", 5_000, -9, b"delayed") | jobs(b"q", 1, 600))
+    steps = list(node.store.machine.start_query(encode_query(Query.QUEUES, b"", b"", b"", 9)))
+    assert sum(steps) > 50_000 and max(steps) < 4_000
 
 
 @pytest.mark.parametrize("waiting_at", [(), (-313,), (-313, 1_800, 9_000)])
 @in_virtual_time
-async def test_polling_the_waiting_jobs_reads_few_of_the_delayed_ones(node, monkeypatch, waiting_at):
-    keys = jobs(b"q", 2, -900, b"") | jobs(b"q", 3_001, 600, b"delayed") | jobs(b"q", 3_001, 3_600, b"delayed")
+async def test_polling_the_waiting_jobs_stops_after_the_last_one(node, monkeypatch, waiting_at):
+    keys = jobs(b"q", 2, -900, b"") | jobs(b"q", 301, 600, b"delayed") | jobs(b"q", 3_001, 10_000, b"delayed")
     waiting = [key for due_in in waiting_at for key in jobs(b"q", 1, due_in)]
     await node.client.set_many(keys | dict.fromkeys(waiting, b""))
-    monkeypatch.setattr("zraft.statemachine.capacity.MAX_SCANNED_KEYS", 10)
     client, read_page, pages = awaited(node.client), listing.read_page, []
 
     async def record_page(*arguments, **options):
@@ -140,13 +184,6 @@ async def test_polling_the_waiting_jobs_reads_few_of_the_delayed_ones(node, monk
         return pages[-1]
 
     monkeypatch.setattr(listing, "read_page", record_page)
-    assert await count_items(client, b"q", estimates=True) == QueueCounts(len(waiting), 6_002, 2, 0)
     items, following = await list_items(client, b"q", "waiting", b"", 50, estimates=True)
     assert ([item.entry.key for item in items], following) == (waiting, b"")
-    assert sum(map(len, pages)) < 700
-
-
-@in_virtual_time
-async def test_a_few_claims_that_are_not_due_are_not_taken_for_delays(node):
-    await node.client.set_many(jobs(b"q", 3, 600, b""))
-    assert await count_items(awaited(node.client), b"q", estimates=True) == QueueCounts(0, 0, 3, 0)
+    assert sum(map(len, pages)) < (1_100 if len(waiting) > 1 else 100)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice
 from typing import NamedTuple
 
 from zraft.client import leases, txn
@@ -12,7 +11,6 @@ from zraft.client.pages import PAGE_BYTES, page_request
 from zraft.client.values import Entries, KeyValue
 from zraft.protocol.codec import prefix_end
 from zraft.protocol.key_layout import CLAIMS, ITEMS
-from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LIST, MAX_OPERATIONS
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import records
 from zraft.recipes.queue.admin import QueueCounts
@@ -22,10 +20,6 @@ from zraft.recipes.queue.records import Record
 
 STATES = ("waiting", "delayed", "claimed", "dead")
 
-FEW_CLAIMS = 256
-"""So many claims are cheap to read."""
-
-CLOCK_SKEW_SECONDS = 5.0
 KEY_OVERHEAD_BYTES = 128
 SLICE_BYTES = 2 * 1024 * 1024
 """The size of the keys that one transaction reads. It stays within the limits on scans and on responses."""
@@ -53,48 +47,22 @@ class ListedItem(NamedTuple):
         return None if self.record is None else self.record.failed_at or None
 
 
-class Reads(NamedTuple):
-    """Reads that must see one revision. Their bounds have about `key_bytes`.
-
-    They return or filter up to `own_keys` keys of about that size, and `any_keys` of any size.
-    """
-
-    operations: list[txn.Operation]
-    key_bytes: int
-    own_keys: int = 0
-    any_keys: int = 0
-
-
-async def count_items(client: RecipeClient, name: bytes, estimates: bool = False) -> QueueCounts:
-    """Count without reading items. Only its value tells a claim from a delay, so the node filters those.
-
-    `estimates` is for callers that poll. If many claims are not due yet, they are taken to be delays, which is true
-    unless a producer's clock is ahead.
-    """
+async def count_items(client: RecipeClient, name: bytes) -> QueueCounts:
+    """Count without reading items. Only its value tells a claim from a delay, so the node filters those."""
     claims = txn.prefix(name + CLAIMS)
     totals = [txn.range(prefix, limit=0) for prefix in (name + ITEMS, claims, name + DEAD + ITEMS)]
-    filtered = claims
-    if estimates:
-        soon = claims.start + Layout(name).new_name(CLOCK_SKEW_SECONDS)
-        later, _ = await read_ends(client, txn.between(soon, claims.end))
-        if later.total > FEW_CLAIMS:
-            filtered = txn.between(claims.start, soon)
     claimed = 0
-    for keys in await _slices(client, filtered, SLICE_BYTES // (len(client.prefix + name) + KEY_OVERHEAD_BYTES)):
+    for keys in await _slices(client, claims, SLICE_BYTES // (len(client.prefix + name) + KEY_OVERHEAD_BYTES)):
         items, all_claims, dead, held = (await client.txn([], [*totals, read_held(keys)])).results
         claimed += len(held)
-    return counts_of(items.total, claimed, max(0, all_claims.total - claimed), dead.total)
+    # The claim of an item that an operator has deleted stays until its lease ends, so there may be too many.
+    delayed = max(0, min(all_claims.total, items.total) - claimed)
+    claimed = min(claimed, items.total)
+    return QueueCounts(items.total - claimed - delayed, delayed, claimed, dead.total)
 
 
 def read_held(claims: txn.Keys) -> txn.Operation:
     return txn.range(claims, keys_only=True, where=[txn.entry.value != DELAYED])
-
-
-def counts_of(items: int, claimed: int, delayed: int, dead: int) -> QueueCounts:
-    """The claim of an item that an operator has deleted stays until its lease ends, so there may be too many."""
-    claimed = min(claimed, items)
-    delayed = min(delayed, items - claimed)
-    return QueueCounts(items - claimed - delayed, delayed, claimed, dead)
 
 
 async def _slices(client: RecipeClient, whole: txn.Keys, max_keys: int) -> list[txn.Keys]:
@@ -118,33 +86,13 @@ def _middle(first: bytes, last: bytes) -> bytes:
     return min(((low + high + 1) // 2).to_bytes(width, "big"), last)
 
 
-async def _skip_claimed(client: RecipeClient, layout: Layout, start: bytes) -> bytes | None:
-    """Return a name shortly before the first waiting item from `start` on, or None if there is none.
-
-    It bisects by counts, so the claim of an item that an operator has deleted can hide a waiting one.
-    """
-    pending = [(start, b"\xff")]
-    while pending:
-        start, end = pending.pop()
-        items, claims = (txn.between(prefix + start, prefix + end) for prefix in (layout.items, layout.claims))
-        reads = [txn.range(items, limit=1, keys_only=True, descending=descending) for descending in (False, True)]
-        first, last, claimed = (await client.txn([], [*reads, txn.range(claims, limit=0)])).results
-        if first.total <= claimed.total:
-            continue
-        if claimed.total <= FEW_CLAIMS:
-            return start
-        middle = _middle(first[0].key, last[0].key).removeprefix(layout.items)
-        pending += [(middle, end), (start, middle)]
-    return None
-
-
 async def list_items(
     client: RecipeClient, name: bytes, state: str | None, start: bytes, limit: int, estimates: bool = False
 ) -> tuple[list[ListedItem], bytes]:
     """Return up to `limit` items in `state` from the name `start` on, and the name at which to continue, or b"".
 
-    Without a state, they are all items but the dead letters. With `estimates`, the waiting ones are found without
-    reading all delayed ones.
+    Without a state, they are all items but the dead letters. With `estimates`, the search for waiting ones ends
+    where no more items than claims remain, although the claim of a deleted item can then hide one.
     """
     layout = Layout(name + DEAD if state == "dead" else name)
     items, claims = layout.items, layout.claims
@@ -170,10 +118,10 @@ async def list_items(
             break
         start, size = after, 4 * size
         if estimates and state == "waiting" and len(found) <= limit:
-            following = await _skip_claimed(client, layout, after)
-            if following is None:
+            rests = [txn.range(txn.between(each + after, prefix_end(each)), limit=0) for each in (items, claims)]
+            items_left, claims_left = (await client.txn([], rests)).results
+            if items_left.total <= claims_left.total:
                 break
-            start, size = following, limit + 1 + FEW_CLAIMS
     recorded = await records.read_of(client, layout, [entry for entry, _ in found[:limit]])
     listed = [_listed(layout, entry, claim, recorded.get(entry.key), state == "dead") for entry, claim in found[:limit]]
     return listed, found[limit][0].key.removeprefix(items) if len(found) > limit else b""
@@ -203,28 +151,6 @@ async def read_leases(client: RecipeClient, items: Sequence[ListedItem]) -> dict
     requests = [leases.details(item.lease)._replace(cleans_up=True) for item in items if item.lease]
     outcomes = await client.send(requests) if requests else []
     return {each.id: each for each in outcomes if isinstance(each, LeaseDetails)}
-
-
-async def read_groups(client: RecipeClient, groups: Sequence[Reads]) -> list[list[Entries]]:
-    """Return the results of each group, from as few transactions as the limits allow."""
-    batches: list[list[txn.Operation]] = []
-    left_operations = left_bytes = 0
-    for group in groups:
-        key_bytes = len(client.prefix) + group.key_bytes + KEY_OVERHEAD_BYTES
-        size = (2 * len(group.operations) + group.own_keys) * key_bytes + group.any_keys * MAX_KEY_BYTES
-        operations = len(group.operations)
-        if operations > left_operations or size > left_bytes:
-            batches.append([])
-            left_operations, left_bytes = MAX_OPERATIONS - MAX_OPERATIONS // MAX_LIST, SLICE_BYTES
-        batches[-1] += group.operations
-        left_operations -= operations
-        left_bytes -= size
-    results: list[Entries] = []
-    for batch in batches:  # one list cannot hold all operations
-        lists = [txn.txn([], batch[at : at + MAX_LIST]) for at in range(0, len(batch), MAX_LIST)]
-        results += [read for each in (await client.txn([], lists)).results for read in each.results]
-    unassigned = iter(results)
-    return [list(islice(unassigned, len(group.operations))) for group in groups]
 
 
 async def read_ends(client: RecipeClient, keys: txn.Keys) -> list[Entries]:

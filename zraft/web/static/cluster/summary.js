@@ -3,6 +3,7 @@
 import { h } from "../dom.js";
 import { bytes, clock, count, lastDigits } from "../format.js";
 import { healAll } from "./faults.js";
+import { failedJobs } from "./jobs.js";
 import { capitalize } from "./model.js";
 
 const SYMBOLS = { ok: "✓", warn: "!", bad: "✕" };
@@ -32,6 +33,7 @@ export function summary(cluster, redraw) {
       h("div.verdict", h("div", { role: "status" }, h("h2", title)), findings.length > 0 && opener),
       h("p", { role: "status", title: detail }, detail),
     ),
+    h("div.failed-jobs", failedJobs(cluster, redraw)),
     h("dl", figures(cluster)),
     cluster.controllable && h(faulty ? "button.primary" : "button", { onclick: healAll }, "Heal all"),
     isExpanded && h("ul.problems", { "aria-label": "Problems" }, findings),

@@ -14,18 +14,15 @@ const TONES = { waiting: "", delayed: "warn", claimed: "ok", dead: "bad" };
 const REQUEUE_TIMEOUT_MS = 600_000;
 const MIN_RUNNING_MS = 5000;
 const letters = (total) => `${count(total)} dead ${total === 1 ? "letter" : "letters"}`;
+/** The leader reads each delay and record to count them, so a refresh waits longer if there are many. */
+const countingPauseMs = ({ delayed, failing }) => delayed / 10 + failing;
 
-/** Yield a growing page of queues. Each request scans a limited number of keys. A slow search repeats rarely. */
-export async function* findQueues(parameters) {
-  const [rows, began] = [new Map(), performance.now()];
-  for (let { cursor } = parameters, isPartial = true; isPartial; ) {
-    const page = await get("/api/queues", { ...parameters, cursor });
-    for (const row of page.rows) rows.set(row.name, row);
-    cursor = page.next;
-    isPartial = cursor !== null && !page.is_full;
-    const pauseMs = 10 * (performance.now() - began);
-    yield { rows: [...rows.values()], next: isPartial ? null : cursor, isPartial, pauseMs };
-  }
+/** Return a page of queues. A slow search repeats rarely. */
+export async function findQueues(parameters) {
+  const began = performance.now();
+  const page = await get("/api/queues", parameters);
+  const pauseMs = page.rows.reduce((sum, row) => sum + countingPauseMs(row), 10 * (performance.now() - began));
+  return { ...page, pauseMs };
 }
 
 /** When this page first saw each listed claim. The cluster does not store when a job started. */
@@ -43,7 +40,7 @@ export async function readQueue(parameters) {
     claimedSince.set(delivery, previous.get(delivery) ?? now);
     row.runningMs = began - claimedSince.get(delivery);
   }
-  return { ...page, pauseMs: 10 * (now - began) };
+  return { ...page, pauseMs: 10 * (now - began) + countingPauseMs({ ...page, ...page.counts }) };
 }
 
 /** Render queues with their counts. The links keep the bytes `prefix`, for the way back. */
@@ -54,13 +51,14 @@ export function queueTable(rows, _open, prefix) {
     return [
       h("td", h("a.data-link", { href: href(null) }, nameOf(row.name))),
       Object.keys(STATES).map((state) => h("td.number", row[state] ? number(state) : "0")),
+      h("td.number", row.failing ? h("a.badge.warn", { href: href(null) }, count(row.failing)) : "0"),
       h("td.number.optional", seconds(row.oldest_due_seconds)),
       h("td.number.optional", count(row.waiting_clients)),
     ];
   };
   const headings = [
     h("th", "Queue"),
-    Object.values(STATES).map((title) => h("th.number", title)),
+    [...Object.values(STATES), "Failing"].map((title) => h("th.number", title)),
     ["Oldest due", "Waiting clients"].map((title) => h("th.number.optional", title)),
   ];
   return h("div.queue-list", table(headings, h("tbody", rows.map((row) => h("tr", { key: row.name }, cells(row))))));
@@ -112,8 +110,9 @@ export function queueItems({ prefix, queue, state }, page, open, previews, refre
   return [h("div.row.queue-states", states, waitsOf(page), all), h("div.queue-items", items)];
 }
 
-function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients }) {
+function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients, failing }) {
   const facts = [
+    failing > 0 && `${count(failing)} failing`,
     oldest !== null && `Oldest job due ${seconds(oldest)} ago`,
     clients !== null && `${count(clients)} waiting ${clients === 1 ? "client" : "clients"}`,
   ];

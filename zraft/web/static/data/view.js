@@ -191,7 +191,7 @@ function pagesOf({ tab, search: text, queue, state, cursors }, prefix) {
   const parameters = { prefix: encode(prefix), cursor };
   if (text) return search({ ...parameters, text: encode(unescaped(text)) });
   if (queue !== null) return [readQueue({ name: encode(unescaped(queue)), state, cursor })];
-  return tab === "queues" ? findQueues(parameters) : [get(`/api/${tab}`, parameters)];
+  return [tab === "queues" ? findQueues(parameters) : get(`/api/${tab}`, parameters)];
 }
 
 function summary({ search, cursors }, { rows, total, next, remaining, isPartial }) {
