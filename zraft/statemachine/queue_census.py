@@ -20,10 +20,9 @@ from zraft.statemachine.work import STEP_KEYS, Work, smallest
 Failing = dict[tuple[bytes, int], int]
 """When each failing job was first found, by the key and create revision of its record, which a requeue replaces."""
 
-_LOOKUP_UNITS = 3
-_RECORD_UNITS = 24
+_LOOKUP_UNITS = 5
+_RECORD_UNITS = 48
 _STEP_UNITS = 32
-_QUEUE_UNITS = 128
 _find_queue_key = re.compile(key_layout.QUEUE_KEY).search
 _match_name = re.compile(key_layout.ITEM_NAME).fullmatch
 
@@ -61,7 +60,7 @@ def _find_key(store: Contents, start: bytes, end: bytes | None) -> Work[bytes | 
     """Return the first key that looks like one of a queue."""
     for keys in _steps(store, start, end):
         joined = b"".join(keys)  # one search of this is several times faster than one for each key
-        yield _STEP_UNITS + len(keys) // 4 + len(joined) // 128
+        yield _STEP_UNITS + len(keys) // 2 + len(joined) // 64
         if _find_queue_key(joined):
             yield len(keys) * _LOOKUP_UNITS
             if key := next(filter(_find_queue_key, keys), None):
@@ -80,14 +79,14 @@ def count_jobs(store: Contents, queue: bytes) -> Work[tuple[int, int, int, int]]
     # The claim of a job that an operator has deleted stays until its lease ends.
     claimed = min(claims - delayed, total)
     delayed = min(delayed, total - claimed)
-    yield _QUEUE_UNITS
+    yield 4 * _STEP_UNITS
     return total - claimed - delayed, delayed, claimed, dead
 
 
 def find_failing(store: Contents, queue: bytes, earlier: Failing, now_ms: int) -> Work[Failing]:
     """Return the failing jobs (see `failure_in`). Those that were found `earlier` are moved from there."""
     failing: Failing = {}
-    for keys in _steps(store, *_folder(queue + RECORDS), most=STEP_KEYS // 8):
+    for keys in _steps(store, *_folder(queue + RECORDS), most=STEP_KEYS // 16):
         for key in keys:
             if failure := key_layout.failure_in(value_of(store.records[key])):
                 position, is_repeated = failure

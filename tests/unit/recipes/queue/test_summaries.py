@@ -168,7 +168,7 @@ async def test_a_large_census_runs_in_short_steps(node):
     records = {b"q/.errors/%08x-%016x" % (number, 1): b"" for number in range(1_000)}
     await node.client.set_many(others | records | jobs(b"q", 5_000, -9, b"delayed") | jobs(b"q", 1, 600))
     steps = list(node.store.machine.start_query(encode_query(Query.QUEUES, b"", b"", b"", 9)))
-    assert sum(steps) > 50_000 and max(steps) < 4_000
+    assert sum(steps) > 80_000 and max(steps) < 6_000
 
 
 @pytest.mark.parametrize("waiting_at", [(), (-313,), (-313, 1_800, 9_000)])
