@@ -1,4 +1,4 @@
-"""After Ctrl-C, bash continues with the next line of a pasted block. That must not skip a safety check."""
+"""The blocks that wait until a node can be stopped, as an operator pastes them."""
 
 import os
 import select
@@ -24,6 +24,7 @@ WAITING = [
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("setsid"), reason="requires Linux and setsid")
 @pytest.mark.parametrize("block", WAITING)
 def test_interrupting_the_wait_stops_no_node(block, tmp_path):
+    """After Ctrl-C, bash continues with the next line of a pasted block. That must not skip a safety check."""
     host, log = Host(tmp_path, "127.0.0.1", ("/etc/zraft", "/opt/zraft")), tmp_path / "log"
     install(tmp_path / "bin", "zraft-cli", "exit 1")
     install(tmp_path / "bin", "sleep", f"echo waiting; exec {shutil.which('sleep')} {SECONDS}")
@@ -54,3 +55,13 @@ def test_interrupting_the_wait_stops_no_node(block, tmp_path):
         os.close(keyboard)
         os.close(terminal)
     assert log.read_text() == ""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="requires GNU sed")
+@pytest.mark.parametrize("setting", [b"node: n1\n", b"node: n1\r\n", b'node: "n1"  # it\'s the first\n'])
+def test_the_name_of_the_node_is_read_from_its_configuration(setting):
+    lines = {line for block in WAITING for line in block.values[0].splitlines() if "node=$(sed" in line}
+    assert lines
+    for line in lines:
+        script = line.replace("/etc/zraft/node.yaml", "") + '; echo "$node"'
+        assert subprocess.check_output(["bash", "-c", script], input=b"# node: n2\n" + setting) == b"n1\n"
