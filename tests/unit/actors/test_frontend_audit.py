@@ -135,6 +135,11 @@ def test_a_denial_names_the_attempt_but_no_value(scene, caplog, kind, body, atte
     assert line.startswith("refused app1 at 10.0.0.7: ") and line.endswith(f"; requested {attempt}")
 
 
+def test_a_denial_shows_only_the_start_of_long_arguments(scene, caplog):
+    scene.ask((1, TRANSFER, b"n" * 100_000), client=APP1)
+    assert caplog.messages[0].endswith(f"a leadership transfer: '{'n' * 8_192}'... (100000 bytes)")
+
+
 def test_a_client_cannot_hide_an_attempt_among_its_other_denials(scene, caplog):
     scene.ask((1, WRITE, b""), (1, TRANSFER, b"n2"), (1, SNAPSHOT, b""), (1, WRITE, b""), client=APP1)
     attempts = [line.partition("; requested ")[2] for line in caplog.messages]

@@ -1,4 +1,4 @@
-"""A running node changes its files while `check_directory` reads them."""
+"""`check_directory` trusts the stored members, and tolerates a running node that changes its files."""
 
 import pytest
 
@@ -23,6 +23,13 @@ def before_each_scan(monkeypatch):
         monkeypatch.setattr(Scan, "run", lambda *arguments: (change(), run(*arguments))[1])
 
     return schedule
+
+
+def test_the_stored_voters_decide_whether_a_repair_is_possible(tmp_path):
+    """The cluster has grown from the one member in the configuration file to three."""
+    for segment in make_node(tmp_path).glob("*.wal"):
+        segment.write_bytes(b"")
+    assert check_directory(tmp_path, "n1", ["n1"]).startswith("n1 needs a repair from its peers")
 
 
 def test_new_segments_are_not_damage(tmp_path, before_each_scan):
