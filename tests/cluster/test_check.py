@@ -152,10 +152,11 @@ def test_an_address_of_another_machine(node, tmp_path):
     assert_cannot_start(node, "cannot listen on peer address tcp://192.0.2.1:7201")
 
 
-def test_a_port_of_another_program(node):
+@pytest.mark.parametrize(("name", "others"), [("http", {}), ("json", {"json_role": "read"})])
+def test_a_port_of_another_program(node, name, others):
     with socket.create_server((HOST, 0)) as other:
-        configure(node, http=f"{HOST}:{other.getsockname()[1]}")
-        assert_cannot_start(node, f"http address tcp://{HOST}:{other.getsockname()[1]} is in use")
+        configure(node, **{name: f"{HOST}:{other.getsockname()[1]}"}, **others)
+        assert_cannot_start(node, f"{name} address tcp://{HOST}:{other.getsockname()[1]} is in use")
 
 
 def test_a_running_node_may_change_its_ports_or_its_directory(node, tmp_path):
@@ -192,6 +193,11 @@ def test_files_that_cannot_be_written(node, data, unprivileged):
         path.chmod(0o600)
     (data / "lost+found").mkdir(mode=0)
     assert_valid(node, unprivileged)
+
+
+def test_a_recovery_that_another_user_did_not_finish(node, tmp_path, unprivileged):
+    (staging := make_node(tmp_path / "n1") / STAGING_NAME).mkdir(mode=0)
+    assert_cannot_start(node, f"{staging}: this user cannot", unprivileged)
 
 
 def test_the_directory_of_another_member(node, tmp_path):

@@ -180,8 +180,8 @@ def check_directory(directory: Path, node: str, initial_voters: Iterable[str]) -
     if MARK_NAME in names:
         raise StorageError(f"{directory}: {UNFINISHED}")
     nearest = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
-    files = [directory / name for name in names if is_store_file(name) or name in (LOCK_NAME, MARKER_NAME)]
-    for path in (nearest, *files):
+    needed = [name for name in names if is_store_file(name) or name in (LOCK_NAME, MARKER_NAME, STAGING_NAME)]
+    for path in (nearest, *(directory / name for name in needed)):
         if not os.access(path, os.R_OK | os.W_OK) and os.path.lexists(path):  # a running node removes old files
             raise StorageError(f"{path}: this user cannot read and write it: check its owner, and `data_dir`")
     if not any(map(is_store_file, names)):
