@@ -110,6 +110,24 @@ def test_the_first_page_leads_to_failing_and_dead_jobs(page, make_cluster, make_
     assert box["x"] + box["width"] <= width
 
 
+@pytest.mark.parametrize(("code", "expected"), [("permission_denied", 1), ("unavailable", 2)])
+def test_the_first_page_asks_for_failed_jobs_again_unless_that_is_denied(page, console, code, expected):
+    asked = []
+
+    def refuse(route):
+        asked.append(route)
+        route.fulfill(status=403, json={"code": code, "error": "refused"})
+
+    page.route("**/api/queues/failed", refuse)
+    page.clock.install()
+    with page.expect_request_finished(lambda request: request.url.endswith("/api/queues/failed")):
+        page.goto(console.url)
+    for skipped_ms in (0, 600_000, 0, 0):
+        with page.expect_request_finished(lambda request: request.url.endswith("/api/cluster")):
+            page.clock.fast_forward(skipped_ms)
+    assert len(asked) == expected
+
+
 def test_the_oldest_due_job_and_the_waiting_clients_are_shown(page, console, client):
     client.set(b"waits/late/items/%016x-0123abcd" % (time.time_ns() - 3 * 3600 * 10**9), "")
     idle = Queue(client, "waits/idle")

@@ -20,10 +20,10 @@ export function failedJobs(cluster, redraw) {
 async function load() {
   const began = performance.now();
   dueAt = Infinity;
-  const page = await get("/api/queues/failed").catch(() => null); // restricted credentials, old nodes or an outage
-  const now = performance.now();
-  queues = page?.rows ?? [];
-  dueAt = now + (page ? Math.min(MIN_PAUSE_MS + PAUSE_FACTOR * (now - began), MAX_PAUSE_MS) : RETRY_MS);
+  const { rows, code } = await get("/api/queues/failed").catch((error) => error);
+  const pauseMs = rows ? Math.min(MIN_PAUSE_MS + PAUSE_FACTOR * (performance.now() - began), MAX_PAUSE_MS) : RETRY_MS;
+  queues = rows ?? [];
+  if (code !== "permission_denied") dueAt = performance.now() + pauseMs; // each denial would enter the audit log
 }
 
 function link(kind, tone, state) {
