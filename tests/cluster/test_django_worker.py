@@ -9,7 +9,7 @@ from zraft.local.cluster import eventually
 from zraft.recipes import Queue
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/queues.md").read_text("utf-8")
-(WORKER,) = (code for code in re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE) if "django" in code)
+MODULES = dict(re.findall(r"^```python\n# (shop/\S+)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE))
 
 SETTINGS = """
 SECRET_KEY = "test"
@@ -29,11 +29,15 @@ class Backend(BaseEmailBackend):
         connection.connection.close()  # as a restart of the database does
 """
 
+MODELS = """
+from shop.jobs import enqueue  # as a signal receiver does, while Django is being set up
+"""
+
 SIGN_UP = """
 from contextlib import suppress
 from django.contrib.auth.models import User
 from django.db import transaction
-from shop.management.commands.worker import enqueue
+from shop.jobs import enqueue
 
 for number in range(21):
     with suppress(KeyError), transaction.atomic():
@@ -44,7 +48,7 @@ for number in range(21):
 
 
 def test_committed_jobs_are_done_although_connections_break(cluster, tmp_path):
-    files = {"settings.py": SETTINGS, "outbox.py": OUTBOX, "shop/management/commands/worker.py": WORKER}
+    files = {"settings.py": SETTINGS, "outbox.py": OUTBOX, "shop/models.py": MODELS, **MODULES}
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)

@@ -37,11 +37,12 @@ def run(cluster, code, *arguments):
 
 
 def programs():
-    """Yield every program. The README's first is essential."""
+    """Yield every program. The README's first is essential, and `test_django_worker` runs the Django app."""
     for page in PAGES:
         for number, code in enumerate(blocks(page), 1):
             marks = [pytest.mark.essential] if (page, number) == (PAGES[0], 1) else []
-            yield pytest.param(code, id=f"{page}-{number}", marks=marks)
+            if not code.startswith("# shop/"):
+                yield pytest.param(code, id=f"{page}-{number}", marks=marks)
 
 
 @pytest.mark.parametrize("code", list(programs()))
