@@ -15,6 +15,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
+from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client import pages
@@ -257,6 +258,17 @@ def test_a_hung_callback_is_an_error_until_it_returns(client, short_patience):
         may_return.set()
         assert config.wait_for(revision, 10)
         eventually(lambda: config.error is None)
+
+
+def test_a_forked_process_does_not_inherit_a_hung_callback(client, short_patience):
+    may_return = threading.Event()
+    with Mirror(client, "c/", on_change=lambda _: may_return.wait(30)) as config:
+        client.set("c/a", "1")
+        eventually(lambda: config.error is not None)
+        try:
+            in_forked_child(lambda: eventually(lambda: config.error is None))
+        finally:
+            may_return.set()
 
 
 @pytest.mark.parametrize("hangs", [False, True])
