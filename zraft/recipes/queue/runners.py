@@ -31,6 +31,7 @@ class Failure(NamedTuple):
 
     error: str
     details: str
+    is_out_of_memory: bool = False
 
 
 Result = BaseException | Failure | bool
@@ -190,10 +191,10 @@ def _place_of(frame: FrameType) -> traceback.FrameSummary:
 
 
 def format_handler(stack: Iterable[traceback.FrameSummary]) -> str:
-    """Format the frames, outermost first, that follow the last one of this module."""
+    """Format the frames, outermost first, that follow the last one of this module. A truncated stack has none."""
     frames = list(stack)
     own = [at for at, frame in enumerate(frames) if frame.filename == __file__]
-    return "".join(traceback.format_list(frames[own[-1] + 1 :] if own else [])).rstrip() or "  (unknown)"
+    return "".join(traceback.format_list(frames[own[-1] + 1 :] if own else frames)).rstrip() or "  (unknown)"
 
 
 def _has_run(result: object) -> bool:

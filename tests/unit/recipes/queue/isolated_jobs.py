@@ -16,6 +16,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 from pathlib import Path
 
 import zraft
@@ -76,6 +77,20 @@ class Jobs:
     def raises(self, job):
         raise Declined("no funds")
 
+    def runs_out_of_memory(self, job):
+        raise MemoryError
+
+    def leaks_all_memory(self, job):
+        traceback.format_exception = self.runs_out_of_memory
+        raise MemoryError
+
+    def hangs_deep_down(self, job, depth=150):
+        return self.hangs_deep_down(job, depth - 1) if depth else self.waits(job)
+
+    def lists_inherited_descriptors(self, job):
+        program = "import os; print(*(fd for fd in range(3, 256) if os.path.exists(f'/dev/fd/{fd}')))"
+        return subprocess.check_output([sys.executable, "-Sc", program], close_fds=False, text=True).split()
+
     def is_interrupted(self, job):
         raise KeyboardInterrupt
 
@@ -98,6 +113,7 @@ class Jobs:
 
     def is_terminated(self, job):
         os.kill(os.getpid(), signal.SIGTERM)
+        return os.getpid()
 
     def segfaults(self, job):
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))

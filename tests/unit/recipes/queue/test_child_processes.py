@@ -133,7 +133,6 @@ def test_an_exception_is_logged_and_stored_and_its_child_is_reused(client, jobs,
         pytest.param("exits_normally", "exited with status 0", marks=pytest.mark.thorough),
         pytest.param("exits_with_a_message", "exited with status 1", marks=pytest.mark.thorough),
         ("is_killed", "was killed by SIGKILL, possibly for lack of memory"),
-        pytest.param("is_terminated", "was killed by SIGTERM", marks=pytest.mark.thorough),
         ("dies_beside_a_fork", "exited with status 4"),
     ],
 )
@@ -145,6 +144,14 @@ def test_a_death_fails_only_its_job_and_leaves_no_descriptor(client, jobs, job, 
     assert dead_letters(queue) == {job: f"the job's process {end}"} and jobs.notes("healthy")
     assert f"failed in attempt 1: the job's process {end}" in caplog.text
     assert capfd.readouterr().err == ("no configuration\n" if job == "exits_with_a_message" else "")
+
+
+@pytest.mark.parametrize("job", ["runs_out_of_memory", "leaks_all_memory"])
+def test_a_child_that_has_run_out_of_memory_says_so_and_is_replaced(client, jobs, job):
+    queue = filled(client, job, "healthy")
+    queue.work(jobs, isolate=True, until_empty=True)
+    assert dead_letters(queue) == {job: "MemoryError"}
+    assert jobs.notes("healthy") == jobs.notes("loading")[1:]
 
 
 @pytest.fixture
@@ -169,6 +176,11 @@ def test_a_timeout_kills_the_process_group_first_and_says_where_it_was(client, j
     where = caplog.text.partition("timed out after 1.5 s in attempt 1, and was killed. It was at:\n")[2]
     assert where.index("in __call__") < where.index('in holds_the_gil\n    re.match(r"(a+)+$"')
     assert "runners.py" not in where and "failed in attempt" not in caplog.text
+
+
+def test_a_timeout_locates_a_handler_whose_stack_is_deeper_than_the_dump(client, jobs, caplog):
+    filled(client, "hangs_deep_down").work(jobs, isolate=True, timeout=1, until_empty=True)
+    assert "in wait_for" in caplog.text
 
 
 def test_the_end_of_the_grace_period_kills_the_job_first_and_uses_no_attempt(client, jobs, survivors):
@@ -367,6 +379,11 @@ def test_a_handler_in_the_script_fails_as_in_a_thread(client, node, tmp_path, ar
     assert dead_letters(queue) == {"any": "Declined: no funds"}
 
 
+def test_a_subprocess_inherits_no_descriptor_of_the_child(client, jobs):
+    filled(client, "lists_inherited_descriptors").work(jobs, isolate=True, until_empty=True)
+    assert jobs.notes("lists_inherited_descriptors") == [[]]
+
+
 def test_a_child_exits_normally_and_takes_its_subprocesses_along(client, jobs):
     filled(client, "registers_an_exit_handler", "leaves_a_subprocess").work(jobs, isolate=True, until_empty=True)
     assert jobs.notes("exited") == [True] and jobs.notes("subprocess")
@@ -383,6 +400,12 @@ def test_a_signal_to_all_processes_leaves_running_jobs_their_grace(client, jobs,
         assert worker.wait(50) == 0
     assert (queue.size(), dead_letters(queue)) == (0, {})
     assert jobs.notes("terminates_subprocesses") == [[-signal.SIGTERM] * 2]
+
+
+def test_a_child_survives_sigterm_although_its_worker_does_not_handle_that_yet(client, jobs):
+    """Of two queues in one process, the second starts before the first has installed the signal handlers."""
+    filled(client, "is_terminated").work(jobs, isolate=True, until_empty=True)
+    assert jobs.notes("is_terminated") == jobs.notes("loading")
 
 
 def test_ctrl_c_without_handle_signals_kills_the_job_and_puts_it_back(client, jobs):

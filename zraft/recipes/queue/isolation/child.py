@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 import traceback
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from multiprocessing import spawn
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple, NoReturn
@@ -36,7 +36,6 @@ is_loading = False
 class Setup(NamedTuple):
     preparation: dict[str, Any]  # for `spawn.prepare`
     handler: bytes  # pickled, because it can be loaded only after that
-    survives_signals: bool
 
 
 class Job(NamedTuple):
@@ -151,8 +150,8 @@ def main(connection_fd: int, lifeline_fd: int, dump_fd: int) -> None:
 
 def _serve(connection: Connection, dump_fd: int) -> None:
     setup: Setup = connection.recv()
-    # A handler that does nothing, because the job's own subprocesses would inherit `SIG_IGN`.
-    with listening(lambda _: None) if setup.survives_signals else nullcontext():
+    # The worker decides what a signal means. This is not `SIG_IGN`, which the job's own subprocesses would inherit.
+    with listening(lambda _: None):
         try:
             handler = _load(setup)
         except BaseException as error:
@@ -191,7 +190,10 @@ def _run(handler: Handler, delivery: RemoteDelivery) -> Failure | bool:
 
 def _failure(error: BaseException) -> Failure:
     traceback.clear_frames(error.__traceback__)  # after a `MemoryError`, they hold the memory that is needed here
-    return Failure(describe(error), "\n" + "".join(traceback.format_exception(error)).rstrip())
+    details = f": {describe(error)}"
+    with suppress(Exception):  # a leak can leave too little memory for this
+        details = "\n" + "".join(traceback.format_exception(error)).rstrip()
+    return Failure(describe(error), details, is_out_of_memory=isinstance(error, MemoryError))
 
 
 def _exit(code: object) -> NoReturn:

@@ -7,7 +7,6 @@ import logging
 import os
 import pickle
 import re
-import signal
 import sys
 from contextlib import suppress
 from traceback import FrameSummary
@@ -63,7 +62,7 @@ def _setup(handler: Handler) -> Setup:
         preparation["init_main_from_name"] = script["__spec__"].name
     elif os.path.isfile(script.get("__file__", "")):
         preparation["init_main_from_path"] = script["__file__"]
-    return Setup(preparation, pickled, survives_signals=signal.getsignal(signal.SIGTERM) != signal.SIG_DFL)
+    return Setup(preparation, pickled)
 
 
 class _ChildCaller(Caller):
@@ -122,6 +121,8 @@ class _ChildCaller(Caller):
                 if isinstance(message, Request):
                     self._child.send(_respond(delivery, message))
                 elif message is not None:
+                    if isinstance(message, Failure) and message.is_out_of_memory:
+                        self._child.kill()  # after a leak, it would fail every later job
                     return message
                 if grace is None and delivery.is_lost:
                     grace = Deadline(self._grace)
