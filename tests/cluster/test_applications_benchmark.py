@@ -1,4 +1,4 @@
-"""Smoke tests of the benchmark of jobs, TTLs, locks, transactions and ranges, without etcd and NATS."""
+"""Smoke tests of the benchmarks of applications, without etcd and NATS."""
 
 import os
 import subprocess
@@ -25,3 +25,11 @@ def test_each_load_gets_a_row_and_missing_stores_are_skipped(tmp_path, loads):
     assert done.stdout.count("| zraft") == len(loads.split(","))
     assert "skipping etcd" in done.stderr and "skipping nats" in done.stderr
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_child_process_is_measured(tmp_path):
+    command = [sys.executable, SCRIPT.with_name("workers.py"), "--rounds", "1", "--loads", "child"]
+    environment = {**os.environ, "ZRAFT_BENCHMARKS_DIR": str(tmp_path)}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("| zraft") == 1 and list(tmp_path.iterdir()) == []

@@ -1,4 +1,4 @@
-"""A worker process whose jobs hang and fail as their values say. Only the API of 0.6.0 is used.
+"""A worker process whose jobs hang and fail as their values say. Only the one named "isolated" needs more than 0.6.0.
 
 Usage: failing_worker.py ENDPOINTS FOLDER NAME. Each attempt appends a line to FOLDER/VALUE, which survives a kill.
 """
@@ -31,7 +31,7 @@ def handle(folder: Path, worker: str, job: Item) -> None:
 def main(endpoints: str, folder: str, name: str) -> None:
     with Client(endpoints, 30, "") as client:
         queue = Queue(client, "jobs", ttl=TTL_SECONDS, retry_delay=0.05, max_attempts=MAX_ATTEMPTS)
-        queue.work(partial(handle, Path(folder), name))
+        queue.work(partial(handle, Path(folder), name), **({"isolate": True} if name == "isolated" else {}))
 
 
 if __name__ == "__main__":

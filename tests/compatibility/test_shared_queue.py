@@ -72,7 +72,7 @@ def test_no_job_is_lost_when_the_leader_is_killed(releases, nodes):
 
 
 def test_no_job_is_lost_when_jobs_fail_and_each_worker_is_killed(releases, tmp_path):
-    codes = codes_since(releases, "0.6.0")
+    codes = {**codes_since(releases, "0.6.0"), "isolated": CURRENT_CODE}
     with Cluster(CURRENT_CODE, 1) as cluster, ExitStack() as stack:
         cluster.start()
         client = stack.enter_context(cluster.client(timeout=30))
@@ -104,8 +104,8 @@ def test_no_job_is_lost_when_jobs_fail_and_each_worker_is_killed(releases, tmp_p
                 put(kind, 3)
             workers[name].kill()
             workers[name].wait()
-            (abandoned,) = (value for value in held if attempts_at(value) == [["1", name]])
-            (claim,) = client.range(f"jobs/claims/{ids[abandoned]}")
+            (crashed,) = (value for value in held if attempts_at(value) == [["1", name]])
+            (claim,) = client.range(f"jobs/claims/{ids[crashed]}")
             client.revoke_lease(claim.lease)  # as if it had expired
             workers[name] = start_worker(name)
             (tmp_path / "hold").unlink()
