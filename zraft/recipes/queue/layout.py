@@ -38,10 +38,6 @@ Write = tuple[bytes, bytes, float | None]
 
 _IS_ID = re.compile(ITEM_NAME).fullmatch
 _COUNT = re.compile(rb"\+(?=\d{1,15}\Z)(0*)(\d+)")
-_QUEUE_KEY = re.compile(
-    rb"(.*)/(?:(?:items|claims)/%s|\.errors/[0-9a-f]{8}-[0-9a-f]{16}|\.idle/[0-9a-f]{16}-[0-9a-f]+)" % ITEM_NAME,
-    re.DOTALL,
-)
 
 
 class Mark(IntEnum):
@@ -149,9 +145,3 @@ def is_id(item_id: bytes) -> bool:
 def id_text(item_id: bytes) -> str:
     """Return an id as users see it. Only a key that no queue has written can be invalid UTF-8."""
     return item_id.decode(errors="backslashreplace")
-
-
-def queue_of(key: bytes) -> bytes | None:
-    """Return the name of the queue that has written this key, if any."""
-    match = _QUEUE_KEY.fullmatch(key)
-    return None if match is None else match[1]
