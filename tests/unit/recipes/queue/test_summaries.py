@@ -1,13 +1,17 @@
 """The leader lists many queues in few requests, and a plain loop gets the same results from older nodes."""
 
 import asyncio
+from itertools import product
 from random import Random
 
+import msgpack
 import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Unsupported
-from zraft.protocol.codec import Query, encode_query
+from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query
+from zraft.protocol.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES
+from zraft.protocol.query_schema import MAX_QUEUE_NAMES
 from zraft.recipes import AsyncQueue, QueueCounts
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin import listing, old_nodes, summaries
@@ -169,6 +173,24 @@ async def test_a_large_census_runs_in_short_steps(node):
     await node.client.set_many(others | records | jobs(b"q", 5_000, -9, b"delayed") | jobs(b"q", 1, 600))
     steps = list(node.store.machine.start_query(encode_query(Query.QUEUES, b"", b"", b"", 9)))
     assert sum(steps) > 80_000 and max(steps) < 6_000
+
+
+@in_virtual_time
+async def test_no_argument_of_the_query_raises_in_the_applier(node):
+    await node.client.set_many(jobs(b"q", 2))
+
+    def code_of(*arguments):
+        return decode_result(node.store.machine.query(msgpack.packb([Query.QUEUES, *arguments])))[0]
+
+    valid = [b"", b"", b"", 9]
+    wrong_keys = [None, 7, "q", [b"q"], b"q" * (MAX_BOUND_BYTES + 1)]
+    wrong_limits = [None, b"", True, 1.0, -1, MAX_QUEUE_NAMES + 1]
+    for at, wrong in enumerate([wrong_keys, wrong_keys, wrong_keys, wrong_limits]):
+        for argument in wrong:
+            assert code_of(*valid[:at], argument, *valid[at + 1 :]) == ResultCode.BAD_COMMAND, (at, argument)
+    assert code_of(*valid[:3]) == code_of(*valid, 0) == ResultCode.BAD_COMMAND
+    unusual = [b"", b"/", b"q", b"q/items/", b"\xff" * MAX_KEY_BYTES]
+    assert {code_of(*each) for each in product(unusual, unusual, unusual, (0, 1))} == {ResultCode.OK}
 
 
 @pytest.mark.parametrize("waiting_at", [(), (-313,), (-313, 1_800, 9_000)])
