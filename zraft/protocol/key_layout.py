@@ -12,6 +12,8 @@ CLAIMS = b"/claims/"
 ITEMS = b"/items/"
 RECORDS = b"/.errors/"
 
+MAX_NAME_BYTES = MAX_KEY_BYTES - 64
+
 ITEM_NAME = rb"[0-9a-f]{16}-[0-9a-f]{8}(?:\+[0-9]{1,15})?"
 """The pattern of what follows `ITEMS`. It starts with the time when the job is due, in nanoseconds of Unix time."""
 
@@ -37,7 +39,7 @@ def queue_of(key: bytes) -> bytes | None:
 def listed_name(queue: bytes | None, prefix: bytes) -> bytes | None:
     """Return the queue, or the one whose dead letters it holds, if all its keys have the prefix."""
     for name in () if queue is None else (queue.removesuffix(DEAD), queue):
-        if (name + b"/").startswith(prefix) and len(name) <= MAX_KEY_BYTES - 64:
+        if (name + b"/").startswith(prefix) and len(name) <= MAX_NAME_BYTES:
             return name
     return None
 

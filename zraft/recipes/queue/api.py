@@ -18,6 +18,7 @@ from zraft.client.txn import Operation, Scope, deferred, put, txn
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest
+from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.naming import naming
 from zraft.recipes.pickling import Unpicklable
@@ -29,7 +30,7 @@ from zraft.recipes.queue.delivery import Delivery, Source
 from zraft.recipes.queue.intake import Intake
 from zraft.recipes.queue.isolation import processes
 from zraft.recipes.queue.item import AsyncItem, Item
-from zraft.recipes.queue.layout import DEAD, MAX_DELAY, MAX_NAME_BYTES, Layout, Write, id_text
+from zraft.recipes.queue.layout import DEAD, MAX_DELAY, Layout, Write, id_text
 from zraft.recipes.queue.retries import RetryPolicy, exponential_backoff
 from zraft.recipes.queue.runners import Handler, Tasks, Threads, check_handler
 from zraft.recipes.queue.search import Search

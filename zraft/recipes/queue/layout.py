@@ -24,12 +24,11 @@ from enum import IntEnum
 
 from zraft.client import txn
 from zraft.client.values import KeyValue
-from zraft.protocol.key_layout import CLAIMS, ITEM_NAME, ITEMS
+from zraft.protocol.key_layout import CLAIMS, ITEM_NAME, ITEMS, RECORDS
 from zraft.protocol.key_layout import DEAD as DEAD
 from zraft.protocol.key_layout import DELAYED as DELAYED
-from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
+from zraft.protocol.limits import MAX_TTL_MS, MIN_TTL_MS
 
-MAX_NAME_BYTES = MAX_KEY_BYTES - 64
 MIN_DELAY = MIN_TTL_MS / 1000
 MAX_DELAY = MAX_TTL_MS / 1000
 
@@ -55,7 +54,7 @@ class Layout:
         self.name = name
         self.items = name + ITEMS
         self.claims = name + CLAIMS
-        self.records = name + b"/.errors/"
+        self.records = name + RECORDS
         self._last_ns = 0
 
     def dead(self) -> Layout:

@@ -8,6 +8,7 @@ import pytest
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import QuotaExceeded, Unavailable
 from zraft.client.waiting import finish
+from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
 from zraft.recipes.adapters import awaited
@@ -15,7 +16,6 @@ from zraft.recipes.queue.admin import listing as queue_admin
 from zraft.recipes.queue.admin.listing import count_items, list_items, read_leases
 from zraft.recipes.queue.admin.requeue import _Requeuing, requeue
 from zraft.recipes.queue.admin.summaries import summarize
-from zraft.recipes.queue.layout import MAX_NAME_BYTES
 
 JOBS = [b"%03d" % number for number in range(300)]
 

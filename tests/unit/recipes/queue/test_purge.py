@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
+from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES, MAX_VALUE_BYTES
 from zraft.recipes import AsyncQueue, QueueCounts
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin.purge import Purge
-from zraft.recipes.queue.layout import MAX_NAME_BYTES
 
 
 async def purge(client, name, state=None):

@@ -10,6 +10,7 @@ import pytest
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import Unsupported
 from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query
+from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES
 from zraft.protocol.query_schema import MAX_QUEUE_NAMES
 from zraft.recipes import AsyncQueue, QueueCounts
@@ -17,7 +18,7 @@ from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin import listing, old_nodes, summaries
 from zraft.recipes.queue.admin.listing import count_items, list_items
 from zraft.recipes.queue.admin.summaries import Summary, summarize, summarize_all, summarize_one
-from zraft.recipes.queue.layout import MAX_NAME_BYTES, Layout
+from zraft.recipes.queue.layout import Layout
 
 on_both = pytest.mark.parametrize("counts_queues", [True, False], ids=["leader", "old nodes"])
 
