@@ -120,9 +120,16 @@ def test_a_backup_that_ends_within_its_header_is_rejected(backup):
     assert mentions(error_message(backup, lambda: members_in_backup(backup)), f"{backup} ... truncated")
 
 
-def test_inspection_reports_a_snapshot_that_is_removed_meanwhile(data_dir):
-    found = inspect_directory(data_dir, lambda done, total: (data_dir / SNAPSHOT).unlink(missing_ok=True))
-    assert [file.damage for file in found.snapshots] == ["the file is missing"]
+def test_inspection_reports_a_snapshot_that_is_removed_after_it_was_listed(data_dir):
+    (older := data_dir / f"{1:016d}.snapshot").touch()
+    found = inspect_directory(data_dir, lambda done, total: done == total - 1 and older.unlink())
+    assert [file.damage for file in found.snapshots] == ["", "the file is missing"]
+
+
+def test_inspection_finds_a_snapshot_that_appears_during_the_scan_of_the_log(data_dir):
+    written = (data_dir / SNAPSHOT).rename(data_dir / "written")
+    found = inspect_directory(data_dir, lambda done, total: written.exists() and written.rename(data_dir / SNAPSHOT))
+    assert [file.damage for file in found.snapshots] == [""]
 
 
 def test_inspection_reports_a_snapshot_whose_name_has_another_index(data_dir):
