@@ -13,6 +13,7 @@ from tests.compatibility.released import CURRENT_CODE, Cluster
 from zraft import Client
 from zraft.auth import directory as keys
 from zraft.errors import ZraftError
+from zraft.local.cluster import eventually
 
 THREADS = [
     ["frontend", "transport", "consensus", "applier", "election_timer", "log_writer"],
@@ -54,6 +55,12 @@ def measure_downtime(cluster: Cluster, change: Callable[[], None]) -> float:
             assert time.monotonic() - began < PAUSE_SECONDS, cluster.logs()
 
 
+def wait_for_every_node(cluster: Cluster) -> None:
+    """Two nodes already serve clients while the third is still starting."""
+    with Client(cluster.endpoints, PAUSE_SECONDS, cluster.folder / "keys" / "admin.key") as client:
+        eventually("every node responds", lambda: all("error" not in report for report in client.status()))
+
+
 @pytest.mark.parametrize("at_once", [False, True])
 def test_authentication_is_enabled_and_credentials_are_rotated(releases: dict[str, Path], at_once: bool) -> None:
     with Cluster(releases["0.1.0"], insecure=True, threads=THREADS) as cluster:
@@ -63,6 +70,7 @@ def test_authentication_is_enabled_and_credentials_are_rotated(releases: dict[st
                 client.set(key, value)
         keys.create(cluster.folder / "keys")
         first = measure_downtime(cluster, lambda: restart_with_auth(cluster, at_once))
+        wait_for_every_node(cluster)
         assert "`insecure: true` has no effect" in cluster.nodes["n1"].log()
         with (
             pytest.raises(ZraftError, match="requires authentication"),
@@ -77,6 +85,7 @@ def test_authentication_is_enabled_and_credentials_are_rotated(releases: dict[st
             keys.renew(cluster.folder / "keys")
             second = measure_downtime(cluster, lambda: restart_with_auth(cluster, at_once))
             assert client.get("k1") == VALUES["k1"], "a client reloads its credentials"
+        wait_for_every_node(cluster)
         (cluster.folder / "old.key").write_text(old)
         with Client(cluster.endpoints, 1.0, cluster.folder / "old.key") as client, pytest.raises(ZraftError):
             client.get("k1")
