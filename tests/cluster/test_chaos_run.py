@@ -40,6 +40,19 @@ def seed_that_begins_with(kind, what, whom, seconds, least_s=0.0):
     return next(filter(begins, range(1000)))
 
 
+def seed_that_needs_no_leader(kinds, seconds):
+    """Return a seed with an early fault of each kind that does not target the leader.
+
+    A fault that targets the leader waits for an election, and a short run can end before that.
+    """
+
+    def has_every_kind(seed):
+        faults = make_schedule(seed, kinds, NODES, ACTORS, seconds)
+        return {fault.kind for fault in faults if fault.whom != "leader" and fault.at_s < seconds - 2} == set(kinds)
+
+    return next(filter(has_every_kind, range(1000)))
+
+
 def processes_with(text):
     """Return the command lines that contain `text`."""
     listed = subprocess.check_output(["ps", "-A", "-o", "args="], text=True)
@@ -48,7 +61,8 @@ def processes_with(text):
 
 def check_all_holds(done, kinds):
     verdict = json.loads(done.stdout) if done.stdout else {}
-    assert done.returncode == 0, (verdict.get("rows"), verdict.get("explanation"), done.stderr[-3000:])
+    # pytest would shorten any message but a string, and cut out the row that failed.
+    assert done.returncode == 0, f"{verdict.get('rows')}\n{verdict.get('explanation')}\n{done.stderr[-3000:]}"
     rows = (*ROWS, "damage repaired") if "damage" in kinds else ROWS
     assert {row["name"]: row["holds"] for row in verdict["rows"]} == dict.fromkeys(rows, "holds")
     faults = verdict["faults"]
@@ -130,10 +144,11 @@ def test_a_terminated_run_cleans_up():
 def test_runs_against_an_existing_cluster(cluster):
     options = [option for endpoint in cluster.endpoints for option in ("-e", endpoint)]
     kinds = ("actors", "pauses", "partitions", "delay", "drop")
+    seed = seed_that_needs_no_leader(kinds, 5)
     with cluster.client() as client:
         client.set("mine", "untouched")
         before = client.range("")
-        done = chaos(*options, "run", "--duration", "5", "--faults", ",".join(kinds), "-o", "json")
+        done = chaos(*options, "run", "--duration", "5", "--seed", str(seed), "--faults", ",".join(kinds), "-o", "json")
         check_all_holds(done, kinds)
         assert client.range("") == before
         assert all(not report["faults"] for report in client.status())
