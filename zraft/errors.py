@@ -96,6 +96,10 @@ class LockLost(ZraftError):
     """The lock that fenced a write is no longer held, so the write was not applied."""
 
 
+class LockTimeout(ZraftError, TimeoutError):
+    """A `with` block did not get its lock or permit within the object's `timeout`, so the block did not run."""
+
+
 class LeaseNotFound(InvalidRequest):
     """The lease has expired, was revoked or never existed."""
 

@@ -103,8 +103,10 @@ class AsyncAdapter(_Adapter[AsyncClient]):
     set = _forwarded(lambda client: client.set)
     cas = _forwarded(lambda client: client.cas)
     txn = _forwarded(lambda client: client.txn)
-    lease = _forwarded(lambda client: client.lease)
     watch = _forwarded(lambda client: client.watch)
+
+    async def lease(self, ttl: float, **options: Any) -> AnyLease:
+        return log_loss_as(await self._client.lease(ttl, **options), "")
 
     @property
     def cluster_id(self) -> int:
@@ -160,7 +162,9 @@ class BlockingAdapter(_Adapter[Client]):
     set = _awaitable(lambda client: client.set)
     cas = _awaitable(lambda client: client.cas)
     txn = _awaitable(lambda client: client.txn)
-    lease = _awaitable(lambda client: client.lease)
+
+    async def lease(self, ttl: float, **options: Any) -> AnyLease:
+        return log_loss_as(self._client.lease(ttl, **options), "")
 
     async def watch(
         self, key: Data | Keys, *, since: int, prefix: bool = False, keys_only: bool = False, puts: bool = True
@@ -206,6 +210,10 @@ def full_key(lease: AnyLease, key: bytes) -> Keys:
     """Select `key` in the namespace that granted `lease`, for a fence that works with any client of the cluster."""
     start = lease._client.namespace_prefix + key
     return FullKeys(start, start + b"\0")
+
+
+def contenders_of(client: Client | AsyncClient) -> dict[object, set[Any]]:
+    return client._contenders
 
 
 def scope_of(transaction: Transaction | AsyncTransaction) -> Scope:
@@ -273,9 +281,20 @@ def report_loss(lease: AnyLease) -> None:
         lease._kept.on_lost()
 
 
+def log_loss_as(lease: AnyLease, title: str) -> AnyLease:
+    """Set what the warning about the loss of `lease` calls it, and return it. Without a title, there is no warning."""
+    lease._kept.log_loss_as(title)
+    return lease
+
+
 def abandon(lease: AnyLease) -> None:
-    """Stop renewing `lease`, so that it expires. This does no I/O, and is safe in any thread."""
+    """Stop renewing `lease`, so that it expires. This sends nothing, and is safe in any thread."""
     lease._kept.is_abandoned = True
+
+
+def give_up(lease: AnyLease) -> None:
+    """Like `abandon`, but first notice and log a loss that has already happened."""
+    lease._abandon()
 
 
 def abandon_after(lease: AnyLease, seconds: float) -> None:

@@ -35,6 +35,7 @@ class BaseClient:
         self._turns = Turns(self._waiting)
         self._level = ClusterLevel(self._waiting.now)
         self._operations = AllOperations(self._level)
+        self._contenders: dict[object, set[Any]] = {}  # see `zraft.recipes.locks.callers`
         self._closed = False
 
     def _init_namespace(self, root: BaseClient, prefix: bytes) -> None:

@@ -172,8 +172,7 @@ class HeldLease:
             return None
         if self._pid != os.getpid():
             return Loss.FORKED.value
-        loss = self._kept.loss or Loss.RELEASED
-        return f"{loss.value} ({self._kept.denial})" if loss is Loss.TIMED_OUT and self._kept.denial else loss.value
+        return self._kept.loss_text or Loss.RELEASED.value
 
     def _seconds_left(self) -> float:
         """Return the positive time within which the lease cannot expire, or `-inf` if it is lost."""
@@ -186,8 +185,14 @@ class HeldLease:
         """Stop the renewals before a revocation, and return the id."""
         if self._pid != os.getpid():
             raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the parent of this forked process")
-        self._kept.is_abandoned = True
+        self._abandon()
         return self.id
+
+    def _abandon(self) -> None:
+        was_lost = self.lost  # after a freeze, the holder may get here before the client has read the clock
+        self._kept.is_abandoned = True
+        if was_lost:
+            self._kept.log_loss()
 
     def __repr__(self) -> str:
         return f"<lease {self.id}, {'lost' if self.lost else 'held'}>"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from zraft.client import txn
 from zraft.client.aio import AsyncClient
@@ -25,6 +25,18 @@ T = TypeVar("T")
 
 
 class _Election(LockBase):
+    _noun = "leadership of"
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this candidate has been elected, and has neither lost nor resigned. This sends no request."""
+        leads = any(not ticket.acquisition.lost for ticket in self._tickets.of_caller())
+        return cast(bool, vars(self).get("is_leader", leads))
+
+    @is_leader.setter
+    def is_leader(self, value: bool) -> None:
+        vars(self)["is_leader"] = value  # subclasses that are older than this property keep their own attribute
+
     async def _campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
         """Wait to become the leader.
 
@@ -37,7 +49,7 @@ class _Election(LockBase):
             Whether the caller is now the leader.
 
         Raises:
-            InvalidRequest: The caller is already the leader, or an argument is invalid.
+            InvalidRequest: The caller is already the leader and the wait has no limit, or an argument is invalid.
             Closed: `resign` was called while this call was waiting.
             Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
         """
@@ -47,16 +59,13 @@ class _Election(LockBase):
         """Give up leadership or, if this object does not lead, end its waiting campaigns, which raise `Closed`.
 
         Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
-        deleted in the background.
-
-        Raises:
-            InvalidRequest: This object neither leads nor campaigns.
+        deleted in the background. It does nothing if this object neither leads nor campaigns.
         """
         waiters = self._tickets.withdraw_waiters()
         for ticket in waiters:
             await self._end(ticket)
         if not waiters:
-            await self._leave()
+            await self._end_turn()
 
     async def _proclaim(self, value: Data) -> None:
         """Publish a new value without giving up leadership.
@@ -95,7 +104,7 @@ class Election(_Election):
     """Elects one leader among the candidates for `name`, in order of arrival. Loss and fencing work as for `Lock`.
 
     Example:
-        Election(client, "cron").run(job)  # started on every machine, the job runs on one at a time
+        Election(client, "elections/cron").run(job)  # started on every machine, the job runs on one at a time
     """
 
     campaign = sync_method(_Election._campaign)
@@ -107,7 +116,7 @@ class Election(_Election):
         """Wait to become the leader, call `function`, and resign.
 
         Args:
-            function: The leader's work. A loss does not interrupt it, so it should check `lost` or use fencing.
+            function: The leader's work. A loss does not interrupt it, so it should check `is_leader` or use fencing.
             value: What observers see while this candidate leads.
 
         Returns:
@@ -126,7 +135,10 @@ class Election(_Election):
                 self.resign()
 
     def observe(self) -> Leaders:
-        """Return an endless iterator over the current leader and each later one. It waits through outages."""
+        """Return an endless iterator over the current leader and each later one.
+
+        It waits through outages, and while there is no leader. Between its steps it holds nothing that must be closed.
+        """
         return Leaders(self._client, self._name)
 
 

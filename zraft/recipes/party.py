@@ -37,6 +37,7 @@ _rejoining: set[asyncio.Task[None]] = set()  # an event loop keeps only weak ref
 class _Party(LockBase):
     _is_exclusive = False
     _limit = UNLIMITED
+    _noun = ""  # a member rejoins by itself
     _has_left = False
     _interrupted: Acquisition | None = None  # the membership, if it was ever lost
 
@@ -44,7 +45,7 @@ class _Party(LockBase):
         return {**vars(self), "_interrupted": None}  # a membership stays with its process
 
     async def _join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
-        """Be a member until `leave` is called, the client is closed or the program ends.
+        """Be a member until `leave` is called, or for up to `ttl` after the client is closed or the program ends.
 
         Args:
             data: What other members see, such as this program's address.

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.errors import Closed, InvalidRequest
+from zraft.errors import Closed
 from zraft.recipes import AsyncElection, AsyncLock, Election
 from zraft.recipes.locks import acquisition
 from zraft.recipes.locks.contenders import read_position
@@ -93,8 +93,8 @@ async def test_a_leader_that_resigns_hands_a_shared_object_over(node):
     election = AsyncElection(node.client, "cron")
     runs = [election.run(lambda: asyncio.sleep(1, "led")) for _ in range(3)]
     assert await asyncio.gather(*runs) == ["led"] * 3
-    with pytest.raises(InvalidRequest, match="nothing to release"):
-        await election.resign()
+    await election.resign()
+    assert await election.leader() is None
 
 
 @in_virtual_time

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from typing import Any
 
+from zraft.client.core.connection_log import log
 from zraft.client.core.link import WATCH_SECONDS, Call, OnDone
 from zraft.client.core.requests import Request, command, query, watch
 from zraft.client.core.validity import Loss, Validity
@@ -97,6 +99,24 @@ class KeptLease(Validity):
         self.watch_at = inf
         self.cleanup: Request | None = None
         self.denial = ""
+        self._unlogged: list[str] = []
+
+    @property
+    def loss_text(self) -> str | None:
+        if (loss := self.loss) is None:
+            return None
+        return f"{loss.value} ({self.denial})" if loss is Loss.TIMED_OUT and self.denial else loss.value
+
+    def log_loss_as(self, title: str) -> None:
+        """Name what the program loses with this lease. Without a title, the loss is not logged."""
+        self._unlogged = [title] if title else []
+        self.log_loss()
+
+    def log_loss(self) -> None:
+        """Log the loss, if any. The holder and the client's thread may both try, but only one gets the title."""
+        if self.loss is not None:
+            with suppress(IndexError):
+                log.warning("lost the %s, because %s", self._unlogged.pop(), self.loss_text)
 
 
 class KeptLeases:
@@ -125,8 +145,11 @@ class KeptLeases:
         """Stop all renewals. If `are_lost` is true, notify the holders."""
         leases, self._leases = self._leases, {}
         self.due_at = inf
-        for lease in leases if are_lost else ():
-            self._lose(lease, Loss.DISCONNECTED)
+        for lease in leases:
+            if are_lost:
+                self._lose(lease, Loss.DISCONNECTED)
+            lease.log_loss()  # its holder may have found it lost, and closed the client at once
+            lease.log_loss_as("")
 
     def tick(self, now: float) -> None:
         """Renew the leases that are due, and give up those that may have expired."""
@@ -150,6 +173,7 @@ class KeptLeases:
         self._leases.pop(lease, None)
         if not lease.is_abandoned:
             lease.lose(loss)
+            lease.log_loss()
             lease.is_reported = True
             lease.on_lost()
 

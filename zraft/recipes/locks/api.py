@@ -18,7 +18,7 @@ from zraft.client.sync import Client
 from zraft.errors import InvalidRequest
 from zraft.recipes.adapters import check_client
 from zraft.recipes.locks.acquisition import UNLIMITED
-from zraft.recipes.locks.base import AsyncLockBase, BlockingLockBase, LockBase
+from zraft.recipes.locks.base import AsyncLockBase, BlockingLockBase, TimedLockBase
 
 AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 
@@ -27,7 +27,7 @@ class Lock(BlockingLockBase):
     """A fair, non-reentrant distributed lock. Threads may share one object, as they would a `threading.Lock`.
 
     Example:
-        with Lock(client, "nightly-report") as lock:
+        with Lock(client, "locks/nightly-report") as lock:
             client.set("report/state", "running", fence=lock)
     """
 
@@ -36,7 +36,8 @@ class AsyncLock(AsyncLockBase):
     """`Lock` for `AsyncClient`."""
 
 
-class _Semaphore(LockBase):
+class _Semaphore(TimedLockBase):
+    _noun = "permit of the semaphore"
     _is_exclusive = False
 
     def __init__(
@@ -47,18 +48,19 @@ class _Semaphore(LockBase):
         *,
         ttl: Duration = 10.0,
         on_lost: Callable[[], object] | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Create the semaphore without contacting the cluster.
 
         Args:
-            client, name, ttl, on_lost: See `Lock`.
+            client, name, ttl, on_lost, timeout: See `Lock`.
             limit: The maximum number of holders. All contenders must use the same limit.
 
         Raises:
             TypeError: `limit` is not a number.
             InvalidRequest: `limit` is not a whole number of at least 1.
         """
-        super().__init__(client, name, ttl=ttl, on_lost=on_lost)
+        super().__init__(client, name, ttl=ttl, on_lost=on_lost, timeout=timeout)
         if not isinstance(limit, (int, Real)):
             raise TypeError(f"{self._title}: the limit must be an int, not {type(limit).__name__}")
         if limit < 1:
@@ -70,7 +72,7 @@ class _Semaphore(LockBase):
 
 
 class Semaphore(_Semaphore, BlockingLockBase):
-    """A fair lock with up to `limit` holders. Threads may share one object, through which each holds one permit."""
+    """A fair lock with up to `limit` holders. Threads may share one object, and each gets its own permit."""
 
 
 class AsyncSemaphore(_Semaphore, AsyncLockBase):
@@ -87,17 +89,20 @@ class _ReadWriteLock(Generic[AnyLock]):
         *,
         ttl: Duration = 10.0,
         on_lost: Callable[[], object] | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Create the lock without contacting the cluster.
 
         Args:
-            client, name, ttl, on_lost: See `Lock`.
+            client, name, ttl, on_lost, timeout: See `Lock`.
 
         Raises:
             TypeError, InvalidRequest: An argument is invalid.
         """
         check_client(self, client, self._lock._client_type)
-        self._new_lock: Callable[[], AnyLock] = partial(self._lock, client, name, ttl=ttl, on_lost=on_lost)
+        self._new_lock: Callable[[], AnyLock] = partial(
+            self._lock, client, name, ttl=ttl, on_lost=on_lost, timeout=timeout
+        )
         self._new_lock()  # validates the arguments now rather than at first use
 
     def reader(self) -> AnyLock:
@@ -115,7 +120,7 @@ class ReadWriteLock(_ReadWriteLock[Lock]):
     """A lock for many readers or one writer, served in order of arrival so that neither kind starves.
 
     Example:
-        lock = ReadWriteLock(client, "catalog")
+        lock = ReadWriteLock(client, "locks/catalog")
         with lock.reader(): ...
         with lock.writer(): ...
     """

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
 from collections.abc import Callable
 from math import inf
 from typing import TypeVar
-from weakref import WeakKeyDictionary
 
+from zraft.client.adapters import contenders_of
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
-from zraft.client.leases import REVOKE_SECONDS, Loss, checked_ttl
+from zraft.client.leases import REVOKE_SECONDS, checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison
-from zraft.errors import Closed, InvalidRequest
+from zraft.errors import Closed, InvalidRequest, LockTimeout
 from zraft.protocol.limits import MAX_KEY_BYTES
-from zraft.recipes.adapters import awaited, check_client, sync_method
+from zraft.recipes.adapters import awaited, caller, check_client, sync_method
 from zraft.recipes.locks.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
+from zraft.recipes.locks.callers import Callers
 from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.locks.holders import Holder, read_line
 from zraft.recipes.locks.tickets import Ticket, Tickets
@@ -37,7 +39,7 @@ class LockBase:
     _client_type: type[Client] | type[AsyncClient] = Client
     _limit = 1
     _is_exclusive = True  # whether a holder that acquires the name through a second object could wait for itself
-    _contending: WeakKeyDictionary[Client | AsyncClient, set[tuple[bytes, int, object]]] = WeakKeyDictionary()
+    _noun = "lock"  # how the log names a lost turn; empty if that is not worth a warning
 
     def __init__(
         self,
@@ -50,10 +52,7 @@ class LockBase:
         """Create the object without contacting the cluster.
 
         Args:
-            client: A `Client` or, for the classes whose names start with `Async`, an `AsyncClient`.
-            name: The name that all contenders use. Their keys are stored under `name/`.
-            ttl: How long a contender keeps its place after it crashes or loses contact. At least one second.
-            on_lost: Called when a holder loses its turn: in a new thread for a `Client`, otherwise in the event loop.
+            client, name, ttl, on_lost: See `Lock`.
 
         Raises:
             TypeError: `client`, `name` or `on_lost` is of the wrong kind.
@@ -73,11 +72,6 @@ class LockBase:
         self._on_lost = on_lost
         self._tickets = Tickets(1)
         self._root = self._client.root  # a proxy may stand for another client later
-
-    @property
-    def _callers(self) -> set[tuple[bytes, int, object]]:
-        """The name, process and owner of each contender of the client. As an attribute, it would prevent pickling."""
-        return self._contending.setdefault(self._root, set())
 
     def _share(self, limit: int = 1, *, is_reader: bool = False) -> None:
         """Allow several holders."""
@@ -119,15 +113,16 @@ class LockBase:
 
     @property
     def lost(self) -> bool:
-        """Whether the holder's key or lease is gone, or may be, so that another contender may have taken over."""
+        """Whether the holder's key or lease is gone, or may be, so that another contender may have taken over.
+
+        A loss in a `with` block or `run` is still reported afterwards, until the object is acquired or released again.
+        """
         return self.lost_reason is not None
 
     @property
     def lost_reason(self) -> str | None:
         """Why `lost` is true, such as "its lease could not be renewed in time"; otherwise None."""
-        # A block that polls `lost` must also stop if another thread, such as that of `on_lost`, has released for it.
-        without_ticket = Loss.RELEASED.value if self._tickets.caller_is_in_block else None
-        return next((ticket.acquisition.lost_reason for ticket in self._tickets.of_caller()), without_ticket)
+        return self._tickets.lost_reason()
 
     @property
     def valid_until(self) -> float:
@@ -138,15 +133,15 @@ class LockBase:
         """Wait for the lock. Waiters are served in order of arrival.
 
         Args:
-            timeout: The longest wait; zero or less means no wait. None waits indefinitely, through any outage.
-                As in `threading`, `acquire(True)` waits indefinitely and `acquire(False)` does not wait.
+            timeout: The longest wait. None waits indefinitely, through any outage, and so does True. Zero, False and,
+                unlike in `threading`, a negative number mean no wait.
             blocking: If false, acquire the lock only if it is free.
 
         Returns:
             Whether the lock was acquired.
 
         Raises:
-            InvalidRequest: The caller already holds the lock, or an argument is invalid.
+            InvalidRequest: The caller already holds the lock and the wait has no limit, or an argument is invalid.
             Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
         """
         return await self._enter("acquire", READER if self._terms.is_reader else WRITER, timeout, blocking)
@@ -184,15 +179,18 @@ class LockBase:
         ticket = Ticket(acquisition)
         for superseded in self._tickets.superseded_by(ticket):
             await self._end(superseded, REVOKE_SECONDS)
-        self._check_reentry(ticket)
+        if deadline.remaining == inf:
+            self._check_reentry(ticket)
         is_acquired = False
         try:
-            self._callers.add((self._full_name, ticket.pid, ticket.owner))
+            self._callers.add(self._full_name, ticket)
             if await self._tickets.admit(ticket, deadline):
                 with naming(call, self._name):
                     is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
             if ticket.is_withdrawn:
                 raise Closed(f"{self._title}: the campaign was ended by resign()")
+            if is_acquired and self._noun:
+                acquisition._log_loss_as(f"{self._noun} {self._title}")
             return is_acquired
         finally:
             if not is_acquired:
@@ -205,14 +203,26 @@ class LockBase:
             return Deadline(0)
         return Deadline(None if timeout is True else timeout_seconds(timeout, f"{self._title}: timeout"))
 
+    @property
+    def _callers(self) -> Callers:
+        return Callers(contenders_of(self._root))
+
     def _check_reentry(self, new: Ticket) -> None:
-        is_reentry = self._is_exclusive and (self._full_name, new.pid, new.owner) in self._callers
-        blocks_thread = self._client_type is Client  # then no other task of this thread could release meanwhile
-        for ticket in self._tickets.related_to(new):
-            is_reentry |= ticket.thread is new.thread if blocks_thread else ticket.owner is new.owner
-        if is_reentry:
-            who = "thread" if blocks_thread else "task"
-            raise InvalidRequest(f"{self._title} is already held by this {who}; acquiring it again would deadlock")
+        """Refuse a wait for a ticket that only the waiting thread or task would release."""
+        by_name = self._callers.contending(self._full_name, new) if self._is_exclusive else []
+        for ticket in by_name + self._tickets.of_waiter(new):
+            if ticket.owner is new.owner or not (self._terms.is_reader and ticket.acquisition._terms.is_reader):
+                raise InvalidRequest(self._deadlock)
+            # Readers in two tasks of a thread share, unless a writer is between them, which waits for the first.
+            new.acquisition._deadlock = self._deadlock
+
+    @property
+    def _deadlock(self) -> str:
+        who = "thread" if self._client_type is Client else "task"
+        advice = f"if another {who} releases it, pass a timeout"
+        if self._client_type is Client and isinstance(caller(), asyncio.Future):
+            advice += "; in an async function, use AsyncClient and the Async classes"
+        return f"{self._title} is already held by this {who}, so acquiring it again would deadlock: {advice}"
 
     def _loss_handler(self, acquisition: Acquisition) -> Callable[[], object] | None:
         return self._on_lost
@@ -225,17 +235,22 @@ class LockBase:
         Raises:
             InvalidRequest: There is nothing to release.
         """
+        # Shutdown code may release while another thread is still waiting for its turn.
+        if not await self._end_turn() and (self._tickets.holding() or not self._tickets.admitted()):
+            raise InvalidRequest(f"{self._title}: there is nothing to release")
+
+    async def _end_turn(self) -> bool:
+        """Release one ticket to which the caller refers. Returns whether there was one."""
+        self._tickets.forget_losses()
         for ticket in self._tickets.to_release():
             if await self._end(ticket):
-                return
-        # Shutdown code may release while another thread is still waiting for its turn.
-        if self._tickets.holding() or not self._tickets.admitted():
-            raise InvalidRequest(f"{self._title}: there is nothing to release")
+                return True
+        return False
 
     async def _end(self, ticket: Ticket, timeout: float | None = None) -> bool:
         """Release `ticket`. Returns False if another thread has already done that."""
         ticket.acquisition._abandon()
-        self._callers.discard((self._full_name, ticket.pid, ticket.owner))
+        self._callers.discard(self._full_name, ticket)
         if not self._tickets.remove(ticket):
             return False
         if ticket.pid == os.getpid():  # after a fork, the key stays with the parent
@@ -243,7 +258,46 @@ class LockBase:
         return True
 
 
-class BlockingLockBase(LockBase):
+class TimedLockBase(LockBase):
+    """What locks and semaphores have, but elections and parties do not: a `with` block, whose wait can be limited."""
+
+    _with_seconds: float | None = None
+
+    def __init__(
+        self,
+        client: Client | AsyncClient,
+        name: Data,
+        *,
+        ttl: Duration = 10.0,
+        on_lost: Callable[[], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Create the object without contacting the cluster.
+
+        Args:
+            client: A `Client` or, for the classes whose names start with `Async`, an `AsyncClient`.
+            name: The name that all contenders use. Their keys are stored under `name/`.
+            ttl: How long a contender keeps its place after it crashes or loses contact. At least one second.
+            on_lost: Called when a holder loses its turn: in a new thread for a `Client`, otherwise in the event loop.
+            timeout: How long `with` waits before it raises `LockTimeout` or, in an outage, what `acquire` raises.
+                None waits indefinitely. It does not apply to your own calls of `acquire`.
+
+        Raises:
+            TypeError: `client`, `name` or `on_lost` is of the wrong kind.
+            InvalidRequest: `name` is too long, or `ttl` or `timeout` is invalid.
+        """
+        super().__init__(client, name, ttl=ttl, on_lost=on_lost)
+        self._with_seconds = timeout_seconds(timeout, f"{self._title}: timeout")
+
+    def _begin_block(self, is_acquired: bool | None) -> None:
+        if is_acquired is None:  # from a subclass whose `acquire` returns nothing
+            is_acquired = bool(self._tickets.own_outside_blocks())
+        if self._with_seconds is not None and not is_acquired:
+            raise LockTimeout(f"{self._title} was not free within {max(0, self._with_seconds):g} s; try again later")
+        self._tickets.enter_block()
+
+
+class BlockingLockBase(TimedLockBase):
     """The lock interface for `Client`."""
 
     acquire = sync_method(LockBase._acquire)
@@ -252,8 +306,8 @@ class BlockingLockBase(LockBase):
     holders = sync_method(LockBase._holders)
 
     def __enter__(self: Blocking) -> Blocking:
-        self.acquire()
-        self._tickets.enter_block()
+        seconds = self._with_seconds
+        self._begin_block(self.acquire() if seconds is None else self.acquire(timeout=seconds))
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -261,7 +315,7 @@ class BlockingLockBase(LockBase):
             self.release()
 
 
-class AsyncLockBase(LockBase):
+class AsyncLockBase(TimedLockBase):
     """The lock interface for `AsyncClient`."""
 
     _client_type = AsyncClient
@@ -272,8 +326,8 @@ class AsyncLockBase(LockBase):
     holders = LockBase._holders
 
     async def __aenter__(self: Awaited) -> Awaited:
-        await self.acquire()
-        self._tickets.enter_block()
+        seconds = self._with_seconds
+        self._begin_block(await (self.acquire() if seconds is None else self.acquire(timeout=seconds)))
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -3,19 +3,26 @@
 Callers queue up here before they contend in the cluster, and keep their slot until they release, even if they lose the
 lock. So a `Lock` object has one acquisition at a time, and a helper thread cannot fence with the next holder's.
 
-There is no mutex, because signal handlers may call in at any point: each change is a single list operation.
+The rule of ownership: a ticket belongs to the thread or task that acquired it, and the end of a block (`with` or `run`)
+releases that block's ticket, in whichever thread it happens. If that ticket is gone, it releases the one that the block
+has acquired since, and never anybody else's. Any other call refers to the caller's newest ticket. A caller that has no
+ticket and no open block acts for a holder: the one whose context it has inherited, or else any.
+
+There is no mutex, because signal handlers may call in at any point: each change is one operation on a list or dict.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from weakref import ref
+from weakref import WeakSet, ref
 
+from zraft.client.leases import Loss
 from zraft.client.waiting import TASKS
 from zraft.recipes.adapters import caller
 from zraft.recipes.locks.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
@@ -23,6 +30,24 @@ from zraft.recipes.waiting import Deadline
 
 _in_context: ContextVar[tuple[ref[Ticket], ...]] = ContextVar("zraft_tickets", default=())
 """The tickets of this context, which child tasks and `asyncio.to_thread` inherit."""
+
+_ending: ContextVar[Block | None] = ContextVar("zraft_ending_block", default=None)
+"""The block that is calling `release` or `resign`. It cannot be an argument, because subclasses override those."""
+
+
+def _current_generator() -> int:
+    """Return an id of the innermost generator that the caller is running, or 0.
+
+    Only a `with` statement in a generator can end in another thread or task than it began, as in a FastAPI dependency.
+    `__exit__` is not told which statement it ends, but it runs in the same generator as `__enter__`.
+    """
+    me, frame = caller(), inspect.currentframe()
+    outermost = getattr(me.get_coro(), "cr_frame", None) if isinstance(me, asyncio.Task) else None
+    while frame is not None and frame is not outermost:
+        if frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+            return id(frame)  # not the frame, whose variables could keep an abandoned generator from being closed
+        frame = frame.f_back
+    return 0
 
 
 class Ticket:
@@ -32,9 +57,16 @@ class Ticket:
         self.acquisition = acquisition
         self.owner = caller()
         self.thread = threading.current_thread()
+        self.generator = _current_generator()
+        self.block: Block | None = None
         self.pid = os.getpid()
         self.admitted = acquisition._client.waiting.signal()
         self.is_withdrawn = False
+
+    @property
+    def waiter(self) -> object:
+        """Who can do nothing else while this ticket waits: a `Client` stops the whole thread, with all its tasks."""
+        return self.owner if self.acquisition._client.waiting is TASKS else self.thread
 
     @property
     def owner_has_ended(self) -> bool:
@@ -54,13 +86,35 @@ class Ticket:
         _in_context.set((*others, ref(self)))
 
 
+class Block:
+    """A `with` block or `run` that has begun. `ticket` is None if it was released even before that."""
+
+    def __init__(self, ticket: Ticket | None) -> None:
+        self.ticket = ticket
+        self.owner = caller()
+        self.generator = _current_generator()
+        self.releases_in: Tickets | None = None  # set only meanwhile, because callbacks keep copies of `_ending`
+
+    def has_acquired_again(self, ticket: Ticket) -> bool:
+        is_own = ticket.owner is self.owner or ticket.generator == self.generator != 0
+        is_later = self.ticket is None or ticket.acquisition.token > self.ticket.acquisition.token
+        return is_own and is_later and ticket.block is None
+
+    def closeness(self) -> tuple[bool, ...]:
+        """How likely the caller is to mean this block. In doubt, it is safest to end one that holds nothing."""
+        is_inherited = self.ticket is not None and self.ticket.is_in_context
+        return is_inherited, self.owner is caller(), not self.generator, not self.ticket or self.ticket.acquisition.lost
+
+
 class Tickets:
     """The tickets on one object in order of arrival, of which the first `capacity` may contend in the cluster."""
 
     def __init__(self, capacity: int) -> None:
-        self._in_block: list[object] = []  # the threads and tasks that are inside a `with` block of the object
         self._capacity = capacity
         self._queue: list[Ticket] = []
+        self._blocks: list[Block] = []
+        self._owners: WeakSet[object] = WeakSet()  # all threads and tasks that have ever had a ticket
+        self._losses: dict[object, str | None] = {}  # why each one's last block lost its turn, or None if it did not
 
     def __reduce__(self) -> tuple[type[Tickets], tuple[int]]:
         """Tickets stay with their process, so an unpickled lock is not held."""
@@ -72,7 +126,12 @@ class Tickets:
     def holding(self) -> list[Ticket]:
         return [ticket for ticket in self.admitted() if ticket.acquisition.token]
 
-    def related_to(self, new: Ticket) -> list[Ticket]:
+    def of_waiter(self, new: Ticket) -> list[Ticket]:
+        """Return the held tickets that their owner could not release while `new` waits, if they are in its way."""
+        own = (ticket for ticket in self._related_to(new) if ticket.waiter is new.waiter)
+        return [ticket for ticket in own if not ticket.acquisition.lost or len(self._queue) >= self._capacity]
+
+    def _related_to(self, new: Ticket) -> list[Ticket]:
         """Return the held tickets that may belong to the caller who made `new`."""
         if self._capacity > 1 and new.acquisition._client.waiting is TASKS:
             return self._held_in_context()  # avoids a scan: thousands of tasks may hold one reader
@@ -86,6 +145,8 @@ class Tickets:
 
     async def admit(self, ticket: Ticket, deadline: Deadline) -> bool:
         """Queue `ticket` and wait for a slot. Returns whether it got one in time; `remove` it in either case."""
+        self._losses.clear()
+        self._owners.add(ticket.owner)
         self._queue.append(ticket)
         while ticket not in self.admitted():
             if deadline.expired or ticket.is_withdrawn:
@@ -110,7 +171,7 @@ class Tickets:
     def withdraw_waiters(self) -> list[Ticket]:
         """Mark all tickets as withdrawn and return them, unless the caller means to release a holder's ticket."""
         tickets = [ticket for ticket in self._queue.copy() if ticket.pid == os.getpid()]
-        if self.holding() or self.caller_is_in_block:
+        if self.holding() or self._caller_is_in_block:
             return []
         for ticket in tickets:  # all before any is removed, which admits the next one
             ticket.is_withdrawn = True
@@ -119,59 +180,110 @@ class Tickets:
         return tickets
 
     def of_caller(self) -> list[Ticket]:
-        """Return the tickets to which a call from the current thread or task can refer, the best match first.
-
-        That is the caller's own ticket, or else one that it has inherited through its context. A caller with neither,
-        such as a pool thread that works for a holder, gets the tickets of all holders, lost ones first.
-        """
-        me, inherited = caller(), self._held_in_context()
-        if inherited and inherited[0].owner is me:
-            return inherited[:1]
-        holding = self.holding()
-        own = [ticket for ticket in holding if ticket.owner is me]
-        if own or me in self._in_block:  # if its ticket was released for it, it must not use the next holder's
-            return own[:1]
-        if inherited:
-            return inherited[:1]
-        if len(holding) == 1 and holding[0].owner_has_ended:
-            holding[0].add_to_context()  # see `_is_left_to_caller`
-        return sorted(holding, key=self._preference)
+        """Return the ticket to which a call refers or, if that may be any holder's, all of them, lost ones first."""
+        return self._own()[:1] or self._of_others()
 
     def to_release(self) -> list[Ticket]:
-        """Return `of_caller`, with the tickets last that a `with` block is going to release."""
-        return sorted(self.of_caller(), key=lambda ticket: ticket.owner in self._in_block)
+        """Return the tickets of which the caller may release one, with those last that a block is going to release."""
+        return sorted(self._own() or self._of_others(), key=lambda ticket: ticket.block is not None)
+
+    def lost_reason(self) -> str | None:
+        """Return why the caller has lost its turn or, if it has had none, why the holder has."""
+        if own := self._own():
+            return own[0].acquisition.lost_reason
+        if self._caller_is_in_block:  # it must also stop if another thread, such as that of `on_lost`, has released
+            return Loss.RELEASED.value
+        me, losses = caller(), self._losses.copy()
+        if losses.get(me) or (me in losses and self._capacity > 1):
+            return losses[me]
+        if self._queue or self._capacity > 1 or me in self._owners:
+            return next((ticket.acquisition.lost_reason for ticket in self._of_others()), None)
+        return next(reversed(losses.values()), None)  # as for a task that has awaited the one that called `run`
+
+    def forget_losses(self) -> None:
+        if not self._caller_is_in_block:
+            self._losses.clear()
+
+    def _own(self) -> list[Ticket]:
+        """Return the held tickets of the ending block, or else of the caller, or else of its context, newest first."""
+        if (block := self._ending_block) is not None:
+            return [block.ticket] if block.ticket is not None and block.ticket in self._queue else []
+        me, inherited = caller(), self._held_in_context()
+        candidates = inherited if inherited and inherited[0].owner is me else reversed(self.holding())
+        own = [ticket for ticket in candidates if ticket.owner is me]
+        return own if own or self._caller_is_in_block else inherited
+
+    def _of_others(self) -> list[Ticket]:
+        holding = [] if self._caller_is_in_block else self.holding()
+        if len(holding) == 1 and holding[0].owner_has_ended:
+            holding[0].add_to_context()  # see `_is_left_to_caller`
+        return sorted(holding, key=lambda ticket: (not ticket.acquisition.lost, not ticket.owner_has_ended))
 
     @property
-    def caller_is_in_block(self) -> bool:
-        return caller() in self._in_block
+    def _ending_block(self) -> Block | None:
+        block = _ending.get()
+        return block if block is not None and block.releases_in is self else None
 
-    def _preference(self, ticket: Ticket) -> tuple[bool, ...]:
-        return not ticket.acquisition.lost, ticket.owner in self._in_block, not ticket.owner_has_ended
+    @property
+    def _caller_is_in_block(self) -> bool:
+        return self._ending_block is not None or caller() in [block.owner for block in self._blocks.copy()]
 
     def superseded_by(self, new: Ticket) -> list[Ticket]:
         """Return the tickets that nobody will release: those of a parent process, and lost ones that `new` renews."""
         if any(ticket.pid != new.pid for ticket in self._queue[:1]):
             return [ticket for ticket in self._queue if ticket.pid != new.pid]
-        own = (
-            ticket for ticket in self.related_to(new) if ticket.owner is new.owner or self._is_left_to_caller(ticket)
-        )
-        return [ticket for ticket in own if ticket.acquisition.lost]
+        return [each for each in self._related_to(new) if self._is_left_to_caller(each, new) and each.acquisition.lost]
 
-    def _is_left_to_caller(self, ticket: Ticket) -> bool:
+    def _is_left_to_caller(self, ticket: Ticket, new: Ticket) -> bool:
+        if ticket.block is not None:  # its thread may belong to a pool, and work for another request by now
+            return (ticket.owner is new.owner and ticket.is_in_context) or ticket.generator == new.generator != 0
         # Before Python 3.12, `asyncio.wait_for(lock.acquire())` acquires in a task that ends at once, while the real
         # holder carries on. That holder is recognized by having used the ticket.
         is_task = ticket.owner is not ticket.thread
-        return ticket.owner_has_ended and ticket.owner not in self._in_block and (ticket.is_in_context or not is_task)
+        return ticket.owner is new.owner or (ticket.owner_has_ended and (ticket.is_in_context or not is_task))
+
+    def own_outside_blocks(self) -> list[Ticket]:
+        return [ticket for ticket in self._own() if ticket.owner is caller() and ticket.block is None]
 
     def enter_block(self) -> None:
-        self._in_block.append(caller())
+        block = Block(next((ticket for ticket in self._own() if ticket.owner is caller()), None))
+        if block.ticket is not None and block.ticket.block is None:  # a subclass may be reentrant
+            block.ticket.block = block
+            block.ticket.add_to_context()
+        self._blocks.append(block)
+
+    def leaving_block(self) -> AbstractContextManager[None]:
+        """Wrap the release at the end of a block, so that it refers to the block's ticket."""
+        return self._releasing(self._take_block())  # not within `_releasing`, which is a generator itself
 
     @contextmanager
-    def leaving_block(self) -> Iterator[None]:
-        """Wrap the release at the end of a block, which a framework may run in another thread than its start."""
-        owner = next((ticket.owner for ticket in self.of_caller() if ticket.owner in self._in_block), caller())
+    def _releasing(self, block: Block) -> Iterator[None]:
+        outer = _ending.get()
+        if block.ticket not in self._queue:
+            block.ticket = next(filter(block.has_acquired_again, self.holding()), block.ticket)
         try:
+            block.releases_in = self
+            _ending.set(block)
             yield
         finally:
-            with suppress(ValueError):
-                self._in_block.remove(owner)
+            block.releases_in = None
+            _ending.set(outer)
+            if (ticket := block.ticket) is not None:
+                self._losses[caller()] = ticket.acquisition._real_loss
+                if ticket.block is block:
+                    ticket.block = None
+
+    def _take_block(self) -> Block:
+        """Remove and return the block that the caller is ending."""
+        me, generator = caller(), _current_generator()
+        while True:
+            blocks = self._blocks[::-1]
+            own = (each for each in blocks if each.generator == generator and (generator or each.owner is me))
+            block = next(own, None)
+            if block is None:  # `__exit__` was not called by a `with` statement, and `__enter__` perhaps not at all
+                if not blocks or (self.own_outside_blocks() and not self._caller_is_in_block):
+                    return Block(next(iter(self.to_release()), None))
+                block = max(blocks, key=Block.closeness)
+            with suppress(ValueError):  # another thread was faster
+                self._blocks.remove(block)
+                return block

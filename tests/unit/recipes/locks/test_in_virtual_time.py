@@ -194,7 +194,7 @@ async def test_a_block_still_sees_its_loss_after_a_helper_has_released_for_it(wo
             await break_lock(world.client, lock)
             await asyncio.Task(lock.release())
             seen = lock.lost
-    assert seen and not lock.lost
+    assert seen and lock.lost
 
 
 @pytest.mark.parametrize("kind", KINDS)
