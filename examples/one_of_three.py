@@ -24,10 +24,12 @@ def main() -> None:
     parser.add_argument("day", nargs="?", default=date.today().isoformat(), help="default: today")
     day = parser.parse_args().day
     done = f"reports/{day}"
-    with zraft.Client() as client, Lock(client, "nightly-report") as lock:
-        if client.get(done) is None:
-            make_report(day)
-            client.set(done, socket.gethostname(), fence=lock)  # rejected if the lock has been lost
+    with zraft.Client() as client:
+        client.ping()  # fails without a cluster, so that cron reports it; the lock would wait for one
+        with Lock(client, "locks/nightly-report") as lock:
+            if client.get(done) is None:
+                make_report(day)
+                client.set(done, socket.gethostname(), fence=lock)  # rejected if the lock has been lost
 
 
 if __name__ == "__main__":

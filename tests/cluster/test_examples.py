@@ -1,5 +1,6 @@
 """The programs in examples/ work as documented."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -50,6 +51,13 @@ def test_one_of_three_does_the_job(start):
     assert [process.returncode for process in processes] == [0, 0, 0]
     assert sorted(map(len, outputs))[:2] == [0, 0]
     assert "makes the report of 2026-01-02" in "".join(outputs)
+
+
+def test_the_cron_job_fails_without_a_cluster(port):
+    environment = {**os.environ, "ZRAFT_ENDPOINTS": f"tcp://127.0.0.1:{port}"}
+    command = [sys.executable, EXAMPLES / "one_of_three.py"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 1 and f"127.0.0.1:{port}" in done.stderr
 
 
 def test_no_job_is_lost_when_a_worker_is_killed(start, cluster):

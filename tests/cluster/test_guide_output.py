@@ -36,7 +36,7 @@ def run(cluster, code, *arguments):
 
 
 def programs():
-    """Yield every program that ends by itself. `test_django_worker` and `test_queue_guide` run the workers."""
+    """Yield every program that ends by itself. The workers and services have their own test files."""
     for page in PAGES:
         for number, code in enumerate(blocks(page), 1):
             marks = [pytest.mark.essential] if (page, number) == (PAGES[0], 1) else []

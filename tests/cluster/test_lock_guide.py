@@ -1,0 +1,103 @@
+"""The services of docs/guides/locks.md, as real processes."""
+
+import http.client
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+
+from tests.cluster.test_guide_output import blocks
+from zraft.local.cluster import eventually
+from zraft.local.ports import PortReservation
+from zraft.recipes import Lock
+
+SERVERS = {
+    "fastapi": "uvicorn shop.api:app --port {port}",
+    "flask": "gunicorn --threads 8 shop.views:app --bind 127.0.0.1:{port}",
+}
+
+
+@pytest.fixture
+def start(cluster, tmp_path):
+    """Return a function that runs a module. The `log` of its process returns the output so far."""
+    (tmp_path / "shop").mkdir()
+    for code in blocks("guides/locks"):
+        if code.startswith("# shop/"):
+            (tmp_path / code.split()[1]).write_text(code.replace("ttl=10", "ttl=4"))
+
+    def run(command, **variables):
+        log = tmp_path / f"{len(list(tmp_path.glob('*.log')))}.log"
+        environment = {**cluster.environment, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path), **variables}
+        with log.open("w") as output:
+            arguments = [sys.executable, "-m", *command.split()]
+            process = subprocess.Popen(arguments, cwd=tmp_path, env=environment, stdout=output, stderr=output)
+        cleanup.enter_context(process)
+        cleanup.callback(process.kill)
+        process.log = log.read_text
+        return process
+
+    with ExitStack() as cleanup:
+        yield run
+
+
+@pytest.fixture
+def ports():
+    with closing(PortReservation()) as ports:
+        yield ports
+
+
+def stop(process):
+    process.terminate()
+    return process.wait(60)
+
+
+def status(port, request):
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection, suppress(ConnectionError):
+        connection.request(*request.split())
+        return connection.getresponse().status
+
+
+@pytest.mark.parametrize("module", ["shop.scheduler", "shop.async_scheduler"])
+def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(cluster, start, module):
+    with cluster.client() as client:
+        first = start(module)
+        eventually("the first copy leads", lambda: "leading" in first.log(), 60)
+        first.send_signal(signal.SIGSTOP)
+        second = start(module)
+        eventually("the second copy leads", lambda: "leading" in second.log(), 60)
+        first.send_signal(signal.SIGCONT)
+        standby = start(module)
+        eventually("all copies campaign", lambda: len(client.range("elections/")) == 3, 60)
+        assert first.log().count("lost the leadership of elections/scheduler") == 1
+        assert [stop(standby), stop(second)] == [0, 0]
+        client.delete("schedule/checked")
+        eventually("the first copy works again", lambda: client.get("schedule/checked"), 60)
+        assert stop(first) == 0 and client.range("elections/") == []
+        assert "leading" not in standby.log() and "Traceback" not in first.log() + second.log() + standby.log()
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_a_web_application_serves_a_burst_and_gives_up_on_a_held_lock(cluster, start, ports, server):
+    process = start(SERVERS[server].format(port=(port := ports.take())))
+    eventually("it serves", lambda: status(port, "GET /export") == 200, 60)
+    with cluster.client() as client, ThreadPoolExecutor(61) as pool:
+        with Lock(client, "locks/orders/1"):
+            requests = ["POST /orders/1/pay", *["POST /orders/2/pay"] * 10, *["GET /export"] * 50]
+            blocked, *others = pool.map(lambda request: status(port, request), requests)
+        assert blocked == 503 and set(others) in ({200}, {200, 503})
+        assert (client.get("orders/1"), client.get("orders/2")) == (None, b"paid")
+        eventually("no key is left", lambda: not client.range("locks/"), 60)
+    assert stop(process) in (0, -signal.SIGTERM)  # uvicorn raises the signal again after its shutdown
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_a_web_application_responds_and_stops_without_a_cluster(start, ports, server):
+    port, nowhere = ports.take(), f"tcp://127.0.0.1:{ports.take()}"
+    process = start(SERVERS[server].format(port=port), ZRAFT_ENDPOINTS=nowhere)
+    eventually("it serves", lambda: status(port, "GET /"), 60)
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(status, [port] * 2, ["GET /export", "POST /orders/1/pay"])) == [503, 503]
+    assert stop(process) in (0, -signal.SIGTERM)
