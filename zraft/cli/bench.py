@@ -177,10 +177,10 @@ def _cluster(session: CliSession, profile: int) -> Iterator[Client]:
         with session.connect() as client:
             yield client
         return
-    from zraft.testing import Cluster
+    from zraft.local.cluster import UnguardedCluster
 
     use_credentials("")
-    with Cluster(3, chaos=False, profile=profile) as cluster:
+    with UnguardedCluster(3, chaos=False, profile=profile) as cluster:
         echo(f"starting three nodes in {cluster.folder}", err=True)
         cluster.start()
         with cluster.client() as client:

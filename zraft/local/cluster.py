@@ -178,6 +178,8 @@ class Cluster:
         """Kill all nodes and release their ports. This is safe to call more than once."""
         for node in self.running:
             node.kill()
+        for node in self.nodes.values():
+            node._end_guard()  # of those that exited by themselves
         self._close_client()
         self._ports.close()
         if self._temporary:
@@ -513,3 +515,12 @@ class Cluster:
             lines = node.log().splitlines()[-80:]
             parts.append("\n".join([f"--- log of {node.name} ({node.log_path})", *lines]))
         return "\n".join(parts)
+
+
+class UnguardedCluster(Cluster):
+    """The cluster of a command. Unlike those of a test, its nodes keep running if this process is killed."""
+
+    def make_node(self, config: dict[str, Any]) -> Node:
+        node = super().make_node(config)
+        node._is_guarded = False
+        return node

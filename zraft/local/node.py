@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 import yaml
 
 from zraft.errors import ZraftError
-from zraft.local.process import STOP_SECONDS, NodeProcess
+from zraft.local import guard
+from zraft.local.process import STOP_SECONDS, NodeProcess, find_interpreter
 from zraft.node.config import load_config
 
 
@@ -39,6 +40,9 @@ class Node(NodeProcess):
         ConfigError: The configuration is invalid.
     """
 
+    _is_guarded = True
+    _guard: subprocess.Popen[bytes] | None = None
+
     def __init__(self, folder: Path, config: dict[str, Any]) -> None:
         path = folder / f"{config['node']}.yaml"
         path.write_text(yaml.safe_dump(config), encoding="utf-8")
@@ -54,15 +58,24 @@ class Node(NodeProcess):
         self.is_paused = False
 
     def start(self) -> None:
-        """Start the process without waiting for it to be ready.
+        """Start the process without waiting for it to be ready. It is killed when the calling process exits.
 
         Raises:
             ZraftError: The node is already running.
         """
         if self.is_running:
             raise ZraftError(f"{self.name} is already running (pid {self.pid})")
+        self._end_guard()
         super().start()
         self.ended_on_purpose = self.is_paused = False
+        if self._is_guarded:
+            command = [find_interpreter(), "-I", "-S", guard.__file__, str(os.getpid()), str(self.pid)]
+            self._guard = subprocess.Popen(command, start_new_session=True)  # survives a signal to the test's group
+
+    def _end_guard(self) -> None:
+        if self._guard is not None:
+            self._guard.kill()
+            self._guard.wait()
 
     def kill(self) -> None:
         """Kill the process with SIGKILL if it is running, and wait for it to exit."""
@@ -118,7 +131,9 @@ class Node(NodeProcess):
         """
         if self._process is None:
             raise ZraftError(f"{self.name} was never started")
-        return self._process.wait(seconds)
+        status = self._process.wait(seconds)
+        self._end_guard()
+        return status
 
     def memory_bytes(self) -> int:
         """Return the resident memory of the process."""

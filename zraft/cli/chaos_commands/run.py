@@ -154,11 +154,11 @@ def run_command(
 
 def _run_own(plan: ChaosPlan, nodes: int, directory: Path, history: Path) -> ChaosResult:
     from zraft.chaos.target import OwnNodes
-    from zraft.testing import Cluster
+    from zraft.local.cluster import UnguardedCluster
 
     echo(f"starting {nodes} nodes in {directory}", err=True)
     use_credentials("")
-    with Cluster(nodes, directory, repairs_per_day=REPAIRS_PER_DAY) as cluster:
+    with UnguardedCluster(nodes, directory, repairs_per_day=REPAIRS_PER_DAY) as cluster:
         cluster.start()
         actors = _actors_in(cluster.statuses().values())
         target = OwnNodes(cluster)
