@@ -64,8 +64,8 @@ def eventually(what: str, condition: Callable[[], Found | None], seconds: float 
 class Cluster:
     """A cluster of node processes named n1, n2 and so on, listening on free local ports.
 
-    Call `start` to run the nodes. As a context manager, the cluster kills them on exit. Methods that take a node name
-    raise `NodeNotFound` if there is no such node, and waits raise `NotInTime` after `seconds`.
+    Call `start` to run the nodes. As a context manager, the cluster kills them on exit. Methods take a `Node` or its
+    name, and raise `NodeNotFound` for an unknown name. Waits raise `NotInTime` after `seconds`.
 
     Args:
         nodes: The number of nodes.
@@ -217,95 +217,96 @@ class Cluster:
 
     # --- processes
 
-    def kill_node(self, name: str) -> None:
+    def kill_node(self, name: Node | str) -> None:
         """Kill a node with SIGKILL.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
-        self.nodes[name].kill()
+        self._node(name).kill()
 
-    def restart_node(self, name: str) -> None:
+    def restart_node(self, name: Node | str) -> None:
         """Start a node, killing it first if it is running. This clears its link and disk faults.
 
         The call returns before the node is ready; see `wait_following`.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
-        node = self.nodes[name]
+        node = self._node(name)
         if node.is_running:
             node.kill()
         node.start()
 
-    def pause(self, name: str) -> None:
+    def pause(self, name: Node | str) -> None:
         """Suspend a node with SIGSTOP.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
-        self.nodes[name].pause()
+        self._node(name).pause()
 
-    def resume(self, name: str) -> None:
+    def resume(self, name: Node | str) -> None:
         """Resume a paused node with SIGCONT.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
-        self.nodes[name].resume()
+        self._node(name).resume()
 
     # --- faults within nodes
 
-    def kill_actor(self, name: str, actor: str, boundary: int = 0) -> None:
+    def kill_actor(self, name: Node | str, actor: str, boundary: int = 0) -> None:
         """Kill one actor of a node. The process keeps running and restarts the actor.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
             actor: The actor's name, such as `consensus` or `log_writer`.
             boundary: The kill point: how many mailbox, send and disk operations the actor passes before it crashes.
                 With 0, it crashes between two messages.
         """
         fault = {"op": "kill-actor", "actor": actor, "boundary": boundary}
         with suppress(OutcomeUnknown):  # the crash may have dropped the response
-            self._own_client().inject_fault(self.nodes[name].endpoint, fault, timeout=FAULT_SECONDS)
+            self._own_client().inject_fault(self._node(name).endpoint, fault, timeout=FAULT_SECONDS)
 
-    def stall_actor(self, name: str, actor: str, seconds: float) -> None:
+    def stall_actor(self, name: Node | str, actor: str, seconds: float) -> None:
         """Block an actor's thread, and return immediately.
 
         `heal` ends the stall early, unless the frontend is stalled and cannot receive the request.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
             actor: The actor's name, such as `consensus` or `log_writer`.
             seconds: The duration of the stall.
         """
         self._inject(name, inject.stall_fault(actor, seconds))
 
-    def partition(self, *groups: Iterable[str]) -> None:
+    def partition(self, *groups: Iterable[Node | str]) -> None:
         """Cut all links between nodes in different groups. Clients can still reach every node.
 
         Link faults accumulate until `heal` is called. They affect only the links that exist when they are injected;
         joining and removed nodes have none.
 
         Args:
-            *groups: Lists of node names. A node that is in no group keeps its links.
+            *groups: Lists of nodes or their names. A node that is in no group keeps its links.
         """
         self._add_links(links.partition(*map(self._checked_names, groups)))
 
-    def isolate(self, name: str) -> None:
+    def isolate(self, name: Node | str) -> None:
         """Cut all links between one node and the others.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
+        name = self._node(name).name
         self.partition([name], [other for other in self.nodes if other != name])
 
-    def one_way(self, sender: str, receiver: str) -> None:
+    def one_way(self, sender: Node | str, receiver: Node | str) -> None:
         """Cut a link in one direction only.
 
         Args:
-            sender: The name of the node whose frames are dropped.
-            receiver: The name of the node that no longer receives them.
+            sender: The node whose frames are dropped.
+            receiver: The node that no longer receives them.
         """
         self._add_links(links.one_way(*self._checked_names([sender, receiver])))
 
@@ -326,31 +327,31 @@ class Cluster:
         """
         self._add_links(links.drop(self.nodes, share))
 
-    def slow_disk(self, name: str, least_ms: int, most_ms: int) -> None:
+    def slow_disk(self, name: Node | str, least_ms: int, most_ms: int) -> None:
         """Add a random delay to every write and fsync of a node's log.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
             least_ms: The minimum delay in milliseconds.
             most_ms: The maximum delay in milliseconds.
         """
         self._add_disk(name, {"slow_ms": [least_ms, most_ms]})
 
-    def full_disk(self, name: str) -> None:
+    def full_disk(self, name: Node | str) -> None:
         """Make all writes to a node's log fail as if the disk were full.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
         self._add_disk(name, {"full": True})
 
-    def fail_fsync(self, name: str) -> None:
+    def fail_fsync(self, name: Node | str) -> None:
         """Make the next fsync of a node's log fail. The node then exits, because it cannot guarantee durability.
 
         Args:
-            name: The node's name.
+            name: The node or its name.
         """
-        self.nodes[name].ended_on_purpose = True
+        self._node(name).ended_on_purpose = True
         self._add_disk(name, {"fail_sync": True})
 
     def heal(self) -> None:
@@ -370,9 +371,12 @@ class Cluster:
         for name in self.nodes:
             self._inject(name, {"op": "heal"}, START_SECONDS)
 
-    def _checked_names(self, names: Iterable[str]) -> list[str]:
+    def _node(self, node: Node | str) -> Node:
+        return node if isinstance(node, Node) else self.nodes[node]
+
+    def _checked_names(self, names: Iterable[Node | str]) -> list[str]:
         """Reject unknown names, or a typo would let a test pass without its fault."""
-        return [self.nodes[name].name for name in names]
+        return [self._node(name).name for name in names]
 
     def _add_links(self, edges: Edges) -> None:
         self._edges = links.combine([self._edges, edges])
@@ -387,12 +391,12 @@ class Cluster:
                 rules = {peer: rule for peer, rule in rules.items() if peer in members}
                 self._inject(name, {"op": "links", "rules": rules})
 
-    def _add_disk(self, name: str, added: inject.Rule) -> None:
-        active = inject.in_force(self._status(self.nodes[name]), "disk")
+    def _add_disk(self, name: Node | str, added: inject.Rule) -> None:
+        active = inject.in_force(self._status(self._node(name)), "disk")
         self._inject(name, inject.disk_fault(inject.combine_disk(active, added)))
 
-    def _inject(self, name: str, fault: Mapping[str, Any], seconds: float = FAULT_SECONDS) -> None:
-        inject.send(self._own_client(), self.nodes[name].endpoint, fault, seconds)
+    def _inject(self, name: Node | str, fault: Mapping[str, Any], seconds: float = FAULT_SECONDS) -> None:
+        inject.send(self._own_client(), self._node(name).endpoint, fault, seconds)
 
     # --- status
 
@@ -409,16 +413,16 @@ class Cluster:
     def _status(self, node: Node) -> dict[str, Any]:
         return self.statuses([node]).get(node.name, {})
 
-    def statuses(self, nodes: Iterable[Node] | None = None) -> dict[str, dict[str, Any]]:
+    def statuses(self, nodes: Iterable[Node | str] | None = None) -> dict[str, dict[str, Any]]:
         """Query the status of nodes.
 
         Args:
-            nodes: The `Node` objects to include. Defaults to all of them.
+            nodes: The nodes to include, or their names. Defaults to all of them.
 
         Returns:
             The status (see `Client.status`) of each node that responded, by name.
         """
-        wanted = {node.name for node in (self.nodes.values() if nodes is None else nodes)}
+        wanted = self._checked_names(self.nodes if nodes is None else nodes)
         reports = self._own_client().status(timeout=STATUS_SECONDS)
         return {report["node"]: report for report in reports if not report.get("error") and report["node"] in wanted}
 
@@ -459,19 +463,20 @@ class Cluster:
         leader = self.leader()
         return [node for node in self.running if node is not leader]
 
-    def wait_following(self, node: Node, seconds: float = START_SECONDS) -> None:
+    def wait_following(self, node: Node | str, seconds: float = START_SECONDS) -> None:
         """Wait until a node follows a leader, for example after a restart.
 
         Args:
-            node: The `Node` to wait for.
+            node: The node or its name.
             seconds: The timeout.
         """
+        follower = self._node(node)
 
         def follows() -> bool:
-            report = self._status(node)
+            report = self._status(follower)
             return report.get("role") == "follower" and report["leader"] is not None
 
-        eventually(f"{node.name} follows a leader", follows, seconds)
+        eventually(f"{follower.name} follows a leader", follows, seconds)
 
     def wait_converged(self, seconds: float = START_SECONDS) -> dict[str, dict[str, Any]]:
         """Wait until all members have applied the whole log. Stop all writes before calling this.
