@@ -135,3 +135,16 @@ def test_link_faults_tolerate_joining_and_removed_nodes():
         with pytest.raises(NotInTime, match="leader"):
             cluster.wait_for_leader(0.1)
     assert not cluster.folder.exists()
+
+
+def test_ruff_keeps_the_imports_of_the_documented_conftest():
+    pytest.importorskip("ruff")
+    command = [sys.executable, "-m", "ruff", "check", "--isolated", "--fix", "--stdin-filename", "conftest.py"]
+    assert subprocess.run(command, input=CONFTEST, capture_output=True, text=True, timeout=60).stdout == CONFTEST
+
+
+@pytest.mark.parametrize("imports", ["", "from zraft.testing import Cluster, cluster\n"])
+def test_the_package_is_a_pytest_plugin(tmp_path, imports):
+    files = ("conftest.py", imports + 'pytest_plugins = ["zraft.testing"]'), ("test_mine.py", TESTS[0])
+    done = run_pytest(tmp_path, *files, options=["-W", "error"])
+    assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""The pytest fixtures. This is the only module of zraft that imports pytest."""
+"""The pytest fixtures. This is the only module of zraft that imports pytest. PYTEST_DONT_REWRITE"""
 
 from __future__ import annotations
 
