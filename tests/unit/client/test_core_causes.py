@@ -2,9 +2,11 @@
 
 import pytest
 
-from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
+from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from tests.wording import mentions
+from zraft.client import requests
 from zraft.client.core.discovery import CAUSE_VALID_SECONDS
+from zraft.protocol.kinds import RequestKind
 
 
 def reject_for(script, seconds, hint=""):
@@ -97,3 +99,47 @@ def test_no_status_is_requested_during_an_election(script):
     script.get()
     reject_for(script, 3)
     assert script.asked_why and not script.asked_status
+
+
+def time_out_at_a_live_node(script, request, endpoint=None):
+    outcome = script.submit(request, 0.05, endpoint)
+    script.sent(after=0.1)
+    return str(outcome.error)
+
+
+READ = requests.get_value(b"k")
+STALE_READ = READ._replace(kind=RequestKind.READ_HERE)
+
+
+@pytest.mark.parametrize("read", [READ, STALE_READ], ids=["linearizable", "stale"])
+@pytest.mark.parametrize("failure", ["down", NOT_LEADER, BUSY, "pinned"])
+def test_a_timeout_does_not_blame_a_failure_that_is_long_over(failure, read):
+    script = Script(A).with_session()
+    outcome = script.submit(read)
+    if failure == "down":
+        script.down = {A}
+        script.sent(after=0.5)
+        script.down = set()
+    elif failure != "pinned":
+        script.response(script.next_attempt(), failure)
+    script.response(script.next_attempt(), body=ok(None, 1))
+    assert (outcome.times, outcome.error) == (1, None)
+    if failure == "pinned":
+        script.submit(read, endpoint=A)
+        script.response(script.next_attempt(), BUSY)
+    script.sent(after=10)
+    assert time_out_at_a_live_node(script, read) == "get: timed out"
+    assert time_out_at_a_live_node(script, read, A) == f"get: {A} does not respond"
+
+
+def test_a_successful_read_does_not_hide_why_a_write_is_rejected():
+    script = Script(A).with_session()
+    outcome = script.set(timeout=3)
+    while not outcome.times:
+        script.get()
+        for attempt in script.sent(after=0.01):
+            if attempt.kind == RequestKind.WRITE:
+                script.response(attempt, BUSY, b"the disk is full")
+            else:
+                script.response(attempt, body=ok(None, 1))
+    assert "the disk is full" in str(outcome.error)
