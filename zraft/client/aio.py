@@ -404,13 +404,14 @@ class AsyncTransaction(Attempt):
         """
         return await self._client._run(self._get(key), self._deadline - asyncio.get_running_loop().time())
 
-    async def get_text(self, key: Data) -> str | None:
+    async def get_text(self, key: Data, default: str | None = None) -> str | None:
         """Like `get`, but decode the value as `Client.get_text` does.
 
         Args:
             key: The key to read.
+            default: The result if the key does not exist.
         """
-        return decode_text(key, await self.get(key))
+        return decode_text(key, await self.get(key), default)
 
     async def get_json(self, key: Data, default: Any = None) -> Any:
         """Like `get`, but decode the value as `Client.get_json` does.

@@ -114,12 +114,19 @@ class Operations:
         return value
 
     def get_text(
-        self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+        self,
+        key: Data,
+        default: str | None = None,
+        *,
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
     ) -> Steps[str | None]:
         """Like `get`, but decode the value as UTF-8.
 
         Args:
             key: The key to read.
+            default: The result if the key does not exist.
             revision: The revision at which to read, or 0 for the current one.
             stale: Accept a response from any node. It may miss recent writes, but needs no leader.
             timeout: The time limit for this call. Defaults to the client's timeout.
@@ -127,7 +134,7 @@ class Operations:
         Raises:
             DecodeError: The value is not valid UTF-8.
         """
-        return decode_text(key, (yield from self.get(key, revision=revision, stale=stale)))
+        return decode_text(key, (yield from self.get(key, revision=revision, stale=stale)), default)
 
     def get_json(
         self, key: Data, default: Any = None, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None

@@ -69,7 +69,9 @@ def _checked(what: str, data: Data, limit_bytes: int) -> bytes:
         except UnicodeEncodeError as error:
             raise InvalidRequest(f"{what}: not encodable as UTF-8 ({error.reason}); pass bytes instead") from None
     elif not isinstance(data, bytes):
-        raise TypeError(f"a {what} must be bytes or str, not {type(data).__name__}")
+        is_json = what == "value" and isinstance(data, dict | list | tuple | int | float)
+        advice = ": use `set_json`, or encode it with `json.dumps`" if is_json else ""
+        raise TypeError(f"a {what} must be bytes or str, not {type(data).__name__}{advice}")
     if len(data) > limit_bytes:
         raise with_reason(InvalidRequest(f"{what} has {len(data)} bytes; the limit is {limit_bytes}"), Reason.TOO_LARGE)
     return data

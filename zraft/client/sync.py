@@ -398,13 +398,14 @@ class Transaction(Attempt):
         """
         return self._client._run(self._get(key), self._deadline - time.monotonic())
 
-    def get_text(self, key: Data) -> str | None:
+    def get_text(self, key: Data, default: str | None = None) -> str | None:
         """Like `get`, but decode the value as `Client.get_text` does.
 
         Args:
             key: The key to read.
+            default: The result if the key does not exist.
         """
-        return decode_text(key, self.get(key))
+        return decode_text(key, self.get(key), default)
 
     def get_json(self, key: Data, default: Any = None) -> Any:
         """Like `get`, but decode the value as `Client.get_json` does.

@@ -92,3 +92,23 @@ def test_what_json_cannot_hold_is_not_sent(node, client, value, error):
     with pytest.raises(error, match=facts("set_json: ... 'k' ... JSON")):
         client.set_json("k", [value])
     assert node.items == []
+
+
+@pytest.mark.parametrize(("name", "expected"), [("absent", "default"), ("empty", "")])
+async def test_get_text_returns_the_default_only_for_a_missing_key(node, client, name, expected):
+    async def read(reader):
+        return await reader.get_text(name, default="default")
+
+    client.set("empty", "")
+    assert client.get_text(name, "default") == client.transact(lambda t: t.get_text(name, "default")) == expected
+    async with zraft.AsyncClient([node.endpoint], 30) as other:
+        assert await read(other) == await other.transact(read) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "suggests"), [("k", {}, True), ("k", 5, True), ("k", None, False), (5, "v", False)]
+)
+def test_a_json_value_for_set_suggests_set_json(client, name, value, suggests):
+    with pytest.raises(TypeError, match="must be bytes or str") as raised:
+        client.set(name, value)
+    assert ("set_json" in str(raised.value)) == suggests

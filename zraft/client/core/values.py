@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 from zraft.errors import DecodeError
 
 
-def decode_text(key: bytes | str, value: bytes | None) -> str | None:
-    """Decode a value, or return None for a missing one. Errors do not quote it, because it may be a secret."""
+def decode_text(key: bytes | str, value: bytes | None, default: str | None = None) -> str | None:
+    """Decode a value, or return `default` for a missing one. Errors do not quote it, because it may be a secret."""
     try:
-        return None if value is None else value.decode()
+        return default if value is None else value.decode()
     except UnicodeDecodeError as error:
         raise DecodeError(
             f"the value of {quote_key(key)} is not valid UTF-8: {error.reason} at {error.start}"
