@@ -469,7 +469,7 @@ class AsyncLease(HeldLease):
 
 
 class AsyncWatch(BaseWatch):
-    """The `Watch` of an `AsyncClient`, an async iterator.
+    """The `Watch` of an `AsyncClient`, an async iterator. As an async context manager, it closes on exit.
 
     Tasks that share it receive each change once between them. Canceling a waiting task loses no changes.
     """
@@ -487,6 +487,12 @@ class AsyncWatch(BaseWatch):
         self._running = running
         self._runner: EventLoopRunner | None = None  # that runs the reader's subscription
         super().__init__(selection, since, self._waiters.wake, prefix)
+
+    async def __aenter__(self) -> AsyncWatch:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     def __aiter__(self) -> AsyncWatch:
         return self

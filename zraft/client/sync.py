@@ -474,7 +474,7 @@ class Watch(BaseWatch):
 
     A watch survives lost connections, elections and restarts, and waits while the cluster is unavailable. It receives
     up to 4 MiB of changes in the background. Only one thread may read it at a time. To stop it, drop all references to
-    it or call `close` from any thread.
+    it or call `close` from any thread. As a context manager, it closes on exit.
 
     Raises:
         Compacted: The next changes are no longer in the history, or the cluster was replaced.
@@ -490,6 +490,12 @@ class Watch(BaseWatch):
         self._thread: ClientThread | None = None  # that runs the reader's subscription
         self._read_by: dict[int, int] = {}  # the reading thread by process id, because a fork drops the other threads
         super().__init__(selection, since, self._signal.announce, prefix)
+
+    def __enter__(self) -> Watch:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def __iter__(self) -> Watch:
         return self

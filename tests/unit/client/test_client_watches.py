@@ -292,3 +292,21 @@ async def test_a_task_that_only_its_watch_refers_to_is_not_collected(node):
         assert await asyncio.wait_for(seen, 10) == b"1"
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
+
+
+def test_a_with_block_closes_its_watch(client):
+    with pytest.raises(KeyError), client.watch("k") as watch:
+        client.set("k", "v")
+        assert watch.next(30).text == "v"
+        raise KeyError
+    with pytest.raises(zraft.Closed):
+        watch.next(0)
+
+
+async def test_an_async_with_block_closes_its_watch(node):
+    async with zraft.AsyncClient([node.endpoint], 30) as client:
+        async with await client.watch("k") as watch:
+            await client.set("k", "v")
+            assert (await watch.next(30)).text == "v"
+        with pytest.raises(zraft.Closed):
+            await watch.next(0)
