@@ -60,7 +60,7 @@ def lock_command(session: CliSession, ttl: float, wait: float | None, name: str,
     If the lock is lost or zraft-cli dies, the command's process group gets SIGTERM, and SIGKILL at most 5 seconds
     later, before the lease can expire. After a loss the status is 4. Background processes end with the command.
 
-    Example: zraft-cli lock nightly-report -- ./report.sh
+    Example: zraft-cli lock locks/nightly-report -- ./report.sh
     """
     require_unix("running a command")
     from zraft.recipes import Lock
@@ -83,7 +83,7 @@ def elect_command(
 ) -> None:
     """Campaign in the election NAME, run COMMAND while leading, and return its exit status. See `lock`.
 
-    Example: zraft-cli elect scheduler --value 10.0.0.7:80 -- ./scheduler
+    Example: zraft-cli elect locks/scheduler --value 10.0.0.7:80 -- ./scheduler
     """
     require_unix("running a command")
     from zraft.recipes import Election
