@@ -56,3 +56,13 @@ def test_only_a_private_node_without_authentication_reveals_paths():
         assert list(start_commands(config)) == ["n2"]
         assert start_commands(replace(config, auth_dir=cluster.folder)) == {}
         assert start_commands(replace(config, bind_client="tcp://0.0.0.0:7101")) == {}
+
+
+def test_a_stale_read_is_not_suggested_before_the_first_election(tmp_path):
+    def explained_error():
+        error = cluster.run("zraft-cli", "--timeout", "1.5", "get", "k", status=3).stderr
+        return "first election" in error and error
+
+    with Cluster(tmp_path) as cluster:
+        cluster.nodes["n1"].start()
+        assert "--stale" not in eventually("the node says why it has no leader", explained_error, 60)

@@ -56,6 +56,7 @@ class Reason(Enum):
     CREDENTIALS_REVOKED = auto()  # most nodes reject credentials that worked before
     NOT_REPLICABLE = auto()  # a `TypeError` for a value that a replicated object cannot store
     DIVERGENCE_RECORDED = auto()  # a `Diverged` that another replica has already reported
+    NO_CLUSTER = auto()  # nodes respond, but agree on no cluster, as before the first election; stale reads fail too
 
     @property
     def is_denial(self) -> bool:

@@ -17,6 +17,7 @@ from zraft.cli.shared.program import TTL, ExitStatus, Failure, Parsed, WholeNumb
 from zraft.cli.shared.session import CliSession, SessionCommand, given
 from zraft.errors import InvalidRequest, Unavailable, ZraftError
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES, MAX_SIGNED, MIN_SIGNED
+from zraft.protocol.rejections import Reason, reason_of
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -43,7 +44,7 @@ def suggesting_stale(is_useful: bool) -> Iterator[None]:
     try:
         yield
     except Unavailable as error:
-        if not is_useful:
+        if not is_useful or reason_of(error) is Reason.NO_CLUSTER:
             raise
         advice = "without a quorum, --stale reads from any running node"
         raise Failure(f"{error}; {advice}", ExitStatus.UNAVAILABLE) from error
