@@ -62,7 +62,7 @@ def checked_bound(data: Data) -> bytes:
     return _checked("range bound", data, MAX_BOUND_BYTES)
 
 
-def _checked(what: str, data: Data, limit_bytes: int) -> bytes:
+def _checked(what: str, data: object, limit_bytes: int) -> bytes:
     if isinstance(data, str):
         try:
             data = data.encode()
