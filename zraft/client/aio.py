@@ -264,6 +264,7 @@ class AsyncClient(BaseClient):
         """
         lease = self._plan_lease(checked_ttl(ttl, "grant lease"), on_lost)
         lease._kept.id = (await self._run(grant_to_process(ttl, self._level), timeout)).id
+        lease._kept.log_loss_as(f"lease {lease.id}")
         lease._keep()
         return lease
 

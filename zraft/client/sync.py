@@ -259,6 +259,7 @@ class Client(BaseClient):
         """
         lease = self._plan_lease(checked_ttl(ttl, "grant lease"), on_lost)
         lease._kept.id = self._run(grant_to_process(ttl, self._level), timeout).id
+        lease._kept.log_loss_as(f"lease {lease.id}")
         lease._keep()
         return lease
 

@@ -130,13 +130,14 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._check_readable()
         return self._size
 
-    def get_text(self, key: Data) -> str | None:
+    def get_text(self, key: Data, default: str | None = None) -> str | None:
         """Look up a key, and decode its value as `Client.get_text` does.
 
         Args:
             key: The key, including the mirror's prefix.
+            default: The result if the key does not exist.
         """
-        return decode_text(key, self.get(key))
+        return decode_text(key, self.get(key), default)
 
     def get_json(self, key: Data, default: Any = None) -> Any:
         """Look up a key, and decode its value as `Client.get_json` does.
