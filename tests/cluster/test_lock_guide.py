@@ -70,12 +70,12 @@ def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(clus
         eventually("the second copy leads", lambda: "leading" in second.log(), 60)
         first.send_signal(signal.SIGCONT)
         standby = start(module)
-        eventually("all copies campaign", lambda: len(client.range("elections/")) == 3, 60)
-        assert first.log().count("lost the leadership of elections/scheduler") == 1
+        eventually("all copies campaign", lambda: len(client.range("locks/scheduler/")) == 3, 60)
+        assert first.log().count("lost the leadership of locks/scheduler") == 1
         assert [stop(standby), stop(second)] == [0, 0]
         client.delete("schedule/checked")
         eventually("the first copy works again", lambda: client.get("schedule/checked"), 60)
-        assert stop(first) == 0 and client.range("elections/") == []
+        assert stop(first) == 0 and client.range("locks/scheduler/") == []
         assert "leading" not in standby.log() and "Traceback" not in first.log() + second.log() + standby.log()
 
 

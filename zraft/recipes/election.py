@@ -37,6 +37,10 @@ class _Election(LockBase):
     def is_leader(self, value: bool) -> None:
         vars(self)["is_leader"] = value  # subclasses that are older than this property keep their own attribute
 
+    @is_leader.deleter
+    def is_leader(self) -> None:
+        del vars(self)["is_leader"]
+
     async def _campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
         """Wait to become the leader.
 
@@ -104,7 +108,7 @@ class Election(_Election):
     """Elects one leader among the candidates for `name`, in order of arrival. Loss and fencing work as for `Lock`.
 
     Example:
-        Election(client, "elections/cron").run(job)  # started on every machine, the job runs on one at a time
+        Election(client, "locks/cron").run(job)  # started on every machine, the job runs on one at a time
     """
 
     campaign = sync_method(_Election._campaign)

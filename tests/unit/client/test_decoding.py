@@ -23,6 +23,7 @@ def test_json_and_text_can_be_read_wherever_values_appear(client):
         assert client.get_json("k") == entry.json() == change.json() == mirror.get_json("k") == DOCUMENT
         assert client.get_text("k") == entry.text == change.text == mirror.get_text("k") == text
         assert (mirror.get_json("absent", 7), mirror.get_text("absent")) == (7, None)
+        assert mirror.get_text("absent", default="none") == "none"
     assert entry.lease
     client.delete("k")
     deletion = watch.next(10)

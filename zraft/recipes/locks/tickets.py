@@ -5,8 +5,9 @@ lock. So a `Lock` object has one acquisition at a time, and a helper thread cann
 
 The rule of ownership: a ticket belongs to the thread or task that acquired it, and the end of a block (`with` or `run`)
 releases that block's ticket, in whichever thread it happens. If that ticket is gone, it releases the one that the block
-has acquired since, and never anybody else's. Any other call refers to the caller's newest ticket. A caller that has no
-ticket and no open block acts for a holder: the one whose context it has inherited, or else any.
+has acquired since, or else nothing. Any other call refers to the caller's newest ticket. A caller that has no ticket
+and no open block acts for a holder: the one whose context it has inherited, or else any. Only if `__exit__` is called
+directly in another thread, as by an `ExitStack`, is its block unknown; each such call then ends exactly one.
 
 There is no mutex, because signal handlers may call in at any point: each change is one operation on a list or dict.
 """
@@ -44,7 +45,8 @@ def _current_generator() -> int:
     me, frame = caller(), inspect.currentframe()
     outermost = getattr(me.get_coro(), "cr_frame", None) if isinstance(me, asyncio.Task) else None
     while frame is not None and frame is not outermost:
-        if frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+        code = frame.f_code
+        if code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR) and code.co_name != "<genexpr>":
             return id(frame)  # not the frame, whose variables could keep an abandoned generator from being closed
         frame = frame.f_back
     return 0
@@ -96,7 +98,7 @@ class Block:
         self.releases_in: Tickets | None = None  # set only meanwhile, because callbacks keep copies of `_ending`
 
     def has_acquired_again(self, ticket: Ticket) -> bool:
-        is_own = ticket.owner is self.owner or ticket.generator == self.generator != 0
+        is_own = ticket.owner in (self.owner, caller()) or ticket.generator == self.generator != 0
         is_later = self.ticket is None or ticket.acquisition.token > self.ticket.acquisition.token
         return is_own and is_later and ticket.block is None
 
@@ -205,9 +207,13 @@ class Tickets:
             self._losses.clear()
 
     def _own(self) -> list[Ticket]:
-        """Return the held tickets of the ending block, or else of the caller, or else of its context, newest first."""
+        """Return the held tickets of the running block, or else of the caller, or else of its context, newest first."""
         if (block := self._ending_block) is not None:
             return [block.ticket] if block.ticket is not None and block.ticket in self._queue else []
+        generator = _current_generator()
+        is_in_block = generator and any(block.generator == generator for block in self._blocks.copy())
+        if is_in_block and (own := [ticket for ticket in reversed(self.holding()) if ticket.generator == generator]):
+            return own
         me, inherited = caller(), self._held_in_context()
         candidates = inherited if inherited and inherited[0].owner is me else reversed(self.holding())
         own = [ticket for ticket in candidates if ticket.owner is me]
@@ -283,7 +289,7 @@ class Tickets:
             if block is None:  # `__exit__` was not called by a `with` statement, and `__enter__` perhaps not at all
                 if not blocks or (self.own_outside_blocks() and not self._caller_is_in_block):
                     return Block(next(iter(self.to_release()), None))
-                block = max(blocks, key=Block.closeness)
+                block = max(reversed(blocks), key=Block.closeness)
             with suppress(ValueError):  # another thread was faster
                 self._blocks.remove(block)
                 return block

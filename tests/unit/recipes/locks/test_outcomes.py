@@ -45,6 +45,22 @@ async def test_the_timeout_limits_only_the_wait_of_with(node, kind):
         assert not lock.lost
 
 
+@in_virtual_time
+async def test_asynchronous_generators_release_their_own_permits_in_other_tasks(node):
+    async def stream():
+        async with semaphore:
+            yield semaphore.key
+
+    semaphore = KINDS["semaphore"](node.client, timeout=0)
+    first, second = stream(), stream()
+    kept, _ = [await asyncio.ensure_future(anext(each)) for each in (first, second)]
+    with pytest.raises(LockTimeout):
+        await anext(stream())
+    await second.aclose()
+    assert [entry.key for entry in await node.client.range("a/")] == [kept]
+    await first.aclose()
+
+
 @pytest.mark.parametrize("level", [4, 5])
 @in_virtual_time
 async def test_a_timeout_in_an_outage_does_not_blame_other_holders(node, level):

@@ -207,6 +207,45 @@ def test_a_generator_releases_what_it_has_acquired_again_in_another_thread(clien
     assert keys(client) == set()
 
 
+def test_a_dependency_releases_what_the_thread_that_ends_it_has_acquired_again(client, on):
+    request = dependency(lock := Lock(client, "a"))
+    on(0, next, request)
+    lock.release()
+    lock.acquire()
+    assert list(request) == [] and keys(client) == set()
+
+
+def test_a_generator_refers_to_its_own_permit_in_the_thread_of_another(client, on):
+    def stream():
+        with semaphore:
+            yield semaphore.key
+            yield next(each.key for each in [semaphore])
+
+    semaphore = Semaphore(client, "a", 2)
+    first, second = stream(), stream()
+    assert [[on(0, next, first)], [on(1, next, second)]] == [on(1, list, first), on(0, list, second)]
+
+
+def test_unknown_ends_are_taken_in_the_order_of_their_starts(client, on):
+    semaphore = Semaphore(client, "a", 2)
+    _, second = [on(thread, lambda: semaphore.__enter__().key) for thread in (0, 1)]
+    semaphore.__exit__()
+    assert keys(client) == {second}
+
+
+def test_a_released_block_leaves_an_earlier_permit_alone(client, on):
+    semaphore = Semaphore(client, "a", 2, timeout=60)
+    on(0, semaphore.acquire)
+    earlier = keys(client)
+
+    def block():
+        with pytest.raises(InvalidRequest, match="nothing to release"), semaphore:
+            semaphore.release()
+
+    on(0, block)
+    assert keys(client) == earlier
+
+
 def test_a_block_and_a_bare_permit_of_one_thread_stay_apart(client):
     semaphore = Semaphore(client, "a", 3, timeout=60)
     semaphore.acquire()
@@ -275,3 +314,5 @@ def test_run_calls_a_subclass_that_has_its_own_is_leader(client):
 
     election = Tracked(client, "a")
     assert (election.run(lambda: election.is_leader, "me"), election.is_leader) == ("me", "resigned")
+    del election.is_leader
+    assert election.is_leader is False
