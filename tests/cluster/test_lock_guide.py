@@ -1,19 +1,21 @@
 """The services of docs/guides/locks.md, as real processes."""
 
 import http.client
+import re
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_guide_output import blocks
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 from zraft.recipes import Lock
 
+PAGE = (Path(__file__).parents[2] / "docs/guides/locks.md").read_text("utf-8")
 SERVERS = {
     "fastapi": "uvicorn shop.api:app --port {port}",
     "flask": "gunicorn --threads 8 shop.views:app --bind 127.0.0.1:{port}",
@@ -24,7 +26,7 @@ SERVERS = {
 def start(cluster, tmp_path):
     """Return a function that runs a module. The `log` of its process returns the output so far."""
     (tmp_path / "shop").mkdir()
-    for code in blocks("guides/locks"):
+    for code in re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE):
         if code.startswith("# shop/"):
             (tmp_path / code.split()[1]).write_text(code.replace("ttl=10", "ttl=4"))
 

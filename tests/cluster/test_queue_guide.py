@@ -40,6 +40,7 @@ def test_a_stop_finishes_short_jobs_and_returns_long_ones(cluster, tmp_path):
     grace = int(re.search(r"grace=(\d+)", WORKER)[1])
     margin = int(settings["TimeoutStopSec"]) - grace
     assert settings["KillMode"] == "mixed" and margin >= 5
+    assert {"network-online.target", "zraft.service"} <= set(settings["After"].split())
     code = WORKER.replace("/opt/reports", str(tmp_path)).replace(f"grace={grace}", "grace=3")
     (tmp_path / "worker.py").write_text(code)
     (program := tmp_path / "make-report").write_text(MAKE_REPORT)

@@ -37,7 +37,7 @@ MODULES = (
 
 PLAIN_ONLY = {
     "recipes/test_pickling.py::*": "the patched constructor would add the prefix to an unpickled client twice",
-    "*/queue/test_child_processes.py::*": "its handlers have clients in other processes",
+    "*/queue/test_child_*.py::*": "its handlers have clients in other processes",
     "*/replicated/test_checkpoints.py::*": "it is slow, and the same code runs in virtual time",
     "*/replicated/test_threads.py::test_a_program_that_ends_*": "its client is in another process",
     "*/replicated/test_transfer.py::*": "only zraft-cli dumps and loads objects, and it has no namespace",

@@ -352,10 +352,10 @@ class Queue(_Queue[Client, Item]):
                 `isolate`, also if it cannot be pickled.
             InvalidRequest: Another argument is invalid, or the credentials do not allow taking jobs.
             RuntimeError: Too many handlers have not returned after their `timeout`; restart the process. With
-                `isolate`, a child process cannot load the handler.
+                `isolate`, a child process cannot load the handler: at the start, or later for five minutes.
             Closed: The client was closed.
         """
-        runner = processes(grace) if isolate else Threads()
+        runner = processes(handler, grace) if isolate else Threads()
         finish(self._work(runner, handler, concurrency, until_empty, grace, handle_signals, timeout))
 
 

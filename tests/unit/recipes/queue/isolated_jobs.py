@@ -66,22 +66,40 @@ class Jobs:
         tenant.set("somebody")
         return [isinstance(job, Item), job.id, len(job.value), job.attempts, job.error, job.token, job.lost, inherited]
 
-    def meets_another(self, job):
-        while len(self.notes("started")) < 2:
-            time.sleep(0.01)
-        return os.getpid()
-
     def waits(self, job):
         self.wait_for("go")
 
     def raises(self, job):
         raise Declined("no funds")
 
+    def raises_unless_first(self, job):
+        if len(self.notes("loading")) > 1 and not self.notes("go"):
+            self.raises(job)
+
+    def waits_unless_first(self, job):
+        if len(self.notes("loading")) > 1:
+            self.waits(job)
+
+    def fails_with_an_orphan(self, job):
+        self.note("subprocess", int(subprocess.check_output("sleep 60 >/dev/null & echo $!", shell=True)))
+        self.raises(job)
+
+    def fails_after_done(self, job):
+        job.done()
+        self.fails_with_an_orphan(job)
+
+    def leaves_a_zombie(self, job):
+        os.waitid(os.P_PID, os.spawnlp(os.P_NOWAIT, "true", "true"), os.WEXITED | os.WNOWAIT)
+
+    def recycles(self, job):
+        job.done()
+        sys.exit(int(job.value.split()[1]))
+
     def runs_out_of_memory(self, job):
         raise MemoryError
 
     def leaks_all_memory(self, job):
-        traceback.format_exception = self.runs_out_of_memory
+        traceback.walk_tb = self.runs_out_of_memory
         raise MemoryError
 
     def hangs_deep_down(self, job, depth=150):

@@ -6,76 +6,21 @@ import signal
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 import zraft
-from tests.unit.client.fake_node import Store
-from tests.unit.recipes.queue import isolated_jobs
-from zraft.local import cluster
-from zraft.recipes import Queue
+from tests.unit.recipes.queue import children, isolated_jobs
+from tests.unit.recipes.queue.children import dead_letters, eventually, filled, is_running, working
 from zraft.recipes.queue import work
 from zraft.recipes.queue.delivery import Delivery
 from zraft.recipes.queue.isolation import parent
 
 pytestmark = pytest.mark.slow
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux can end a child that holds the GIL")
-
-
-@pytest.fixture
-def store():
-    return Store(level=5)
-
-
-@pytest.fixture
-def jobs(node, tmp_path):
-    """The handler. No process that it has noted may outlast the test."""
-    jobs = isolated_jobs.Jobs(node.endpoint, tmp_path)
-    yield jobs
-    pids = [*jobs.notes("loading"), *jobs.notes("subprocess")]
-    try:
-        eventually(lambda: not any(map(is_running, pids)))
-    finally:
-        for pid in filter(is_running, pids):
-            os.kill(pid, signal.SIGKILL)
-
-
-def eventually(condition):
-    cluster.eventually("a child has got that far", condition, 40)
-
-
-def is_running(pid):
-    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout.strip()
-    return state[:1] not in ("", "Z")
-
-
-def filled(client, *values, max_attempts=1, **options):
-    queue = Queue(client, "jobs", max_attempts=max_attempts, retry_delay=0, **options)
-    for value in values:
-        queue.put(value)
-    return queue
-
-
-def dead_letters(queue):
-    found = {}
-    while item := queue.dead_letters.take(0):
-        with item:
-            found[item.value.decode()] = item.error
-    return found
-
-
-@contextmanager
-def working(queue, jobs, **options):
-    with ThreadPoolExecutor(1) as pool:
-        call = pool.submit(queue.work, jobs, isolate=True, **options)
-        try:
-            yield
-        finally:
-            queue.stop()
-        call.result()
+jobs, store = children.jobs, children.store
 
 
 @contextmanager
@@ -107,22 +52,24 @@ def test_a_child_is_reused_and_sees_each_job_as_a_thread_would(client, jobs):
     assert jobs.notes("started") == jobs.notes("loading") * 2 and os.getpid() not in jobs.notes("started")
 
 
-def test_crashed_jobs_run_together_even_on_their_last_attempt(client, jobs):
-    queue = filled(client, "meets_another", "meets_another", max_attempts=2)
-    assert queue.take(0) and queue.take(0)
+def test_a_crashed_job_runs_its_last_attempt_alone(client, jobs, caplog):
+    queue = filled(client, "healthy", max_attempts=2)
+    assert queue.take(0)
     client.delete_prefix("jobs/claims/")
-    queue.work(jobs, isolate=True, concurrency=2, timeout=20, until_empty=True)
-    assert len(set(jobs.notes("meets_another"))) == 2
+    queue.work(jobs, isolate=True, until_empty=True)
+    assert jobs.notes("healthy") and " alone" in caplog.text
 
 
 DECLINED = f"{isolated_jobs.__name__}.Declined: no funds"
 
 
-def test_an_exception_is_logged_and_stored_and_its_child_is_reused(client, jobs, caplog):
+def test_an_exception_is_logged_and_stored(client, jobs, caplog):
     errors = {"raises": DECLINED, "fails_in_a_block": DECLINED, "is_interrupted": "KeyboardInterrupt"}
     queue = filled(client, *errors, "healthy")
     queue.work(jobs, isolate=True, until_empty=True)
-    assert dead_letters(queue) == errors and jobs.notes("healthy") == jobs.notes("loading")
+    assert dead_letters(queue) == errors and jobs.notes("healthy")
+    logged = [(record.levelname, record.exc_info[0]) for record in caplog.records if "failed" in record.message]
+    assert logged == [("ERROR", isolated_jobs.Declined)] * 2 + [("ERROR", KeyboardInterrupt)]
     assert "failed in attempt 1\nTraceback" in caplog.text and 'raise Declined("no funds")' in caplog.text
 
 

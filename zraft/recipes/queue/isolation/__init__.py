@@ -1,12 +1,13 @@
 """`work(isolate=True)`: each worker thread calls the handler in a child process, which it can kill.
 
 The worker keeps the claim, so nothing that a handler does can lose it. `parent` has the worker's side, `process`
-the system calls, and `child` the other side. They exchange pickled messages over a socket, strictly in turn:
+the system calls, and `child` the other side. `loading` gets the handler to a child, `exceptions` gets its errors back,
+and `replacement` decides whether the child then stays. The two sides exchange pickled messages, strictly in turn:
 
 | the worker sends | the child responds with |
 | --- | --- |
-| `Setup`, once | `True` when it has loaded the handler, or a `Failure` |
-| `Job` | the `Result`. Before that, it may send any number of `Request`s, and waits for each `Response` |
+| its script and the handler, once | `True` when it has loaded the handler, or `Failed` |
+| `Job` | `Failed`, or whether the handler ran. Before that, it may send `Request`s, and awaits each `Response` |
 | `None` | nothing; it exits |
 
 Invariants:
@@ -24,10 +25,10 @@ import sys
 
 from zraft.client.durations import Duration, to_seconds
 from zraft.errors import InvalidRequest
-from zraft.recipes.queue.runners import Threads
+from zraft.recipes.queue.runners import Handler, Threads
 
 
-def processes(grace: Duration) -> Threads:
+def processes(handler: Handler, grace: Duration) -> Threads:
     """Return the runner of one call of `work`."""
     if sys.platform == "win32":
         raise InvalidRequest("work: isolate is not supported on Windows; run the worker on Linux or macOS")
@@ -35,4 +36,4 @@ def processes(grace: Duration) -> Threads:
         raise InvalidRequest("work: isolate is not supported in a frozen program; run the worker with Python")
     from zraft.recipes.queue.isolation.parent import Processes  # it imports modules that Windows lacks
 
-    return Processes(to_seconds(grace, "grace"))
+    return Processes(handler, to_seconds(grace, "grace"))

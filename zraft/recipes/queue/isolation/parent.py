@@ -4,149 +4,187 @@ from __future__ import annotations
 
 import inspect
 import logging
-import os
-import pickle
 import re
-import sys
 from contextlib import suppress
+from time import monotonic
 from traceback import FrameSummary
-from typing import Any
 
-from zraft.client.waiting import finish
+from zraft.client.waiting import THREADS, finish
 from zraft.errors import ZraftError
 from zraft.recipes.queue.delivery import Delivery
-from zraft.recipes.queue.isolation import child
-from zraft.recipes.queue.isolation.child import Job, Request, Response, Setup
+from zraft.recipes.queue.isolation.child import Failed, Job, Request, Response
+from zraft.recipes.queue.isolation.loading import describe_script, pickle_handler
 from zraft.recipes.queue.isolation.process import Child, Ended
-from zraft.recipes.queue.records import describe
+from zraft.recipes.queue.isolation.replacement import Budget
 from zraft.recipes.queue.runners import Caller, Failure, Handler, Result, Threads, format_handler
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger("zraft.recipes.queue")
 
 SLOW_START_SECONDS = 60.0
+FIRST_RETRY_SECONDS = 1.0
+MAX_RETRY_SECONDS = 30.0
+GIVE_UP_SECONDS = 300.0
+"""How long a replacement may fail to load. The database that has failed a job may fail the handler's set-up too."""
 
 _FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
+_ESCAPE = re.compile(r"\\(x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
 
 
 class Processes(Threads):
     """Runs the workers of a `Queue` as threads that have one child process each."""
 
-    is_isolated = True
+    runs_in = "child processes"
     after_timeout = ", and was killed"
 
-    def __init__(self, grace: float) -> None:
-        if child.is_loading:
-            raise RuntimeError('each child imports the script, so call work under `if __name__ == "__main__":`')
-        self._grace = grace
-        self._callers: set[Caller] = set()
+    def __init__(self, handler: Handler, grace: float) -> None:
+        self.pickled = pickle_handler(handler)
+        self.grace = grace
+        self.callers: set[Caller] = set()  # until they are closed
+        self.start_seconds = 0.0  # of the last child that has loaded the handler
 
     def caller(self, handler: Handler) -> Caller:
-        return _ChildCaller(_setup(handler), self._grace, self._callers)
+        return _ChildCaller(self)
 
     def cancel_all(self) -> None:
-        for caller in self._callers.copy():
+        for caller in self.callers.copy():
             caller.cancel()
 
 
-def _setup(handler: Handler) -> Setup:
-    try:
-        pickled = pickle.dumps(handler)
-    except Exception as error:
-        advice = "use a function at the top level of a module"
-        raise TypeError(f"work: with isolate, the handler must be picklable; {advice}: {describe(error)}") from error
-    # Not `spawn.get_preparation_data`, which would fix the application's start method for `multiprocessing`.
-    preparation: dict[str, Any] = {"sys_argv": sys.argv}
-    script = vars(sys.modules["__main__"])
-    if script.get("__spec__") is not None:
-        preparation["init_main_from_name"] = script["__spec__"].name
-    elif os.path.isfile(script.get("__file__", "")):
-        preparation["init_main_from_path"] = script["__file__"]
-    return Setup(preparation, pickled)
-
-
 class _ChildCaller(Caller):
-    """It is in the set of `callers` until it is closed."""
-
-    def __init__(self, setup: Setup, grace: float, callers: set[Caller]) -> None:
-        self._setup = setup
-        self._grace = grace
-        self._callers = callers
+    def __init__(self, runner: Processes) -> None:
+        self._runner = runner
         self._child: Child | None = None
-        callers.add(self)
+        self._budget = Budget()
+        self._is_first_load = not runner.start_seconds  # or else it takes over after a timeout
+        self._spares_processes = False
+        runner.callers.add(self)
 
     @property
     def is_ready(self) -> bool:
         return self._child is not None and self._child.is_alive
 
     async def prepare(self, working: Deadline) -> None:
-        # The signal that stops a worker can also reach a child that cannot handle it yet, so one death is not an error.
-        if not self.is_ready:
-            with suppress(Ended):
-                return self._start(working)
-            try:
-                self._start(working)
-            except Ended as end:
-                raise RuntimeError(f"work: a child process {end} while it loaded the handler") from None
-
-    def _start(self, working: Deadline) -> None:
+        if self.is_ready:
+            return
         if self._child is not None:
-            self._child.close()
+            log.info("replacing a child process, which %s", self._child.close())
+        giving_up = Deadline(None if self._is_first_load else GIVE_UP_SECONDS + self._runner.start_seconds)
+        seconds = FIRST_RETRY_SECONDS
+        while True:
+            try:
+                return self._start_twice(working, giving_up)
+            except RuntimeError as error:
+                if self._is_first_load or giving_up.expired:
+                    raise
+                log.warning("%s; trying again in %g s", error, seconds)
+                self._end_child()
+                stopped = THREADS.signal()
+                with working.interruptible(stopped.set):
+                    await stopped.wait(min(seconds, giving_up.remaining))
+                if giving_up.expired:
+                    raise
+            seconds = min(2 * seconds, MAX_RETRY_SECONDS)
+
+    def _start_twice(self, working: Deadline, giving_up: Deadline) -> None:
+        # The signal that stops a worker can also reach a child that cannot handle it yet, so one death is not an error.
+        with suppress(Ended):
+            return self._start(working, giving_up)
+        try:
+            self._start(working, giving_up)
+        except Ended as end:
+            raise RuntimeError(f"work: a child process {end} while it loaded the handler") from None
+
+    def _start(self, working: Deadline, giving_up: Deadline) -> None:
+        began = monotonic()
         try:
             self._child = Child()
         except OSError as error:
             advice = "raise the limits on open files and processes, or lower concurrency"
             raise RuntimeError(f"work: cannot start a child process: {error}; {advice}") from error
-        self._child.send(self._setup)
+        self._child.send(describe_script())
+        self._child.send(self._runner.pickled)
         slow = Deadline(SLOW_START_SECONDS)
         while (response := self._child.receive()) is None:
-            if working.is_interrupted:
+            if working.is_interrupted or giving_up.expired:
                 self._child.kill()
                 working.raise_if_interrupted()
+                raise RuntimeError(f"work: a child process cannot load the handler within {GIVE_UP_SECONDS:g} s")
             if slow.expired:
                 log.warning("a child process is still loading the handler after %g s", SLOW_START_SECONDS)
                 slow = Deadline()
-        if isinstance(response, Failure):
-            cause = RuntimeError(f"in the child process:{response.details}")
+        if isinstance(response, Failed):
+            cause = _failure(response).exception
             raise RuntimeError(f"work: a child process cannot load the handler: {response.error}") from cause
+        self._is_first_load, self._runner.start_seconds = False, monotonic() - began
 
     async def call(self, delivery: Delivery) -> Result:
         assert self._child is not None
         job = Job(delivery.id, delivery.value, delivery.attempts, delivery.token, delivery.error, delivery.held.keys)
-        grace = None
+        grace, seconds = None, self._runner.grace
+        self._spares_processes = self._child.group.has_job_processes()
         try:
             self._child.send(job)
             while grace is None or not grace.expired:
-                message: Request | Result | None = self._child.receive()
+                message: Request | Failed | bool | None = self._child.receive()
                 if isinstance(message, Request):
-                    self._child.send(_respond(delivery, message))
-                elif message is not None:
-                    if isinstance(message, Failure) and message.is_out_of_memory:
+                    response = _respond(delivery, message)
+                    self._spares_processes |= message.method == "acknowledge" and response.result is True
+                    self._child.send(response)
+                elif isinstance(message, Failed):
+                    self._budget.failed_in_a_row.add(job.id)
+                    if message.is_out_of_memory:
                         self._child.kill()  # after a leak, it would fail every later job
+                    return _failure(message)
+                elif message is not None:
+                    self._budget.failed_in_a_row.clear()
                     return message
                 if grace is None and delivery.is_lost:
-                    grace = Deadline(self._grace)
-            self._child.kill()
-            error = f"the job's process was killed, because it still ran {self._grace:g} s after its claim was lost"
+                    grace = Deadline(seconds)
         except Ended as end:
-            error = f"the job's process {end}"
-        return Failure(error, f": {error}")
+            if self._child.has_exited_cleanly and not delivery.has_claim:  # the handler has recycled its process
+                return True
+            stack = self._child.crash_stack
+            return Failure(f"the job's process {end}", where=stack and _format_dump(stack))
+        self._child.kill()
+        return Failure(f"the job's process was killed, because it still ran {seconds:g} s after its claim was lost")
+
+    def recover(self) -> None:
+        if self._child is None or not self._child.is_alive:
+            return
+        has_processes = self._child.group.has_job_processes()
+        if not self._spares_processes if has_processes else self._budget.allows_restart:
+            began = monotonic()
+            self._end_child()
+            self._budget.charge(monotonic() - began + self._runner.start_seconds)
 
     def locate(self) -> str:
         assert self._child is not None
-        frames = reversed(_FRAME.findall(self._child.dump_stack()))
-        return format_handler(FrameSummary(file, int(line), name) for file, line, name in frames)
+        return _format_dump(self._child.dump_stack())
 
     def cancel(self) -> None:
         if self._child is not None:
             self._child.kill()
 
     def close(self) -> None:
+        self._end_child()
+        self._runner.callers.discard(self)
+
+    def _end_child(self) -> None:
         if self._child is not None:
             with suppress(Ended):
                 self._child.send(None)  # rather than a kill, so that its exit handlers run
                 self._child.close()
-        self._callers.discard(self)
+
+
+def _failure(failed: Failed) -> Failure:
+    return Failure(failed.error, None if failed.raised is None else failed.raised.rebuild())
+
+
+def _format_dump(dump: str) -> str:
+    """Format the output of `faulthandler`, which escapes all characters beyond ASCII, as a traceback."""
+    frames = _FRAME.findall(_ESCAPE.sub(lambda found: chr(int(found[1][1:], 16)), dump))
+    return format_handler(FrameSummary(file, int(line), name) for file, line, name in reversed(frames))
 
 
 def _respond(delivery: Delivery, request: Request) -> Response:

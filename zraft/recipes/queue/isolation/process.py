@@ -16,6 +16,8 @@ from typing import Any
 from weakref import WeakSet
 
 from zraft.recipes.queue.isolation import child
+from zraft.recipes.queue.isolation.loading import pinned
+from zraft.recipes.queue.isolation.replacement import Group
 from zraft.recipes.waiting import Deadline
 
 POLL_SECONDS = 0.05
@@ -38,6 +40,7 @@ class Child:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._is_killed = False
+        self.crash_stack = ""  # after `close`, if a fault such as SIGSEGV has ended the child
         with ExitStack() as ours, ExitStack() as theirs:
             self._connection, connection = map(ours.enter_context, Pipe())
             lifeline, held_end = map(ours.enter_context, Pipe(duplex=False))
@@ -48,25 +51,33 @@ class Child:
                 os.set_blocking(each.fileno(), True)  # gevent's sockets are not
             python = spawn.get_command_line()[:-3]  # with its options, but without the program of `multiprocessing`
             self._process = subprocess.Popen(
-                [*python, "-c", _PROGRAM, *map(str, [*fds, *sys.path])],
+                [*python, "-c", _PROGRAM, *map(str, fds), *(pinned(str(each)) for each in sys.path)],
                 stdin=subprocess.DEVNULL,
                 pass_fds=fds,
                 start_new_session=True,
             )
-            if sys.platform == "linux":
+            if sys.platform == "linux":  # when the worker's end of the pipe closes, the kernel sends the group SIGKILL
                 fcntl.fcntl(lifeline, fcntl.F_SETOWN, -self._process.pid)
                 fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
                 fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
             self._pipes = ours.pop_all()
+        self.group = Group(self._process.pid)
 
     @property
     def is_alive(self) -> bool:
         return not self._is_killed and self._process.poll() is None
 
+    @property
+    def has_exited_cleanly(self) -> bool:
+        return self._process.returncode == 0
+
     def send(self, message: object) -> None:
-        """Raises `Ended`."""
+        """Raises `Ended`. Bytes are not pickled again, which would copy a large handler."""
         try:
-            self._connection.send(message)
+            if isinstance(message, bytes):
+                self._connection.send_bytes(message)
+            else:
+                self._connection.send(message)
         except OSError:
             raise Ended(self.close()) from None
 
@@ -110,8 +121,10 @@ class Child:
         self._wait()
         with self._lock:
             self.kill()
+            status = -signal.SIGKILL if self._process.returncode is None else self._process.returncode
+            if status < 0 and status != -signal.SIGKILL and not self._dump.closed:
+                self.crash_stack = self._read_dump(0).decode(errors="replace").rpartition("Fatal Python error")[2]
             self._pipes.close()
-        status = -signal.SIGKILL if self._process.returncode is None else self._process.returncode
         if status >= 0:
             return f"exited with status {status}"
         name = next((each.name for each in signal.Signals if each == -status), f"signal {-status}")
@@ -124,6 +137,8 @@ class Child:
 
 def _is_readable(connection: Connection, seconds: float) -> bool:
     """`Connection.poll` takes several times as long."""
+    if not hasattr(select, "poll"):  # eventlet removes it
+        return bool(select.select([connection], [], [], seconds)[0])
     poll = select.poll()
     poll.register(connection.fileno(), select.POLLIN)
     return bool(poll.poll(seconds * 1000))
