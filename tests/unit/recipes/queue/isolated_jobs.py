@@ -26,7 +26,8 @@ tenant = contextvars.ContextVar("tenant", default="nobody")
 
 
 class Declined(Exception):
-    pass
+    def __len__(self):
+        return 0  # as in an exception that is a collection of errors
 
 
 class Jobs:
@@ -90,6 +91,14 @@ class Jobs:
 
     def leaves_a_zombie(self, job):
         os.waitid(os.P_PID, os.spawnlp(os.P_NOWAIT, "true", "true"), os.WEXITED | os.WNOWAIT)
+
+    def uses_a_pool(self, job):
+        with multiprocessing.get_context("forkserver").Pool(1) as pool:
+            pool.apply(os.getpid)
+
+    def leaves_a_session(self, job):
+        self.reader = subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True)
+        self.note("subprocess", self.reader.pid)
 
     def recycles(self, job):
         job.done()

@@ -61,7 +61,7 @@ def test_some_failures_end_the_child_before_the_retry_whatever_that_costs(client
     assert child_numbers(client, jobs, "raises", job, "healthy") == [0, 1, 2]
 
 
-@pytest.mark.parametrize("first", ["leaves_a_subprocess", "fails_after_done"])
+@pytest.mark.parametrize("first", ["leaves_a_subprocess", "leaves_a_session", "fails_after_done"])
 def test_the_processes_of_successful_jobs_are_spared(client, jobs, first):
     with working(filled(client, first, "raises", "fails_with_an_orphan", "healthy"), jobs):
         eventually(lambda: jobs.notes("healthy"))
@@ -76,6 +76,10 @@ def test_a_child_is_replaced_again_once_the_processes_of_earlier_jobs_have_ended
         eventually(lambda: not is_running(*jobs.notes("subprocess")))
         queue.put("fails_with_an_orphan")
         eventually(lambda: len(jobs.notes("loading")) == 2)
+
+
+def test_a_pool_that_has_ended_does_not_keep_the_child(client, jobs):
+    assert child_numbers(client, jobs, "uses_a_pool", "raises", "healthy") == [0, 0, 1]
 
 
 def test_a_child_stays_if_its_processes_cannot_be_listed(client, jobs, monkeypatch):

@@ -25,7 +25,7 @@ class Raised:
         with suppress(Exception):  # both run the application's code
             self._message = str(error)
             self._pickled = pickle.dumps(error)
-        self._notes = list(map(str, getattr(error, "__notes__", ())))
+        self._notes = list(map(str, vars(error).get("__notes__", ())))
         self._frames = [
             (frame.f_globals.get("__name__"), frame.f_code.co_filename, frame.f_code.co_name, line or 0)
             for frame, line in traceback.walk_tb(error.__traceback__)

@@ -153,18 +153,24 @@ class _ChildCaller(Caller):
         if self._child is None or not self._child.is_alive:
             return
         has_processes = self._child.group.has_job_processes()
-        if not self._spares_processes if has_processes else self._budget.allows_restart:
-            began = monotonic()
-            self._end_child()
-            self._budget.charge(monotonic() - began + self._runner.start_seconds)
+        if not has_processes and not self._budget.allows_restart:
+            return
+        if (has_processes and self._spares_processes) or self._child.group.has_detached_processes():
+            log.info("keeping a child process that has failed a job, because processes of other jobs may be running")
+            return
+        log.info("replacing a child process, which has failed a job")
+        began = monotonic()
+        self._end_child()
+        self._child = None
+        self._budget.charge(monotonic() - began + self._runner.start_seconds)
 
     def locate(self) -> str:
-        assert self._child is not None
-        return _format_dump(self._child.dump_stack())
+        child = self._child  # the worker's thread may be replacing it
+        return _format_dump("" if child is None else child.dump_stack())
 
     def cancel(self) -> None:
-        if self._child is not None:
-            self._child.kill()
+        if (child := self._child) is not None:
+            child.kill()
 
     def close(self) -> None:
         self._end_child()

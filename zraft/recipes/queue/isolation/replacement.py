@@ -6,6 +6,7 @@ do not count, because the next child starts its own. The first row that applies 
 
 | processes of jobs | the child |
 | --- | --- |
+| the child has one outside its group | stays: that would survive it, but lose its pipes |
 | none are running | is replaced, if that keeps restarts within `RESTART_SHARE` of the time |
 | some already ran when the attempt began | stays: they belong to earlier jobs, and may have started the others |
 | only the attempt's | is replaced, whatever that costs |
@@ -14,6 +15,7 @@ do not count, because the next child starts its own. The first row that applies 
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic
@@ -22,6 +24,9 @@ RESTART_SHARE = 0.1
 BROKEN_AFTER_JOBS = 3
 SPARE_RESTARTS = 2
 """Reserved for a child that fails `BROKEN_AFTER_JOBS` jobs in a row, and would soon fail the whole backlog."""
+
+_SERVICE = re.compile(rb"from [\w.]+\.(resource_tracker|forkserver) import main")
+"""`multiprocessing` starts these with its first pool, and never ends them."""
 
 
 class Budget:
@@ -64,18 +69,31 @@ class Group:
         self._empty_at = newest
         return False
 
+    def has_detached_processes(self) -> bool:
+        return any(_parent_of(pid) == self._leader != _group_of(pid) for pid in _all_pids())
+
     def _members(self) -> set[int]:
-        members = set()
-        with suppress(OSError):
-            for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
-                with suppress(OSError):  # it has just ended
-                    if os.getpgid(pid) == self._leader and not _has_exited(pid):
-                        members.add(pid)
-        return members
+        parents = {pid: _parent_of(pid) for pid in _all_pids() if _group_of(pid) == self._leader}
+        children = (pid for pid, parent in parents.items() if parent == self._leader)
+        services = {pid for pid in children if _SERVICE.search(_read(f"/proc/{pid}/cmdline"))}
+        return {pid for pid, parent in parents.items() if parent} - services
 
 
-def _has_exited(pid: int) -> bool:
-    return _read(f"/proc/{pid}/stat").rpartition(b") ")[2][:1] in (b"", b"Z")
+def _all_pids() -> list[int]:
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()] if os.path.isdir("/proc") else []
+
+
+def _group_of(pid: int) -> int:
+    try:
+        return os.getpgid(pid)
+    except OSError:  # it has just ended
+        return 0
+
+
+def _parent_of(pid: int) -> int:
+    """Return 0 for a process that has exited, even if nobody has waited for it."""
+    state, parent, *_ = _read(f"/proc/{pid}/stat").rpartition(b") ")[2].split() or (b"Z", b"")
+    return 0 if state == b"Z" else int(parent)
 
 
 def _read(path: str) -> bytes:
