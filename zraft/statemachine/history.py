@@ -381,6 +381,7 @@ class History:
         present: int,
         details: WatchDetails | None = None,
         oldest: int = 0,
+        extra_bytes: int = 0,
     ) -> WatchResult:
         """Return the changes to keys in [start, end) after `revision`, which must be at least `retained`.
 
@@ -388,11 +389,11 @@ class History:
         otherwise all are returned as `Change`. `oldest` is the revision of the last compaction. A watch
         for previous entries is withheld a later change whose previous entry a snapshot has dropped.
 
-        One call scans about `MAX_SCANNED_CHANGES` and returns about `MAX_WATCH_BYTES` at most. The first matching
-        change is returned regardless of its size, and only a bulk revision is ever split.
+        One call scans about `MAX_SCANNED_CHANGES`, and returns at most `MAX_WATCH_BYTES` plus `extra_bytes`. The first
+        matching revision is returned regardless of its size, and only a bulk revision is ever split.
         """
         changes: list[Any] = []
-        left_bytes, left, last_matched = MAX_WATCH_BYTES, MAX_SCANNED_CHANGES, 0
+        left_bytes, left = MAX_WATCH_BYTES + extra_bytes, MAX_SCANNED_CHANGES
         if revision >= present:
             return ChangeBatch(changes, revision)
         single_key = start if end == start + b"\0" else None
@@ -420,10 +421,9 @@ class History:
                         changes = [each for each in changes if each[2] < number]
                         return (ChangeBatch if changes else Withheld)(changes, number - 1)
                     left_bytes -= size_bytes
-                    if left_bytes < 0 and changes and last_matched != number:
-                        return ChangeBatch(changes, number - 1)
+                    if left_bytes < 0 and changes and changes[0][2] != number:
+                        return ChangeBatch([each for each in changes if each[2] < number], number - 1)
                     changes.append(change)
-                    last_matched = number
             left -= len(keys) or 1  # a run can be empty, like the one that raises the feature level
             if left <= 0:
                 return ChangeBatch(changes, run.last)

@@ -321,10 +321,16 @@ class StateMachine:
         return self._store.changes_since(since, start, end, details)
 
     def watch_changes(
-        self, step: int, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
+        self,
+        step: int,
+        since: int,
+        start: bytes,
+        end: bytes | None,
+        details: WatchDetails | None = None,
+        extra_bytes: int = 0,
     ) -> Work[WatchResult | None]:
         """Like `changes_since`, but a quiet range needs no history. Proving that takes steps of about `step` keys."""
-        return watch_changes(self._store, step, since, start, end, details)
+        return watch_changes(self._store, step, since, start, end, details, extra_bytes)
 
     def encode_changes(self, batch: WatchResult | None) -> bytes:
         """Encode the return value of `changes_since` as a watch result."""

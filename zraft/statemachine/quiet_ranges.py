@@ -34,10 +34,16 @@ _PREFIXES_PER_UNIT = 2
 
 
 def watch_changes(
-    store: Store, step: int, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
+    store: Store,
+    step: int,
+    since: int,
+    start: bytes,
+    end: bytes | None,
+    details: WatchDetails | None = None,
+    extra_bytes: int = 0,
 ) -> Work[WatchResult | None]:
     """Like `Store.changes_since`, but also for a quiet range. It yields only after about `step` keys."""
-    batch = store.changes_since(since, start, end, details)
+    batch = store.changes_since(since, start, end, details, extra_bytes)
     if batch is not None or since >= store.history.retained:
         return batch
     proof = _Proof(store, step, since, start, end)

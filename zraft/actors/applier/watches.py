@@ -1,7 +1,7 @@
 """Pending watch requests. The leader's applier holds them, because it is the first to see committed changes.
 
 A watch request is a long poll for changes to a key range after a given revision. Its response includes the revision to
-resume from. Nodes therefore keep no state between a watcher's requests, and any leader can serve the next one.
+resume from. Nodes therefore need no state between a watcher's requests, and any leader can serve the next one.
 
 A *stream* is a long poll that stays pending after a change, until it times out or has used up its credit. So the
 client grants more credit with its next request. The changes go out in PARTIAL responses, each of which names the
@@ -18,6 +18,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from zraft.actors.applier.queue_waiters import QueueWaiters
+from zraft.actors.applier.watch_windows import WatchWindows
 from zraft.bus.actor import earliest
 from zraft.flow.costs import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS
 from zraft.flow.fair_queue import FairQueue, lane_of
@@ -41,6 +42,8 @@ MAX_REQUESTS = 128
 MAX_PROGRESS_RESPONSES = 512
 MAX_CHANGES = 2048
 MAX_RESPONSE_BYTES = 1024 * 1024
+
+_Query = tuple[int, bytes, bytes | None, WatchDetails | None, int]  # the arguments of `StateMachine.watch_changes`
 
 
 class WatchRequest(NamedTuple):
@@ -94,8 +97,9 @@ class Watches:
         self._deadlines: dict[int, tuple[int, int]] = {}
         self._waiting: WatchIndex[int] = WatchIndex()
         # Identical queries share their result during one fan-out. None means that there are no changes yet.
-        self._results: dict[tuple[object, ...], Result | None] = {}
+        self._results: dict[_Query, Result | None] = {}
         self._results_bytes = 0
+        self._windows = WatchWindows()
         self._seen = 0
         self._compacted = 0
         self._ahead: list[RequestRow] = []
@@ -171,8 +175,10 @@ class Watches:
                 break
             token = self._unchecked.first()
             request = self._requests[token]
-            query = request.since, request.start, request.end, request.details
-            scanned = 0 if query in self._results else self._compute(machine, request, query)
+            watch = lane_of(token), request.start, request.end
+            extra_bytes = self._windows.take((watch, request.since), now_ms)
+            query = request.since, request.start, request.end, request.details, extra_bytes
+            scanned = 0 if query in self._results else self._compute(machine, token, query)
             result = self._results.get(query)
             size = 0 if result is None else len(result.body)
             left_bytes, left_changes = left_bytes - size, left_changes - scanned
@@ -182,6 +188,7 @@ class Watches:
                 continue
             if result is not None and not self._continues_after(token, result):
                 responses += self._finish(token, result)
+                self._windows.on_sent((watch, result.revision), size, now_ms)
                 continue
             if result is not None:
                 responses.append(self._partial(token, result))
@@ -191,18 +198,18 @@ class Watches:
             self._forget_results()
         return responses + self._respond_to_due(added_bytes, now_ms)
 
-    def _compute(self, machine: StateMachine, request: WatchRequest, query: tuple[object, ...]) -> int:
+    def _compute(self, machine: StateMachine, token: int, query: _Query) -> int:
         """Add the request's result to `_results`, or else do one step toward it. Return the cost in changes."""
         if self._results_bytes > MAX_RESPONSE_BYTES:
             self._forget_results()
         scanned = machine.history.scanned
-        work = self._suspended.pop(request.token, None) or machine.watch_changes(self._step_keys, *request[1:])
+        work = self._suspended.pop(token, None) or machine.watch_changes(self._step_keys, *query)
         try:
             units = next(work)
         except StopIteration as done:
             batch: WatchResult | None = done.value
         else:
-            self._suspended[request.token] = work
+            self._suspended[token] = work
             return units
         if batch is not None and not batch.changes and batch.revision >= machine.revision:
             self._results[query] = None
