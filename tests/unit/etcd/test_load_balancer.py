@@ -66,3 +66,21 @@ async def test_an_open_stream_waits_longer_for_a_leader_than_a_call(client, api,
     else:
         with pytest.raises(EtcdError, match="no leader"):
             await stream
+
+
+@with_api
+async def test_a_canceled_caller_does_not_cancel_the_leader_check_of_another(client, api, monkeypatch):
+    asked, may_respond = asyncio.Event(), asyncio.Event()
+
+    async def status(**_):
+        asked.set()
+        await may_respond.wait()
+        return [{"leader": "n1"}]
+
+    monkeypatch.setattr(client, "status", status)
+    canceled, other = (asyncio.create_task(api._store.leader.is_known()) for _ in range(2))
+    await asked.wait()
+    canceled.cancel()
+    may_respond.set()
+    await asyncio.wait([canceled, other])
+    assert not other.cancelled() and other.result()

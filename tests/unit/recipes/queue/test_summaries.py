@@ -210,3 +210,9 @@ async def test_polling_the_waiting_jobs_stops_after_the_last_one(node, monkeypat
     items, following = await list_items(client, b"q", "waiting", b"", 50, estimates=True)
     assert ([item.entry.key for item in items], following) == (waiting, b"")
     assert sum(map(len, pages)) < (1_100 if len(waiting) > 1 else 100)
+
+
+@in_virtual_time
+async def test_a_queue_below_one_that_has_jobs_is_listed(node):
+    await node.client.set_many(jobs(b"mail", 1) | jobs(b"mail/urgent", 1))
+    assert list(await summarize_all(awaited(node.client), b"")) == [b"mail", b"mail/urgent"]
