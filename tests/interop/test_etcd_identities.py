@@ -21,6 +21,7 @@ from tests.pki import Pki
 from zraft.auth import directory
 from zraft.auth.files import write_file
 from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from zraft.etcd.shared_feed import MIN_FEEDS
 from zraft.etcd.watches import DENIED
 from zraft.local.cluster import Cluster, eventually
 from zraft.protocol.kinds import Role
@@ -46,6 +47,11 @@ class Caller:
             document = json.loads(response.readline())
         error = document["error"] if isinstance(document.get("error"), dict) else document
         return response.status, error.get("message")
+
+    def metric(self, name: str) -> float:
+        with closing(http.client.HTTPSConnection("127.0.0.1", self._port, timeout=30, context=self._json)) as https:
+            https.request("GET", "/metrics")
+            return float(https.getresponse().read().decode().split(f"\n{name} ")[1].split()[0])
 
     @asynccontextmanager
     async def watches(self) -> AsyncIterator[Any]:
@@ -116,6 +122,22 @@ def test_a_denied_watch_is_canceled_alone(secured: Gateways, pki: Pki, folder: P
             changed = await stream.recv_message()
             assert (changed.watch_id, changed.events[0].kv.key) == (kept.watch_id, b"shared/k")
 
+    asyncio.run(scenario())
+
+
+def test_a_revocation_on_the_nodes_cancels_watches_that_share_a_feed(secured: Gateways, pki: Pki, folder: Path) -> None:
+    async def scenario() -> None:
+        async with caller.watches() as stream:
+            for number in range(count):
+                assert not (await watch(stream, b"many/%d" % number)).canceled
+            eventually("all watches share", lambda: caller.metric("zraft_etcd_shared_watches") == count, 20)
+            assert caller.metric("zraft_etcd_distinct_watches") == count
+            write_file(folder / "clients", clients, is_secret=False)  # the gateway keeps its key file
+            assert {(await stream.recv_message()).cancel_reason for _ in range(count)} == {DENIED}
+
+    clients, caller, count = (folder / "clients").read_text(), Caller(secured, pki, "leaving"), MIN_FEEDS + 72
+    directory.add(folder, "leaving", Role.WRITE)
+    eventually("the new identity is served", lambda: caller.call("kv/put", key=OUTSIDE) == OK, 30)
     asyncio.run(scenario())
 
 

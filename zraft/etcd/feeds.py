@@ -9,18 +9,25 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from time import monotonic
 
 from zraft import ChangeBatch
 from zraft.etcd.errors import ClusterReplaced, Compacted, EtcdError
 from zraft.etcd.load import MANY_KEYS, Load
-from zraft.etcd.shared_feed import SharedFeed
+from zraft.etcd.shared_feed import SharedFeed, has_large_values
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.subscriptions import EventBatch, Feed, Selection, Subscription, batch_of
 from zraft.txn import Keys
 
 CATCH_UP_SECONDS = 1.0
 """How long a compaction waits for the feeds that it would overtake. 0.2.0 nodes would cancel them."""
+
+BULK_CHANGES = 64
+BULK_PAUSE_SECONDS = 0.001
+"""Batches with more changes, or with large values, take turns with this pause. Any other event needs several iterations
+of the event loop, and would otherwise wait in each of them for every feed of a bulk load.
+"""
 
 BURST_FEEDS = 32
 BURST_SECONDS = 0.25
@@ -64,7 +71,8 @@ class Feeds:
         self.load = load
         self._feeds: dict[Selection, list[Feed]] = {}  # oldest first
         self._burst = _Burst()
-        self.shared = SharedFeed(store, self._feeds.keys(), self._publish, self._start)
+        self._bulk_turn = asyncio.Lock()
+        self.shared = SharedFeed(store, load.usage, self._feeds.keys(), self._publish, self._start, self._fail_all)
         self._advanced = self.shared.advanced
 
     def admits(self, selection: Selection) -> bool:
@@ -106,10 +114,9 @@ class Feeds:
         if not self._feeds:
             return
         revision = min(revision, await self.store.ask(self.store.client.revision))
-        self.shared.report_progress()  # it may have reached the revision without telling anyone
 
         async def wait() -> None:
-            while behind := [feed for feeds in self._feeds.values() for feed in feeds if feed.revision < revision]:
+            while behind := [feed for feed in self._all() if feed.revision < revision]:
                 for feed in behind:
                     feed.advance_to(revision)
                 self._advanced.clear()
@@ -117,6 +124,11 @@ class Feeds:
 
         with suppress(asyncio.TimeoutError):
             await asyncio.wait_for(wait(), CATCH_UP_SECONDS)
+        for feed in self._all():
+            feed.wake(is_report=True)  # clients could not resume from an older revision
+
+    def _all(self) -> list[Feed]:
+        return list(chain.from_iterable(self._feeds.values()))
 
     def _oldest_feed(self, selection: Selection, revision: int) -> Feed | None:
         # The oldest feed is the most likely to be up to date, so replays join live watches and not the reverse.
@@ -140,19 +152,32 @@ class Feeds:
                 replaced.oldest = await self._oldest_revision(feed.selection)
                 raise
         except Exception as error:  # any failure must reach the clients, so that they reconnect
-            for subscription in list(feed.subscriptions):
-                self.detach(subscription)
-                # A subscription that is ahead of its feed may not need the compacted revisions.
-                if type(error) is not Compacted or subscription.revision == feed.revision:
-                    subscription.error = error
-                subscription.on_change()
+            self._fail(feed, error)
+
+    def _fail(self, feed: Feed, error: Exception) -> None:
+        for subscription in list(feed.subscriptions):
+            self.detach(subscription)
+            # A subscription that is ahead of its feed may not need the compacted revisions.
+            if type(error) is not Compacted or subscription.revision == feed.revision:
+                subscription.error = error
+            subscription.on_change()
+
+    def _fail_all(self, error: Exception) -> None:
+        for feed in self._all():  # not only the members: a feed that is just starting has no pending request either
+            self._fail(feed, error)
 
     async def _take(self, feed: Feed, changes: ChangeBatch) -> None:
-        self._publish(feed, await self.load.compute(len(changes.changes) > MANY_KEYS, batch_of, changes))
+        if len(changes.changes) > BULK_CHANGES or has_large_values(changes):
+            async with self._bulk_turn:
+                self._publish(feed, await self.load.compute(len(changes.changes) > MANY_KEYS, batch_of, changes))
+                await asyncio.sleep(BULK_PAUSE_SECONDS)
+        else:
+            self._publish(feed, batch_of(changes))
         if feed.subscriptions:
             self.shared.adopt(feed, is_quiet=not changes.changes)
 
     def _publish(self, feed: Feed, batch: EventBatch) -> None:
+        feed.announce(batch.revision, is_empty=not batch.events)
         merges = self._oldest_feed(feed.selection, batch.revision) is not feed
         for subscription in list(feed.subscriptions):
             if not subscription.offer(batch):

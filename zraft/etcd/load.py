@@ -137,6 +137,7 @@ class Usage:
         self.requests = Budget("requests in progress")
         self.watches = Budget("watches")
         self.distinct_watches = Budget("distinct watches")
+        self.shared_watches = 0  # the distinct ones that a shared feed serves
         self.received_bytes = Budget("bytes of request buffers")
         self.batched_bytes = Budget("bytes of batches")
         self.unsent_bytes = Budget("bytes of response buffers")

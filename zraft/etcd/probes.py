@@ -110,6 +110,8 @@ class Probes(Collector):
             ("etcd_server_has_leader", "Whether the cluster serves linearizable reads.", self._has_leader),
             ("zraft_etcd_connections", "Open client connections.", len(load.connections.open)),
             ("zraft_etcd_streams", "Open calls, including watches.", load.streams.total),
+            ("zraft_etcd_distinct_watches", "Watches, counting identical ones once.", load.distinct_watches.total),
+            ("zraft_etcd_shared_watches", "Distinct watches that share a request to the cluster.", load.shared_watches),
             ("zraft_etcd_pending_requests", "Unary requests that wait for the cluster.", load.requests.total),
             ("zraft_etcd_request_buffer_bytes", "Size of the requests in progress.", load.received_bytes.total),
             ("zraft_etcd_response_buffer_bytes", "Size of the responses not yet sent.", load.unsent_bytes.total),

@@ -1,7 +1,7 @@
 """Proves with a few requests that many watches have no events up to a revision.
 
 A progress response must wait until every watch of its stream has reached its revision. The feed of a quiet watch can be
-seconds behind, and polling thousands of feeds would delay the stream's events for as long. A *survey* instead reads the
+seconds behind, and polling thousands of feeds would delay the stream's events for as long. A *scan* instead reads the
 keys that have changed in one range that covers all the watches, and advances the subscriptions that they do not affect.
 It only saves work: any subscription that it leaves behind, also after an error, is polled through its feed.
 
@@ -21,19 +21,19 @@ from zraft.client import requests
 from zraft.client.values import ChangeBatch
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.feeds import Feeds
-from zraft.etcd.store import GatewayStore
+from zraft.etcd.store import GatewayStore, is_revocation
 from zraft.etcd.subscriptions import Subscription
 from zraft.protocol.codec import common_prefix
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
 
-MIN_SURVEYED = 8
-"""Fewer subscriptions are cheaper to poll, because a survey also reads the changes between their keys."""
+MIN_SCANNED = 8
+"""Fewer subscriptions are cheaper to poll, because a scan also reads the changes between their keys."""
 
 CHANGES_PER_POLL = 32
-"""A survey reads at most about this many changes for each poll that it could save. Keys between watches may be busy."""
+"""A scan reads at most about this many changes for each poll that it could save. Keys between watches may be busy."""
 
-MAX_SURVEYED_REVISIONS = 16_384
+MAX_SCANNED_REVISIONS = 16_384
 """Nodes keep an idle feed closer than this. One that is further behind is replaying the history."""
 
 MAX_DENIED_PREFIXES = 1024
@@ -43,14 +43,14 @@ _KEYS_ONLY = WatchDetails(keys_only=True, established=True)
 
 async def advance_quiet(feeds: Feeds, subscriptions: Iterable[Subscription], revision: int) -> None:
     """Advance subscriptions that have no changes up to `revision`, which must be committed."""
-    oldest = revision - MAX_SURVEYED_REVISIONS
+    oldest = revision - MAX_SCANNED_REVISIONS
     # Until a subscription is established, only its feed can tell whether its start is compacted.
     behind = [each for each in subscriptions if each.is_established and oldest <= each.revision < revision]
-    await _survey(feeds, sorted(behind, key=lambda each: each.selection.start), revision)
+    await _scan(feeds, sorted(behind, key=lambda each: each.selection.start), revision)
 
 
-async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> None:
-    if len(group) < MIN_SURVEYED or revision - min(each.revision for each in group) > CHANGES_PER_POLL * len(group):
+async def _scan(feeds: Feeds, group: list[Subscription], revision: int) -> None:
+    if len(group) < MIN_SCANNED or revision - min(each.revision for each in group) > CHANGES_PER_POLL * len(group):
         return
     store, denied = feeds.store, feeds.shared.denied_prefixes
     prefix = common_prefix(group[0].selection.start, group[-1].selection.start)
@@ -58,7 +58,7 @@ async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> Non
         try:
             changed = await store.ask(_changed_keys, store, group, revision)
         except EtcdError as error:
-            if error.code != Code.PERMISSION_DENIED:
+            if error.code != Code.PERMISSION_DENIED or is_revocation(error):
                 return
         else:
             if changed is not None:
@@ -69,7 +69,7 @@ async def _survey(feeds: Feeds, group: list[Subscription], revision: int) -> Non
         denied.add(prefix)
     parts = [list(part) for _, part in groupby(group, lambda each: each.selection.start[: len(prefix) + 1])]
     if len(parts) > 1:
-        await asyncio.gather(*(_survey(feeds, part, revision) for part in parts))
+        await asyncio.gather(*(_scan(feeds, part, revision) for part in parts))
 
 
 async def _changed_keys(store: GatewayStore, group: list[Subscription], revision: int) -> dict[bytes, int] | None:

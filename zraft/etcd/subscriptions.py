@@ -6,7 +6,9 @@ import asyncio
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import accumulate
 from operator import attrgetter
+from time import monotonic
 from typing import NamedTuple
 
 from zraft import Change, ChangeBatch
@@ -21,6 +23,12 @@ from zraft.protocol.query_schema import WatchDetails
 
 MAX_BUFFERED_BYTES = 512 * 1024
 """A subscription accepts no further batch while it buffers this much."""
+
+MAX_RESPONSE_BYTES = 256 * 1024
+"""A larger batch is split between revisions. Each stream copies its response, and its other watches wait for it."""
+
+REPORT_SECONDS = 5.0
+"""Nodes respond to an idle watch this often."""
 
 _EVENT_OVERHEAD_BYTES = 512
 
@@ -51,7 +59,8 @@ class Subscription:
     """The buffered events of one watch, from revision `first` on. `on_change` is called when there is news.
 
     `current` is the revision of the watch's creation. If `error` is set, no events will follow the buffered ones.
-    The shared feed reports a newer revision without events only to a subscription that `wants_progress`.
+    A newer revision without events is news while the subscription `is_awaited` by a progress request of its stream. If
+    it `wants_progress`, that is also news in the feed's periodic reports.
     """
 
     def __init__(self, selection: Selection, first: int, current: int, on_change: Callable[[], None]) -> None:
@@ -62,7 +71,7 @@ class Subscription:
         self.batches: deque[EventBatch] = deque()
         self.error: Exception | None = None
         self.feed: Feed | None = None
-        self.wants_progress = False
+        self.wants_progress = self.is_awaited = False
         self.on_change = on_change
         self._buffered_bytes = 0
 
@@ -87,8 +96,8 @@ class Subscription:
                 return False
             self.batches.append(batch)
             self._buffered_bytes += batch.size_bytes
+            self.on_change()
         self.received, self.is_established = batch.revision, True
-        self.on_change()
         return True
 
     def take(self, limit: int | None) -> EventBatch | None:
@@ -96,6 +105,8 @@ class Subscription:
         if not self.batches:
             return None
         batch = self.batches[0]
+        if batch.size_bytes > MAX_RESPONSE_BYTES:
+            limit = min(_response_end(batch), batch.revision if limit is None else limit)
         if limit is not None and batch.revision > limit:
             count = bisect_right(batch.events, limit, key=_revision_of)
             if not count:
@@ -125,6 +136,7 @@ class Feed:
         self.task: asyncio.Task[None] | None = None
         self.source: AsyncWatch | None = None
         self.shared: Feed | None = None
+        self._reported, self._report_at = revision, monotonic() + REPORT_SECONDS
 
     @property
     def revision(self) -> int:
@@ -137,6 +149,23 @@ class Feed:
         elif self.source is not None and self.wanted <= self.revision < revision:
             self.source.request_progress()
         self.wanted = max(self.wanted, revision)
+
+    def announce(self, revision: int, is_empty: bool) -> None:
+        """Wake the subscriptions for which it is news that the next batch reaches `revision`.
+
+        Nodes send an empty batch when clients need a newer revision to resume from, as after a compaction. But one that
+        was requested concerns only the stream that asked. They look alike, so after a request only the timer counts.
+        """
+        is_report = monotonic() >= self._report_at or (is_empty and self.wanted <= self._reported)
+        if is_report:
+            self._reported, self._report_at = revision, monotonic() + REPORT_SECONDS
+        if is_report or self.revision < self.wanted:
+            self.wake(is_report)
+
+    def wake(self, is_report: bool) -> None:
+        for subscription in self.subscriptions:
+            if subscription.is_awaited or (is_report and subscription.wants_progress):
+                subscription.on_change()
 
     async def follow(self, store: GatewayStore, take: Callable[[ChangeBatch], Awaitable[None]], polls: bool) -> None:
         """Pass batches to `take` until `stop`. With `polls`, the first one does not wait for a change."""
@@ -174,6 +203,14 @@ class Feed:
         if self.task is not None:
             self.task.cancel()
         self.task = self.source = None
+
+
+def _response_end(batch: EventBatch) -> int:
+    """Return the last revision that fits into a response, but at least the first one."""
+    for event, size in zip(batch.events, accumulate(each.ByteSize() for each in batch.events), strict=True):
+        if size > MAX_RESPONSE_BYTES:
+            return max(event.kv.mod_revision - 1, batch.events[0].kv.mod_revision)
+    return batch.revision
 
 
 def batch_of(changes: ChangeBatch) -> EventBatch:

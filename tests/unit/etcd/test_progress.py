@@ -91,7 +91,7 @@ async def test_only_the_watches_with_changes_are_polled(client, api, monkeypatch
 
 
 @with_api
-async def test_a_survey_reads_on_until_it_reaches_the_revision(client, api, monkeypatch):
+async def test_a_scan_reads_on_until_it_reaches_the_revision(client, api, monkeypatch):
     polls = Polls(client, monkeypatch)
     stream = await watching_all(api, KEYS)
     monkeypatch.setattr("zraft.statemachine.history.MAX_SCANNED_CHANGES", 2)
@@ -103,7 +103,7 @@ async def test_a_survey_reads_on_until_it_reaches_the_revision(client, api, monk
 
 
 @with_api
-async def test_a_restricted_identity_is_denied_once_and_then_surveys_each_prefix(client, api, monkeypatch):
+async def test_a_restricted_identity_is_denied_once_and_then_scans_each_prefix(client, api, monkeypatch):
     prefixes = b"a/", b"team/x/", b"team/z/"
     polls = Polls(client, monkeypatch, prefixes)
     stream = await watching_all(api, [prefix + key for prefix in prefixes for key in KEYS])
@@ -115,7 +115,7 @@ async def test_a_restricted_identity_is_denied_once_and_then_surveys_each_prefix
 
 
 @with_api
-async def test_all_watches_are_polled_if_the_survey_fails(client, api, monkeypatch):
+async def test_all_watches_are_polled_if_the_scan_fails(client, api, monkeypatch):
     polls = Polls(client, monkeypatch)
     stream = await watching_all(api, KEYS)
     revision = await client.set("k/05", "")
@@ -125,7 +125,7 @@ async def test_all_watches_are_polled_if_the_survey_fails(client, api, monkeypat
 
 
 @with_api
-async def test_a_survey_of_another_cluster_advances_no_watch(client, api, monkeypatch):
+async def test_a_scan_of_another_cluster_advances_no_watch(client, api, monkeypatch):
     polls = Polls(client, monkeypatch)
     stream = await watching_all(api, KEYS)
     await client.set("other", "")
@@ -135,7 +135,7 @@ async def test_a_survey_of_another_cluster_advances_no_watch(client, api, monkey
 
 
 @with_api
-async def test_a_survey_does_not_hide_a_compacted_start(client, api, monkeypatch):
+async def test_a_scan_does_not_hide_a_compacted_start(client, api, monkeypatch):
     for _ in range(4):
         revision = await client.set("other", "")
     await client.compact_history(revision)
@@ -179,7 +179,7 @@ async def test_a_watch_that_fails_during_a_progress_request_is_canceled_after_it
 @with_api
 async def test_progress_is_exact_while_keys_change(client, api, monkeypatch, seed):
     monkeypatch.setattr("zraft.etcd.subscriptions.MAX_BUFFERED_BYTES", 1000)
-    monkeypatch.setattr(progress, "MIN_SURVEYED", 2)
+    monkeypatch.setattr(progress, "MIN_SCANNED", 2)
     rng = random.Random(seed)
     stream = await watching_all(api, KEYS, {"key": KEYS[2], "range_end": KEYS[5]})
     expected, received = [], []
@@ -201,9 +201,9 @@ async def test_progress_is_exact_while_keys_change(client, api, monkeypatch, see
     writer.cancel()
 
 
-@pytest.mark.parametrize("revisions, keys, surveys", [(30, 1, 0), (10, 10, 1)])
+@pytest.mark.parametrize("revisions, keys, scans", [(30, 1, 0), (10, 10, 1)])
 @with_api
-async def test_few_watches_around_busy_keys_are_polled_instead(client, api, monkeypatch, revisions, keys, surveys):
+async def test_few_watches_around_busy_keys_are_polled_instead(client, api, monkeypatch, revisions, keys, scans):
     polls = Polls(client, monkeypatch)
     stream = await watching_all(api, KEYS)
     monkeypatch.setattr(progress, "CHANGES_PER_POLL", 2)
@@ -212,12 +212,12 @@ async def test_few_watches_around_busy_keys_are_polled_instead(client, api, monk
         await client.txn([], [txn.put(f"k/05-busy/{number}", "") for number in range(keys)])
     revision = await client.set(KEYS[3], "")
     assert await until_progress(stream) == (revision, [(3, revision)])
-    assert polls.ranges.count((KEYS[0], KEYS[-1] + b"\0")) == surveys
+    assert polls.ranges.count((KEYS[0], KEYS[-1] + b"\0")) == scans
 
 
 @pytest.mark.parametrize("range_end", [b"z", b"\0"])
 @with_api
-async def test_a_survey_covers_a_range_that_contains_the_later_watches(client, api, monkeypatch, range_end):
+async def test_a_scan_covers_a_range_that_contains_the_later_watches(client, api, monkeypatch, range_end):
     Polls(client, monkeypatch)
     stream = await watching_all(api, KEYS, {"key": b"a", "range_end": range_end})
     revision = await client.set("x", "")
@@ -225,7 +225,7 @@ async def test_a_survey_covers_a_range_that_contains_the_later_watches(client, a
 
 
 @with_api
-async def test_a_survey_starts_at_the_watch_that_is_furthest_behind(client, api, monkeypatch):
+async def test_a_scan_starts_at_the_watch_that_is_furthest_behind(client, api, monkeypatch):
     Polls(client, monkeypatch)
     stream = await watching_all(api, KEYS)
     written = await client.set(KEYS[0], "")
@@ -236,7 +236,7 @@ async def test_a_survey_starts_at_the_watch_that_is_furthest_behind(client, api,
 
 
 @with_api
-async def test_a_survey_does_not_fetch_a_huge_delete_between_the_watches(client, api, monkeypatch):
+async def test_a_scan_does_not_fetch_a_huge_delete_between_the_watches(client, api, monkeypatch):
     for name in ("MAX_CHANGED_KEYS", "MAX_SCANNED_CHANGES"):
         monkeypatch.setattr(f"zraft.statemachine.history.{name}", 10)
     for number in range(50):
@@ -250,7 +250,7 @@ async def test_a_survey_does_not_fetch_a_huge_delete_between_the_watches(client,
 
 
 @with_api
-async def test_a_survey_gives_up_on_a_revision_that_the_cluster_does_not_have(client, api, monkeypatch):
+async def test_a_scan_gives_up_on_a_revision_that_the_cluster_does_not_have(client, api, monkeypatch):
     polls = Polls(client, monkeypatch)
     await watching_all(api, KEYS)
     revision = await client.set("other", "")

@@ -8,17 +8,23 @@ from tests.unit.etcd.memory_client import call, with_api
 from tests.unit.etcd.raw_client import until
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft import txn
+from zraft.client.txn import transaction
 from zraft.errors import Compacted, PermissionDenied
 from zraft.etcd import shared_feed, subscriptions
+from zraft.etcd.shared_feed import State
 from zraft.etcd.watches import DENIED, NO_WATCH
 from zraft.protocol.codec import Query, decode_query
+from zraft.protocol.rejections import Reason, with_reason
 
 KEYS = [b"w/%d" % number for number in range(6)]
+PAUSED = "the watches under 'w/' use separate requests for at least 300 s"
 
 
 @pytest.fixture(autouse=True)
 def few_feeds(monkeypatch):
     monkeypatch.setattr(shared_feed, "MIN_FEEDS", 4)
+    monkeypatch.setattr("zraft.etcd.feeds.CATCH_UP_SECONDS", 30)
+    monkeypatch.setattr(subscriptions, "REPORT_SECONDS", 600)
 
 
 class Requests:
@@ -49,7 +55,7 @@ async def sharing(api, **options):
         assert (await stream.next()).created
     await until(lambda: shared.revision_for(txn.key(KEYS[0])))
     await api._feeds.catch_up(await api._client.set("other", ""))  # a quiet feed joins with its next batch
-    assert len(shared.members) == len(KEYS)
+    assert len(shared.members) == api._load.usage.shared_watches == len(KEYS)
     return stream
 
 
@@ -89,7 +95,7 @@ async def test_few_watches_keep_their_own_feeds_and_the_last_one_stops_the_share
         assert api._feeds.shared.task is not None
         await stream.responses.aclose()
     assert api._feeds.shared.task is None
-    assert api._load.distinct_watches.used == 0
+    assert api._load.distinct_watches.used == api._load.usage.shared_watches == 0
 
 
 @with_api
@@ -128,7 +134,7 @@ async def test_a_member_fetches_expensive_events_by_itself_and_returns_when_quie
 @with_api
 async def test_large_values_of_other_keys_are_not_received_for_long(client, api, monkeypatch):
     stream, shared = await sharing(api), api._feeds.shared
-    await client.set("w/unwatched", bytes(shared_feed.MAX_WASTED_BYTES + 1))
+    await client.set("w/unwatched", bytes(shared_feed.MAX_VALUE_BYTES + 1))
     await until(lambda: shared.selection.keys_only)
     await client.set(KEYS[0], "value")
     assert (await stream.next()).events[0].kv.value == b"value"
@@ -139,7 +145,9 @@ async def test_large_values_of_other_keys_are_not_received_for_long(client, api,
 
 
 @with_api
-async def test_the_feeds_separate_if_other_keys_change_more_often_than_they_would_be_polled(client, api, monkeypatch):
+async def test_the_feeds_separate_if_other_keys_change_more_often_than_they_would_be_polled(
+    client, api, monkeypatch, caplog
+):
     monkeypatch.setattr(shared_feed, "REPORT_SECONDS", 600)
     stream, shared = await sharing(api), api._feeds.shared
     for _ in range(shared_feed.WASTED_BATCHES_PER_FEED * len(KEYS) + 1):
@@ -148,6 +156,7 @@ async def test_the_feeds_separate_if_other_keys_change_more_often_than_they_woul
     assert shared.task is None
     assert await stream.revisions_until(revision := await client.set(KEYS[1], "")) == [revision]
     assert shared.task is None
+    assert caplog.messages == [f"{PAUSED}: other keys with that prefix change too often"]
 
 
 @with_api
@@ -160,7 +169,8 @@ async def test_a_huge_delete_reaches_only_the_watches_of_its_keys(client, api, m
     one, whole = await watching(api, b"w/2-many/07"), await watching(api, b"w/2-many/", range_end=b"w/2-many0")
     routed, route = [], shared._route
     monkeypatch.setattr(shared, "_route", lambda batch: routed.extend(batch.changes) or route(batch))
-    await client.txn([], [txn.delete(txn.prefix("w/2-many/"))])
+    deleted = await client.txn([], [txn.delete(txn.prefix("w/2-many/"))])
+    await until(lambda: shared.revision == deleted.revision)
     assert await stream.revisions_until(revision := await client.set(KEYS[3], "")) == [revision]
     assert [len((await each.next()).events) for each in (one, whole)] == [1, 50]
     assert [change.key for change in routed] == [KEYS[3]]
@@ -238,3 +248,106 @@ async def test_a_feed_leaves_with_the_shared_revision_and_joins_with_its_request
     feed.advance_to(revision := await client.set("other", ""))
     assert shared.adopt(feed, is_quiet=True)
     await until(lambda: feed.revision == revision)
+
+
+@with_api
+async def test_a_huge_delete_reaches_a_prefix_watch_that_encloses_other_watches(client, api, monkeypatch):
+    for name in ("MAX_CHANGED_KEYS", "MAX_SCANNED_CHANGES"):
+        monkeypatch.setattr(f"zraft.statemachine.history.{name}", 10)
+    for number in range(50):
+        await client.set(f"w/z/{number:02}", "")
+    await sharing(api)
+    whole = await watching(api, b"w/", range_end=b"w0")
+    deleted = await client.txn([], [txn.delete(txn.prefix("w/z/"))])
+    await until(lambda: api._feeds.shared.revision == deleted.revision)
+    last = await client.set(KEYS[3], "")
+    assert await whole.revisions_until(last) == [deleted.revision] * 50 + [last]
+
+
+@with_api
+async def test_a_watched_load_of_large_values_leaves_the_shared_feed(client, api, monkeypatch):
+    monkeypatch.setattr(shared_feed, "REPORT_SECONDS", 600)
+    await sharing(api)
+    files, shared = await watching(api, b"w/file"), api._feeds.shared
+    for _ in range(2):
+        await client.set("w/file", value := bytes(shared_feed.MAX_VALUE_BYTES + 1))
+        assert (await files.next()).events[0].kv.value == value
+        assert shared.state is State.KEYS_ONLY
+    assert {feed.selection.start for feed in shared.members} == set(KEYS)
+
+
+def write_at_once(client, keys):
+    """Write a revision for each key, before any feed can run."""
+    for key in keys:
+        client.session.write(transaction(txn.txn([], [txn.put(key, "")]), "txn"))
+    return client.machine.revision
+
+
+@pytest.mark.parametrize("key", ["w/unwatched", "other"])
+@pytest.mark.parametrize(("writes", "state"), [(10, State.LIVE), (20, State.PAUSED)])
+@with_api
+async def test_the_feeds_separate_if_the_shared_one_lags(client, api, monkeypatch, caplog, key, writes, state):
+    stream = await sharing(api)
+    monkeypatch.setattr("zraft.statemachine.history.MAX_SCANNED_CHANGES", 4)
+    monkeypatch.setattr("zraft.client.watch.MAX_BATCH_BYTES", 0)
+    monkeypatch.setattr(shared_feed, "MANY_KEYS", 3)
+    monkeypatch.setattr(shared_feed, "MAX_LAG_CHANGES", 12)
+    last = write_at_once(client, [KEYS[0], key] * (writes // 2) + [KEYS[0]])
+    assert await stream.revisions_until(last) == list(range(last - writes, last + 1, 2))
+    assert api._feeds.shared.state is state
+    assert ("does not keep up" in caplog.text) == (state is State.PAUSED)
+
+
+@with_api
+async def test_after_dropped_revisions_the_shared_feed_continues_at_the_newest(client, api):
+    stream, shared = await sharing(api), api._feeds.shared
+    last, skips = write_at_once(client, ["other"] * 10 + [KEYS[2]]), []
+
+    def drop_next_revision(start):
+        if start == b"w/" and shared.revision < last:
+            skips.append(shared.revision)
+            return Compacted(shared.revision + 1)
+
+    Requests(client).error_for = drop_next_revision
+    assert await stream.revisions_until(last) == [last]
+    await until(lambda: shared.state is State.LIVE)
+    assert len(set(skips)) == 1
+
+
+@pytest.mark.parametrize("state", [State.LIVE, State.SKIPPING])
+@with_api
+async def test_a_revocation_that_is_reported_only_once_ends_all_watches(client, api, state):
+    stream, shared = await sharing(api), api._feeds.shared
+    separate = await watching(api, b"x")
+    errors = [with_reason(PermissionDenied("revoked"), Reason.CREDENTIALS_UNKNOWN)]
+
+    def error_for(start):
+        if errors and start == (b"w/" if state is State.LIVE else KEYS[0]) and shared.state is state:
+            return errors.pop()
+        return errors and start == b"w/" and Compacted(shared.revision + 1)
+
+    Requests(client).error_for = error_for
+    assert {(await each.next()).cancel_reason for each in [stream] * len(KEYS) + [separate]} == {DENIED}
+    assert (shared.state, shared.denied_prefixes) == (State.OFF, set())
+
+
+@pytest.mark.parametrize("key", [KEYS[0], b"unshared"])
+@with_api
+async def test_a_progress_request_notifies_only_its_stream(client, api, monkeypatch, key):
+    await sharing(api)
+    asking, other = await watching(api, key), await watching(api, key, progress_notify=True)
+    notified = asyncio.create_task(other.next())
+
+    async def request_progress():
+        revision = await client.set("other", "")
+        asking.send(progress_request={})
+        assert (await asking.next()).header.revision == revision
+        return revision
+
+    for _ in range(3):
+        await request_progress()
+    assert not notified.done()
+    assert not any(each.is_awaited for feed in api._feeds._all() for each in feed.subscriptions)
+    later = subscriptions.monotonic() + subscriptions.REPORT_SECONDS
+    monkeypatch.setattr(subscriptions, "monotonic", lambda: later)
+    assert await request_progress() == (await notified).header.revision, "requests must not suppress periodic reports"

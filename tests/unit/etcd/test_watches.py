@@ -200,3 +200,31 @@ async def test_canceling_a_compacted_watch_gets_one_response(client, api, monkey
     canceled, created = await stream.next(), await stream.next()
     assert (canceled.watch_id, canceled.canceled, canceled.compact_revision) == (0, True, 0)
     assert (created.watch_id, created.created) == (2, True)
+
+
+@with_api
+async def test_a_large_batch_is_split_between_revisions(client, api, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.subscriptions.MAX_RESPONSE_BYTES", 2500)
+    writes = [[txn.put(f"a{key}", bytes(1000)) for key in range(keys)] for keys in (1, 1, 1, 3, 1)]
+    first, *_ = [(await client.txn([], puts)).revision for puts in writes]
+    stream = await watching(api, b"a", range_end=b"b", start_revision=first)
+    for offsets in ([0, 1], [2], [3, 3, 3], [4]):
+        response = await stream.next()
+        assert [event.kv.mod_revision - first for event in response.events] == offsets
+        assert response.header.revision == first + offsets[-1]
+
+
+@pytest.mark.parametrize(("keys", "size"), [(100, 0), (1, 200_000)])
+@with_api
+async def test_bulk_batches_take_turns_and_other_events_pass_them(client, api, monkeypatch, keys, size):
+    monkeypatch.setattr("zraft.etcd.feeds.BULK_PAUSE_SECONDS", 600)
+    first, second, small = [await watching(api, key, range_end=key + b"~") for key in (b"a", b"b", b"c")]
+    await client.txn([], [txn.put(f"a{key}", bytes(size)) for key in range(keys)])
+    assert len((await first.next()).events) == keys
+    await client.txn([], [txn.put(f"b{key}", bytes(size)) for key in range(keys)])
+    waiting = asyncio.create_task(second.next())
+    for _ in range(3):
+        assert await small.revisions_until(revision := await client.set("c", "")) == [revision]
+    assert not waiting.done()
+    await first.responses.aclose()  # ends its turn
+    assert len((await waiting).events) == keys

@@ -148,6 +148,8 @@ class RpcCall:
         self._timeout_seconds = math.inf
         self._task: asyncio.Future[None] | None = None
         self._cancel: Callable[[], None] | None = None  # while a direct call, which has no task, is executing
+        # If the client gives up on a direct call, `Load.abandon` counts it as load until this future ends.
+        self._abandoned: asyncio.Future[None] | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._receive_timeout: asyncio.TimerHandle | None = None
 
@@ -280,8 +282,8 @@ class RpcCall:
 
     def _on_done(self, response: Message | Callable[[], Awaitable[Message]]) -> None:
         self._cancel = None
-        if self._ended:
-            self._abandoned.cancel()
+        if self._abandoned is not None:
+            self._abandoned.cancel()  # the cluster has responded, so the call is no longer load
         elif isinstance(response, Message):
             self._respond(response)
         else:
