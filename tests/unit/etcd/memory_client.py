@@ -92,7 +92,7 @@ class MemoryClient(AsyncClient):
         return SimpleNamespace(loop=loop, works=lambda: True, act=lambda action: action(self), _core=self, start=start)
 
     def submit(self, request, deadline, on_done):
-        """Respond to a watch when it has changes, and to anything else immediately."""
+        """Respond to a watch when it has changes or lags, and to anything else immediately."""
         call = Call(request, deadline, on_done, False)
 
         async def respond():
@@ -102,7 +102,8 @@ class MemoryClient(AsyncClient):
                     batch = await self._execute(request)
                 except ZraftError as raised:
                     error = raised
-                if not call.done and (error or not request.kind.is_watch or batch.changes):
+                is_due = error or not request.kind.is_watch or batch.changes or batch.revision < self.machine.revision
+                if is_due and not call.done:
                     call.done = True
                     return on_done(batch, error)
                 await asyncio.sleep(0.02)
