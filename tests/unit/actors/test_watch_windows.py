@@ -91,8 +91,9 @@ def test_hundreds_of_watches_share_a_budget_that_outlasts_no_client():
             windows.on_sent(watch, MAX_WATCH_BYTES + extra_bytes, now_ms)
         return extra_bytes
 
-    totals = [sum(round_trip(watch, now_ms) for watch in range(300)) for now_ms in range(5)]
-    assert totals == [0] + [MAX_EXTRA_BYTES] * 4
+    rounds = [[round_trip(watch, now_ms) for watch in range(200)] for now_ms in range(5)]
+    assert list(map(sum, rounds)) == [0] + [MAX_EXTRA_BYTES] * 4
+    assert max(rounds[-1]) < MAX_WATCH_BYTES
     assert [round_trip("new", 5 + FORGET_MS) for _ in range(4)][-1] == MAX_WINDOW_BYTES - MAX_WATCH_BYTES
     windows.on_sent("small", 1000, 5 + FORGET_MS)
     assert (list(windows._sent), windows._extra_bytes) == (["new"], MAX_WINDOW_BYTES - MAX_WATCH_BYTES)

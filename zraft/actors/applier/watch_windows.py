@@ -20,6 +20,10 @@ from zraft.statemachine.history import MAX_WATCH_BYTES
 
 MAX_WINDOW_BYTES = 3 * 1024 * 1024  # as much as one client writes in a round trip
 MAX_EXTRA_BYTES = 12 * 1024 * 1024
+MAX_FULL_WINDOWS = 32
+"""With more watches, the largest window shrinks in proportion. They keep the node busy, and a response cannot be split
+between two slices of its work, for which all other clients wait.
+"""
 MAX_GROWTH = 4
 ROUND_TRIP_MS = 500  # the connection's other responses wait about this long at most
 FORGET_MS = 4 * ROUND_TRIP_MS
@@ -43,8 +47,9 @@ class WatchWindows:
             self._pop(oldest)
         if position not in self._sent:
             return 0
+        largest = MAX_WINDOW_BYTES * MAX_FULL_WINDOWS // max(MAX_FULL_WINDOWS, len(self._sent))
         sent_ms, size = self._pop(position)
-        window = min(size * ROUND_TRIP_MS // max(1, now_ms - sent_ms), size * MAX_GROWTH, MAX_WINDOW_BYTES)
+        window = min(size * ROUND_TRIP_MS // max(1, now_ms - sent_ms), size * MAX_GROWTH, largest)
         extra_bytes = max(0, min(window - MAX_WATCH_BYTES, MAX_EXTRA_BYTES - self._extra_bytes))
         return extra_bytes - extra_bytes % (MAX_WATCH_BYTES // 2)  # only watches with equal windows share a result
 
