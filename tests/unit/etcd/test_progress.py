@@ -15,6 +15,7 @@ from zraft.etcd.watches import NO_WATCH
 from zraft.protocol.codec import Query, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.permissions import Permissions
+from zraft.protocol.rejections import Reason, with_reason
 
 COUNT = 12
 KEYS = [b"k/%02d" % number for number in range(COUNT)]
@@ -112,6 +113,15 @@ async def test_a_restricted_identity_is_denied_once_and_then_scans_each_prefix(c
         revision = await client.set("team/z/k/01", "")
         assert await until_progress(stream) == (revision, [(2 * COUNT + 1, revision)])
         assert len(polls.ranges) == denials + len(prefixes) + 1
+
+
+@with_api
+async def test_a_revocation_is_not_remembered_as_a_denied_prefix(client, api, monkeypatch):
+    stream, revoked = await watching_all(api, KEYS), with_reason(PermissionDenied("no"), Reason.CREDENTIALS_UNKNOWN)
+    await client.set("other", "")
+    monkeypatch.setattr(progress, "_changed_keys", scan := AsyncMock(side_effect=revoked))
+    await until_progress(stream)
+    assert scan.called and not api._feeds.shared.denied_prefixes
 
 
 @with_api
