@@ -11,12 +11,13 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from time import monotonic
+from weakref import WeakSet
 
 from zraft import ChangeBatch
 from zraft.etcd.errors import ClusterReplaced, Compacted, EtcdError
 from zraft.etcd.load import MANY_KEYS, Load
 from zraft.etcd.shared_feed import SharedFeed, has_large_values
-from zraft.etcd.store import GatewayStore
+from zraft.etcd.store import GatewayStore, is_revocation
 from zraft.etcd.subscriptions import EventBatch, Feed, Selection, Subscription, batch_of
 from zraft.txn import Keys
 
@@ -70,6 +71,7 @@ class Feeds:
         self.store = store
         self.load = load
         self._feeds: dict[Selection, list[Feed]] = {}  # oldest first
+        self._dropped: WeakSet[Subscription] = WeakSet()  # for a full buffer, so they may have no feed
         self._burst = _Burst()
         self._bulk_turn = asyncio.Lock()
         self.shared = SharedFeed(store, load.usage, self._feeds.keys(), self._publish, self._start, self._fail_all)
@@ -153,6 +155,8 @@ class Feeds:
                 raise
         except Exception as error:  # any failure must reach the clients, so that they reconnect
             self._fail(feed, error)
+            if is_revocation(error):
+                self._fail_all(error)
 
     def _fail(self, feed: Feed, error: Exception) -> None:
         for subscription in list(feed.subscriptions):
@@ -165,6 +169,8 @@ class Feeds:
     def _fail_all(self, error: Exception) -> None:
         for feed in self._all():  # not only the members: a feed that is just starting has no pending request either
             self._fail(feed, error)
+        for subscription in self._dropped:
+            subscription.error = error
 
     async def _take(self, feed: Feed, changes: ChangeBatch) -> None:
         if len(changes.changes) > BULK_CHANGES or has_large_values(changes):
@@ -181,6 +187,7 @@ class Feeds:
         merges = self._oldest_feed(feed.selection, batch.revision) is not feed
         for subscription in list(feed.subscriptions):
             if not subscription.offer(batch):
+                self._dropped.add(subscription)
                 self.detach(subscription)
             elif merges:
                 self.detach(subscription)

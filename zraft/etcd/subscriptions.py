@@ -112,7 +112,9 @@ class Subscription:
             if not count:
                 return None
             if count < len(batch.events):
-                self.batches[0] = batch._replace(events=batch.events[count:])
+                taken_bytes = sum(event.ByteSize() for event in batch.events[:count])
+                self._buffered_bytes -= taken_bytes
+                self.batches[0] = EventBatch(batch.events[count:], batch.revision, batch.size_bytes - taken_bytes)
                 return EventBatch(batch.events[:count], limit)
             batch = batch._replace(revision=limit)
         self._buffered_bytes -= self.batches.popleft().size_bytes

@@ -41,7 +41,7 @@ class Polls:
             kind = getattr(step, "kind", None)
             if kind is not None and kind.is_watch:
                 await restricted(step)
-                return ChangeBatch([], 0)  # `MemoryClient` keeps waiting
+                return ChangeBatch([], client.machine.revision)  # `MemoryClient` keeps waiting
             if kind is RequestKind.READ and (query := decode_query(step.body))[0] == Query.CHANGES:
                 self.ranges.append(tuple(query[1][1:3]))
                 self.before_poll()

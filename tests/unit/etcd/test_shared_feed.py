@@ -7,7 +7,7 @@ import pytest
 from tests.unit.etcd.memory_client import call, with_api
 from tests.unit.etcd.raw_client import until
 from tests.unit.etcd.watch_client import Stream, watching
-from zraft import txn
+from zraft import Change, ChangeBatch, txn
 from zraft.client.txn import transaction
 from zraft.errors import Compacted, PermissionDenied
 from zraft.etcd import shared_feed, subscriptions
@@ -134,7 +134,7 @@ async def test_a_member_fetches_expensive_events_by_itself_and_returns_when_quie
 @with_api
 async def test_large_values_of_other_keys_are_not_received_for_long(client, api, monkeypatch):
     stream, shared = await sharing(api), api._feeds.shared
-    await client.set("w/unwatched", bytes(shared_feed.MAX_VALUE_BYTES + 1))
+    await client.set("w/unwatched", bytes(shared_feed.BULK_BYTES + 1))
     await until(lambda: shared.selection.keys_only)
     await client.set(KEYS[0], "value")
     assert (await stream.next()).events[0].kv.value == b"value"
@@ -270,7 +270,7 @@ async def test_a_watched_load_of_large_values_leaves_the_shared_feed(client, api
     await sharing(api)
     files, shared = await watching(api, b"w/file"), api._feeds.shared
     for _ in range(2):
-        await client.set("w/file", value := bytes(shared_feed.MAX_VALUE_BYTES + 1))
+        await client.set("w/file", value := bytes(shared_feed.BULK_BYTES + 1))
         assert (await files.next()).events[0].kv.value == value
         assert shared.state is State.KEYS_ONLY
     assert {feed.selection.start for feed in shared.members} == set(KEYS)
@@ -351,3 +351,44 @@ async def test_a_progress_request_notifies_only_its_stream(client, api, monkeypa
     later = subscriptions.monotonic() + subscriptions.REPORT_SECONDS
     monkeypatch.setattr(subscriptions, "monotonic", lambda: later)
     assert await request_progress() == (await notified).header.revision, "requests must not suppress periodic reports"
+
+
+@with_api
+async def test_a_revocation_also_ends_a_watch_whose_buffer_is_full(client, api, monkeypatch):
+    monkeypatch.setattr(subscriptions, "MAX_BUFFERED_BYTES", 1)
+    slow, other = await watching(api, b"slow"), await watching(api, b"x")
+    for _ in range(2):
+        await api._feeds.catch_up(await client.set("slow", ""))
+    revoked = with_reason(PermissionDenied("revoked"), Reason.CREDENTIALS_UNKNOWN)
+    Requests(client).error_for = lambda start: start == b"x" and revoked
+    assert (await other.next()).cancel_reason == DENIED
+    assert [(await slow.next()).cancel_reason for _ in range(2)] == ["", DENIED]
+
+
+@with_api
+async def test_no_feed_joins_while_revisions_are_skipped(client, api, monkeypatch):
+    await sharing(api)
+    shared = api._feeds.shared
+    monkeypatch.setattr(shared, "_skip", asyncio.Event().wait)
+    shared._enter(State.SKIPPING)
+    await watching(api, b"w/new")
+    assert len(shared.members) == len(KEYS), "the search for changed members would miss it"
+
+
+@pytest.mark.parametrize(("state", "reports"), [(State.LIVE, [True]), (State.KEYS_ONLY, [])])
+@with_api
+async def test_an_empty_batch_from_the_node_is_reported_except_in_a_bulk_load(client, api, monkeypatch, state, reports):
+    await sharing(api)
+    shared, woken = api._feeds.shared, []
+    shared.state, shared.wanted = state, 0
+    monkeypatch.setattr(shared, "wake", woken.append)
+    await shared._take(ChangeBatch([], shared.revision))
+    assert woken == reports
+
+
+def test_a_split_batch_respects_a_progress_request_and_frees_the_buffer():
+    subscription = subscriptions.Subscription(subscriptions.Selection(b"", None, 1), 1, 0, lambda: None)
+    changes = [Change(b"k", bytes(100_000), revision, 1, revision) for revision in range(1, 8)]
+    assert subscription.offer(subscriptions.batch_of(ChangeBatch(changes[:6], 6)))
+    assert [len(subscription.take(limit).events) for limit in (1, 6)] == [1, 2]
+    assert subscription.offer(subscriptions.batch_of(ChangeBatch(changes[6:], 7)))

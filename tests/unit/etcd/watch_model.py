@@ -167,7 +167,7 @@ class Model:
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
-    limits = {"MIN_FEEDS": 8, "MANY_KEYS": 6, "MAX_VALUE_BYTES": 1000, "PAUSE_SECONDS": 0.1, "REPORT_SECONDS": 0.05}
+    limits = {"MIN_FEEDS": 8, "MANY_KEYS": 6, "BULK_BYTES": 1000, "PAUSE_SECONDS": 0.1, "REPORT_SECONDS": 0.05}
     for name, value in limits.items():
         monkeypatch.setattr(shared_feed, name, value)
     monkeypatch.setattr(subscriptions, "MAX_BUFFERED_BYTES", 2000)
