@@ -97,3 +97,22 @@ def test_hundreds_of_watches_share_a_budget_that_outlasts_no_client():
     assert [round_trip("new", 5 + FORGET_MS) for _ in range(4)][-1] == MAX_WINDOW_BYTES - MAX_WATCH_BYTES
     windows.on_sent("small", 1000, 5 + FORGET_MS)
     assert (list(windows._sent), windows._extra_bytes) == (["new"], MAX_WINDOW_BYTES - MAX_WATCH_BYTES)
+
+
+def test_the_window_grows_despite_a_long_round_trip():
+    leader = Leader()
+    leader.write(80)
+    since = leader.first
+    for _ in range(5):
+        since, size = leader.poll(since)
+        leader.now_ms += 400
+    assert size > 16 * len(VALUE)
+
+
+def test_an_enlarged_response_ends_a_slice_sooner():
+    leader = Leader()
+    leader.write(20)
+    positions = {connection: leader.poll(leader.first, connection)[0] for connection in (b"a", b"b")}
+    for connection, since in positions.items():
+        leader.ask(since, connection)
+    assert len(leader.respond()) == 1

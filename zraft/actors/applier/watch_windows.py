@@ -1,7 +1,7 @@
 """Sizes the responses of the watches that lag.
 
 A watch gets one response per round trip, in which writers can commit much more than `MAX_WATCH_BYTES`. But large
-responses for everyone would block slow links, and fill the node's memory. So each has to earn its *window*: a request
+responses for everyone would block slow links, and fill the node's memory. So each watch has its own *window*: a request
 that continues from a large response shows how long that took, and may get what its link carries in `ROUND_TRIP_MS`.
 
 Invariants:
@@ -25,8 +25,8 @@ MAX_FULL_WINDOWS = 32
 between two slices of its work, for which all other clients wait.
 """
 MAX_GROWTH = 4
-ROUND_TRIP_MS = 500  # the connection's other responses wait about this long at most
-FORGET_MS = 4 * ROUND_TRIP_MS
+ROUND_TRIP_MS = 1000  # the connection's other responses wait about this long at most
+FORGET_MS = 2 * ROUND_TRIP_MS
 
 
 class WatchWindows:
