@@ -82,7 +82,7 @@ def test_a_large_revision_is_not_added_to_a_response_that_has_no_room_for_it():
     assert [size // len(VALUE), leader.poll(since)[1] // len(VALUE)] == [1, 10]
 
 
-def test_hundreds_of_watches_share_a_budget_that_outlasts_no_client():
+def test_many_watches_share_a_budget_that_outlasts_no_client():
     windows = WatchWindows()
 
     def round_trip(watch, now_ms):
@@ -91,7 +91,7 @@ def test_hundreds_of_watches_share_a_budget_that_outlasts_no_client():
             windows.on_sent(watch, MAX_WATCH_BYTES + extra_bytes, now_ms)
         return extra_bytes
 
-    rounds = [[round_trip(watch, now_ms) for watch in range(200)] for now_ms in range(5)]
+    rounds = [[round_trip(watch, now_ms) for watch in range(120)] for now_ms in range(5)]
     assert list(map(sum, rounds)) == [0] + [MAX_EXTRA_BYTES] * 4
     assert max(rounds[-1]) < MAX_WATCH_BYTES
     assert [round_trip("new", 5 + FORGET_MS) for _ in range(4)][-1] == MAX_WINDOW_BYTES - MAX_WATCH_BYTES
@@ -107,12 +107,3 @@ def test_the_window_grows_despite_a_long_round_trip():
         since, size = leader.poll(since)
         leader.now_ms += 400
     assert size > 16 * len(VALUE)
-
-
-def test_an_enlarged_response_ends_a_slice_sooner():
-    leader = Leader()
-    leader.write(20)
-    positions = {connection: leader.poll(leader.first, connection)[0] for connection in (b"a", b"b")}
-    for connection, since in positions.items():
-        leader.ask(since, connection)
-    assert len(leader.respond()) == 1

@@ -20,7 +20,7 @@ from zraft.statemachine.history import MAX_WATCH_BYTES
 
 MAX_WINDOW_BYTES = 3 * 1024 * 1024  # as much as one client writes in a round trip
 MAX_EXTRA_BYTES = 12 * 1024 * 1024
-MAX_FULL_WINDOWS = 32
+MAX_FULL_WINDOWS = 16
 """With more watches, the largest window shrinks in proportion. They keep the node busy, and a response cannot be split
 between two slices of its work, for which all other clients wait.
 """

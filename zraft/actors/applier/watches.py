@@ -181,8 +181,7 @@ class Watches:
             scanned = 0 if query in self._results else self._compute(machine, token, query)
             result = self._results.get(query)
             size = 0 if result is None else len(result.body)
-            # A window counts twice, so that enlarged responses end a slice sooner and other clients wait no longer.
-            left_bytes, left_changes = left_bytes - size - extra_bytes, left_changes - scanned
+            left_bytes, left_changes = left_bytes - size, left_changes - scanned
             self._unchecked.charge(token, CALL_UNITS + ROW_UNITS * scanned + size // BYTES_PER_UNIT)
             if query not in self._results:
                 self._defer(token)
