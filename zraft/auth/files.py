@@ -184,12 +184,23 @@ def _lines(text: str) -> list[tuple[int, list[str]]]:
     return [(number, words) for number, words in lines if words]
 
 
+def _require_plain_text(words: list[str], where: str) -> None:
+    """Name the damage that an editor or terminal does not show."""
+    line = " ".join(words)
+    if "\0" in line:
+        raise ConfigError(f"{where}: this line has zero bytes, as in UTF-16: save the file as UTF-8, or copy it again")
+    if "\x1b" in line:
+        raise ConfigError(f"{where}: this line has terminal color codes: copy the file itself, not a program's output")
+
+
 def read_fields(path: Path) -> dict[str, str]:
     """Read a secret file in which each line has a field name and one value."""
     fields = {}
     for number, words in _lines(decode_secret(_read_bytes(path))):
         if words[0].startswith("#"):  # indented, as in a copy from a YAML manifest
             continue
+        if words[0] != "name":  # only a label, so any text works
+            _require_plain_text(words, f"{path}:{number}")
         if len(words) != 2 or words[0] in fields:
             raise ConfigError(f"{path}:{number}: expected a unique field name followed by one value")
         fields[words[0]] = words[1]
@@ -225,6 +236,7 @@ def parse_clients(text: str, path: Path) -> AccessList:
     names = set()
     for number, words in _lines(text):
         where = f"{path}:{number}"
+        _require_plain_text(words, where)
         if words[0].startswith("#"):  # nodes of 0.2.0 reject this too
             raise ConfigError(f"{where}: remove the indentation before #")
         if not cluster:

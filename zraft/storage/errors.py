@@ -70,6 +70,13 @@ def is_unreadable(error: OSError) -> bool:
     return error.errno in _UNREADABLE
 
 
+def cannot_open(directory: str, what: str, error: OSError) -> StorageError:
+    remedy = "check its owner and the disk"
+    if error.errno == errno.EROFS:  # the unit's sandbox makes all other directories read-only
+        remedy = "check the disk; under systemd, mount it at /var/lib/zraft, or add it to ReadWritePaths"
+    return StorageError(f"{directory}: cannot open {what}: {error}: {remedy}")
+
+
 def corrupt(path: str, offset: int, what: str) -> CorruptLog:
     """Build the error for corrupt durable data, as in ``raise corrupt(path, 8192, "bad checksum")``."""
     return CorruptLog(f"{path}: corrupt at byte {offset}: {what}")

@@ -54,3 +54,28 @@ def test_revocation_does_not_leave_the_key_valid_under_another_name(clients):
     clients.write_text(f"{text}copy write {text.split()[-1]}\n")
     with pytest.raises(ConfigError, match="listed twice"):
         directory.remove(clients.parent, "app")
+
+
+@pytest.mark.parametrize(
+    ("save", "cause"),
+    [
+        (lambda text: text.encode("utf-16-le"), "UTF-16"),
+        (lambda text: text.encode("utf-16-be"), "UTF-16"),
+        (lambda text: textwrap.indent(text, "\x1b[37m").encode(), "color codes"),
+        (lambda text: text.replace("cluster ", "\x1b[31mcluster\x1b[m ").encode(), "color codes"),
+    ],
+)
+def test_invisible_damage_is_named(clients, save, cause):
+    for path in (clients, clients.with_name("app.key")):
+        path.write_bytes(save(path.read_text()))
+    with pytest.raises(ConfigError, match=rf"app.key:\d: .*{cause}"):
+        read_credentials(path)
+    with pytest.raises(ConfigError, match=rf"clients:\d: .*{cause}"):
+        directory.read_clients(clients.parent)
+
+
+def test_color_codes_in_the_name_and_in_comments_are_harmless(clients):
+    path = clients.with_name("app.key")
+    expected = read_credentials(path)
+    path.write_text(path.read_text().replace("name app", "name \x1b[31mapp").replace("of app", "of \x1b[31mapp"))
+    assert read_credentials(path) == expected

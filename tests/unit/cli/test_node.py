@@ -44,6 +44,11 @@ def test_a_log_level_may_be_spelled_as_in_the_logs(tmp_path, started):
     assert started == [("n1", "debug")]
 
 
+def test_the_log_format_ignores_case(tmp_path):
+    (tmp_path / "n1.yaml").write_text(FILE + "log: JSON\n")
+    assert load_config(tmp_path / "n1.yaml").log == "json"
+
+
 def test_a_fatal_error_takes_one_line(tmp_path, started):
     (tmp_path / "n1.yaml").write_text(FILE)
     result = run(str(tmp_path / "n1.yaml"), "--log-level", "error")

@@ -108,8 +108,7 @@ class ImportFile:
                     self._reject_keys_only()
                 yield from (("etcd", f"{location}: kvs[{index}]", kv) for index, kv in enumerate(kvs))
         except UnicodeDecodeError as error:
-            hint = "expected JSON, not a backup or snapshot"
-            raise Failure(f"{self._source}: not UTF-8: {error.reason}; {hint}", ExitStatus.USAGE) from error
+            raise Failure(f"{self._source}: {_encoding_problem(self._path, error)}", ExitStatus.USAGE) from error
 
     def _reject_keys_only(self) -> None:
         """etcd omits empty values, so the output of --keys-only looks like data, and would erase existing values."""
@@ -122,6 +121,18 @@ def _open_text(path: Path, errors: str = "strict") -> IO[str]:
     with open(path, "rb") as file:
         encoding = encoding_of(file.read(4))
     return open(path, encoding=encoding, errors=errors)
+
+
+def _encoding_problem(path: Path, error: UnicodeDecodeError) -> str:
+    """Describe the first invalid bytes of a file. The position in `error` is only relative to a buffer."""
+    with _open_text(path, "replace") as replaced, _open_text(path, "backslashreplace") as escaped:
+        for number, (line, other) in enumerate(zip(replaced, escaped, strict=False), 1):
+            if number == 1 and line.startswith("zraftsnp"):
+                return "expected JSON, not a backup or snapshot: convert it with `zraft-cli export --backup`"
+            if line != other:
+                column = next(index for index, character in enumerate(line) if character != other[index]) + 1
+                return f"line {number}, column {column}: not UTF-8: {error.reason}; save the file as JSON in UTF-8"
+    return "the file changed while it was read: repeat the import"
 
 
 def _is_native_layout(path: Path) -> bool:

@@ -366,9 +366,9 @@ class _Reader:
 
     def _log(self) -> str:
         value = self._values.get("log", "text")
-        if value not in ("text", "json"):
+        if str(value).lower() not in ("text", "json"):
             self._reject(("log",), f"expected text or json, got {describe_value(value)}")
-        return str(value)
+        return str(value).lower()
 
     def _log_level(self) -> str:
         value = self._values.get("log_level", "info")

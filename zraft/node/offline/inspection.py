@@ -182,8 +182,9 @@ def check_directory(directory: Path, node: str, initial_voters: Iterable[str]) -
     nearest = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
     needed = [name for name in names if is_store_file(name) or name in (LOCK_NAME, MARKER_NAME, STAGING_NAME)]
     for path in (nearest, *(directory / name for name in needed)):
-        if not os.access(path, os.R_OK | os.W_OK) and os.path.lexists(path):  # a running node removes old files
-            raise StorageError(f"{path}: this user cannot read and write it: check its owner, and `data_dir`")
+        mode = os.R_OK | os.W_OK | (os.X_OK if os.path.isdir(path) else 0)
+        if not os.access(path, mode) and os.path.lexists(path):  # a running node removes old files
+            raise StorageError(f"{path}: this user cannot read and write it: check its owner and mode, and `data_dir`")
     if not any(map(is_store_file, names)):
         return ""
     found = inspect_directory(directory)

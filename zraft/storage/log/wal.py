@@ -9,11 +9,20 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from zraft.errors import StorageError, impossible
+from zraft.errors import impossible
 from zraft.protocol.levels import LEVEL_1
 from zraft.storage.checksums import BlockChecksums
 from zraft.storage.disk import Disk, closing_file
-from zraft.storage.errors import MISSING, CorruptLog, DirectoryLost, DiskFull, WrongCluster, corrupt, is_full
+from zraft.storage.errors import (
+    MISSING,
+    CorruptLog,
+    DirectoryLost,
+    DiskFull,
+    WrongCluster,
+    cannot_open,
+    corrupt,
+    is_full,
+)
 from zraft.storage.files import META_NAME
 from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.log import format as layout
@@ -121,7 +130,7 @@ class WriteAheadLog:
         except OSError as error:
             if is_full(error):
                 raise DiskFull(f"{directory}: no space to open the log ({error}): free some space") from error
-            raise StorageError(f"{directory}: cannot open the log: {error}: check its owner and the disk") from error
+            raise cannot_open(directory, "the log", error) from error
         log = cls(disk, directory, lock, opened, scan, tail, segment_bytes)
         try:
             log._write_checkpoint()

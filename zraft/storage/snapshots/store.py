@@ -22,10 +22,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Literal, NamedTuple
 
-from zraft.errors import StorageError, impossible
+from zraft.errors import impossible
 from zraft.storage.checksums import BlockChecksums, read_file, read_readable
 from zraft.storage.disk import Disk, closing_file
-from zraft.storage.errors import MISSING, CorruptSnapshot, DiskFull, UnsupportedVersion
+from zraft.storage.errors import MISSING, CorruptSnapshot, DiskFull, UnsupportedVersion, cannot_open
 from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.scrub import STEP_BYTES
 from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
@@ -119,9 +119,7 @@ class SnapshotStore:
             store = cls(disk, directory, snapshot_indexes(names))
             store._check_until(1, on_progress)
         except OSError as error:
-            raise StorageError(
-                f"{directory}: cannot open the snapshots: {error}: check its owner and the disk"
-            ) from error
+            raise cannot_open(directory, "the snapshots", error) from error
         return store
 
     @property

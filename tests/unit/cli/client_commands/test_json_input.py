@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 
 from tests.unit.cli.fake_client import recording
 from tests.unit.cli.programs import assert_error, outcome, run_cli
+from tests.unit.node.offline.old_cluster import make_node
 from tests.wording import mentions
-from zraft.cli.client_commands.json_input import parse, to_bytes
+from zraft.cli.client_commands.json_input import InputError, _reject_duplicates, parse, to_bytes
 from zraft.cli.shared.output import json_bytes, print_json
 from zraft.errors import Unavailable
 from zraft.txn import TxnResult, put
@@ -139,3 +140,32 @@ def test_a_syntax_error_without_an_evident_cause_gets_no_hint(client, text):
 def test_brackets_in_strings_do_not_count_as_nesting():
     value = ['\\"[{' * 200, *[[]] * 200]
     assert parse(json.dumps(value), "stdin") == value
+
+
+def test_a_repeated_key_is_found_without_comparing_all_pairs():
+    compared = []
+
+    class Name(str):
+        __hash__ = str.__hash__
+
+        def __eq__(self, other):
+            compared.append(other)
+            return super().__eq__(other)
+
+    with pytest.raises(InputError, match='"298" is given twice'):
+        _reject_duplicates([(Name(number), "") for number in (*range(300), 298)])
+    assert len(compared) < 300
+
+
+@pytest.mark.parametrize("valid_lines", [0, 700])
+def test_import_locates_text_in_another_encoding(valid_lines):
+    valid = '{"key": "\ufffd", "value": "1"}\r\n'.encode() * valid_lines
+    result = run_cli("import", stdin=valid + '{"key": "café", "value": "1"}'.encode("cp1252"))
+    assert result.exit_code == 2 and "backup" not in result.stderr
+    assert mentions(result.stderr, f"stdin: line {valid_lines + 1}, column 13: not UTF-8 ... save")
+
+
+def test_import_names_the_command_that_reads_a_backup(tmp_path):
+    [snapshot] = make_node(tmp_path).glob("*.snapshot")
+    result = run_cli("import", str(snapshot))
+    assert result.exit_code == 2 and "export --backup" in result.stderr

@@ -1,8 +1,13 @@
 """`check_directory` trusts the stored members, and tolerates a running node that changes its files."""
 
+import errno
+import os
+from unittest.mock import Mock
+
 import pytest
 
 from tests.unit.node.offline.old_cluster import LAST_INDEX, MEMBERS, OLD_CLUSTER, encoded, entry_at, make_node, state_at
+from zraft.errors import StorageError
 from zraft.node.offline.inspection import check_directory
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.wire.peers import pack_entries
@@ -57,3 +62,21 @@ def test_a_snapshot_that_replaces_the_listed_one_is_read(tmp_path, before_each_s
     before_each_scan(take_a_snapshot)
     with pytest.raises(UnsupportedVersion, match="feature level"):
         check_directory(tmp_path, "n1", ["n1"])
+
+
+@pytest.mark.parametrize("data_dir", ["volume", "volume/new"])
+def test_a_directory_must_be_searchable(tmp_path, monkeypatch, data_dir):
+    # Apply the owner's permissions even to root.
+    monkeypatch.setattr(os, "access", lambda path, mode: os.stat(path).st_mode >> 6 & mode == mode)
+    (tmp_path / "volume").mkdir(0o600)
+    with pytest.raises(StorageError, match="volume"):
+        check_directory(tmp_path / data_dir, "n1", ["n1"])
+    (tmp_path / "volume").chmod(0o700)
+    assert check_directory(tmp_path / data_dir, "n1", ["n1"]) == ""
+
+
+@pytest.mark.parametrize(("code", "remedy"), [(errno.EROFS, "ReadWritePaths"), (errno.EACCES, "owner")])
+def test_the_start_names_the_sandbox_that_the_check_cannot_see(tmp_path, monkeypatch, code, remedy):
+    monkeypatch.setattr(RealDisk, "make_directory", Mock(side_effect=OSError(code, os.strerror(code))))
+    with pytest.raises(StorageError, match=remedy):
+        WriteAheadLog.open(RealDisk(), str(tmp_path / "data"), "n1", new_store_id=5)
