@@ -8,7 +8,7 @@ from math import inf
 from operator import index
 from typing import Any, Generic, NamedTuple, SupportsIndex, TypeVar
 
-from zraft.client.core.requests import FenceCheck, Request, command
+from zraft.client.core.requests import FenceCheck, Request, command, invalid
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, checked_ttl, lease_id
 from zraft.client.requests import Data, checked_bound, checked_key, checked_value
@@ -17,7 +17,7 @@ from zraft.errors import InvalidRequest
 from zraft.protocol import txn_schema
 from zraft.protocol.codec import Op, prefix_end
 from zraft.protocol.integers import is_signed_64
-from zraft.protocol.limits import MAX_INTEGER, MIN_SIGNED
+from zraft.protocol.limits import MAX_INTEGER, MAX_NESTING, MIN_SIGNED
 from zraft.protocol.txn_schema import Field, Operator, fields_of_transaction
 from zraft.protocol.wire.values import new_tuple
 
@@ -249,20 +249,24 @@ class Operation(NamedTuple):
         convert: Builds the caller's result from the node's result and the transaction's revision.
         fences: The comparisons that check a fence.
         build: If set, this is a placeholder, and the client calls it to get the operation for each transaction.
+        depth: The number of levels of transactions in it.
     """
 
     fields: txn_schema.AnyOperation
     convert: Callable[[Sequence[Any], int], Any]
     fences: tuple[FenceCheck, ...] = ()
     build: Callable[[Scope], Operation] | None = None
+    depth: int = 0
 
 
-def deferred(build: Callable[[Scope], Operation]) -> Operation:
+def deferred(build: Callable[[Scope], Operation], depth: int = 0) -> Operation:
     """Return a placeholder for an operation whose keys depend on where and when it is used. Internal."""
-    return txn()._replace(build=build)
+    return txn()._replace(build=build, depth=depth)
 
 
 def resolved(operation: Operation, scope: Scope) -> Operation:
+    if operation.depth > MAX_NESTING:  # checked first, because building and encoding are recursive
+        raise invalid("txn", f"transactions are nested at most {MAX_NESTING} deep")
     return operation if operation.build is None else operation.build(scope)
 
 
@@ -484,10 +488,15 @@ def txn(
         return new_tuple(TxnResult, (holds, [step.convert(each, revision) for step, each in steps], revision))
 
     fields = new_tuple(txn_schema.Transaction, (tuple(comparisons), _fields_of(if_true), _fields_of(if_false)))
+    depth, is_deferred = 1, False
     for step in if_true + if_false:
+        if step.depth >= depth:
+            depth = step.depth + 1
         if step.build is not None:
-            return deferred(partial(_build_txn, compare, if_true, if_false))
-    return new_tuple(Operation, (fields, convert, tuple(fences), None))
+            is_deferred = True
+    if is_deferred:
+        return deferred(partial(_build_txn, compare, if_true, if_false), depth)
+    return new_tuple(Operation, (fields, convert, tuple(fences), None, depth))
 
 
 def _build_txn(

@@ -8,7 +8,7 @@ import zraft
 from tests.unit.client.fake_node import Store
 from tests.wording import facts
 from zraft import txn
-from zraft.client.txn import transaction
+from zraft.client.txn import deferred, transaction
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus
@@ -210,3 +210,16 @@ def test_inclusive_comparisons_need_numbers():
         _ = key("a").version <= True
     with pytest.raises(zraft.InvalidRequest, match="numeric attribute"):
         _ = key("a").version >= 2**64
+
+
+@pytest.mark.parametrize("innermost", [get("k"), put("k", "v"), deferred(lambda scope: put("k", "v"))])
+@pytest.mark.parametrize("branch", ["then", "otherwise"])
+def test_nesting_beyond_the_limit_is_an_invalid_request_at_any_depth(client, innermost, branch):
+    levels = [innermost]
+    for _ in range(2000):
+        levels.append(txn.txn(**{branch: [levels[-1], get("k")]}))
+    for each in (client, client.namespace("a/")):
+        assert each.txn([], [levels[7]]).succeeded
+        for operation in (levels[8], levels[-1]):
+            with pytest.raises(zraft.InvalidRequest, match="nested at most 8 deep"):
+                each.txn([], [operation])
