@@ -28,7 +28,7 @@ class Packages:
     def _install(self, arguments, _streams):
         environment, command, source, *others = arguments
         assert command == "install"
-        checkout, _, extra = source.removesuffix("]").partition("[")
+        checkout, _, extras = source.removesuffix("]").partition("[")
         built = Path(checkout, "build/lib")
         assert not built.exists(), "setuptools would also install the modules of the previous build"
         built.mkdir(parents=True)
@@ -40,7 +40,7 @@ class Packages:
         (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
         # zraft-env recognizes the processes of an environment by the native libraries that they have loaded from it.
         shutil.copytree(msgpack.__path__[0], packages / "msgpack")
-        for name in ("zraft", *EXTRAS[extra], *others):
+        for name in {"zraft", *(name for extra in extras.split(",") for name in EXTRAS[extra]), *others}:
             (packages / f"{name}-1.0.dist-info").mkdir()
         for name, module in PROGRAMS.items():
             script = Path(environment, "bin", name)

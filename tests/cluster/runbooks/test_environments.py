@@ -91,13 +91,15 @@ def test_the_original_environment_is_not_moved_into_another(shell):
 def test_a_process_is_found_by_the_files_that_it_has_mapped(shell):
     """A program that was found on the PATH does not have the environment in its arguments."""
     shell.build("a")
+    shell.build("a.1")
     program = "import mmap, sys; file = open(sys.argv[1], 'r+b'); held = mmap.mmap(file.fileno(), 0); print(); input()"
-    command = [sys.executable, "-uc", program, shell.environment("a") / "pyvenv.cfg"]
+    command = [sys.executable, "-uc", program, shell.environment("a.1") / "pyvenv.cfg"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
-        shell.fail("zraft-env remove a", f"{process.pid} {sys.executable}")
+        shell.fail("zraft-env remove a.1", f"{process.pid} {sys.executable}")
+        shell.run("zraft-env remove a")  # its path is a prefix of the one in use
         process.communicate(b"\n", SECONDS)
-    shell.run("zraft-env remove a")
+    shell.run("zraft-env remove a.1")
     assert shell.entries() == []
 
 
@@ -154,11 +156,46 @@ def test_a_build_keeps_the_extras_and_names_other_missing_packages(shell, extra,
     assert installed == {"zraft", *packages.split()}
 
 
-def test_a_build_does_not_depend_on_the_python_of_the_current_environment(shell):
+@pytest.mark.parametrize(
+    ("current", "named", "packages"),
+    [("etcd", "web", "aiohttp protobuf"), ("web", "etcd", "aiohttp protobuf"), ("etcd", "", "")],
+)
+def test_named_extras_are_added_and_only_an_empty_list_drops_them(shell, current, named, packages):
+    shell.run(f"zraft-env build a 'PATH_OF_THE_CHECKOUT[{current}]' && zraft-env switch a")
+    shell.run(f"zraft-env build b 'PATH_OF_THE_CHECKOUT[{named}]'")
+    installed = {path.name.partition("-")[0] for path in shell.environment("b").rglob("*.dist-info")}
+    assert installed == {"zraft", *packages.split()}
+
+
+def test_a_build_neither_changes_the_checkout_nor_keeps_a_copy(shell):
+    (shell.checkout / "build/lib").mkdir(parents=True)
+    (shell.checkout / "build/lib/removed.py").touch()
+    (shell.checkout / "admin.key").touch()
+    before = set(shell.checkout.rglob("*"))
+    install(shell.machine.root / "bin", "sync", 'stat -c "mode %a" "$2/incomplete"')
+    assert "mode 700" in shell.build("a")
+    assert set(shell.checkout.rglob("*")) == before
+    assert not list(shell.link.parent.rglob("admin.key"))
+
+
+def test_a_checkout_in_the_place_of_the_link_is_not_moved(shell):
+    shell.run("cp -a PATH_OF_THE_CHECKOUT /opt/zraft && zraft-env build a /opt/zraft")
+    shell.fail("zraft-env switch a", "is not an environment")
+    assert shell.entries() == ["zraft", "zraft-a"]
+
+
+def test_a_build_does_not_use_the_python_of_an_environment(shell):
+    """After an upgrade of the operating system, that Python is about to be removed."""
+    for environment in (shell.link, shell.environment("old")):
+        install(environment / "bin", "python3", "exit 1")
+    shell.run("PATH=/opt/zraft/bin:/opt/zraft-old/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT")
+
+
+def test_a_build_does_not_depend_on_an_activated_virtualenv(shell):
     """The virtualenvs of Python 3.10 link to the path by which it was started."""
     install(shell.machine.root / "base", "python3", 'echo "started as $0"; exit 1')
-    shell.run(f"mkdir -p /opt/zraft/bin && ln -s {shell.machine.root}/base/python3 /opt/zraft/bin/")
-    command = "PATH=/opt/zraft/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT"
+    shell.run(f"mkdir -p venv/bin && ln -s {shell.machine.root}/base/python3 venv/bin/")
+    command = "PATH=$PWD/venv/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT"
     shell.fail(command, f"started as {shell.machine.root}/base/python3")
 
 
