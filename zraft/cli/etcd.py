@@ -203,6 +203,8 @@ def cli(
     def on_ready() -> None:
         line = f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}"
         echo(systemd.for_stream(sys.stderr, line, logging.INFO), err=True)
+        if notify := systemd.find_notifier():
+            notify("READY=1")  # even without a cluster, which may start later
 
     log = logging.getLogger("zraft.etcd")
     log.setLevel(logging.INFO)

@@ -28,6 +28,7 @@ class Machine(Host):
         self.link = root / "opt/zraft"
         self.node = self.gateway = None
         self.enabled = set()
+        self._loaded = {}
         self._jobs = threading.Lock()
         for directory in ("etc/systemd/system", "opt", "usr/local/sbin"):
             (root / directory).mkdir(parents=True)
@@ -64,9 +65,9 @@ class Machine(Host):
         return checkout
 
     def add_gateway(self):
-        """Install the gateway's unit, with options for plain HTTP on this machine's address."""
+        """Install the gateway's unit as in 0.7.0, edited for plain HTTP on this machine's address."""
         options = f"--listen http://{self.address}:2379 --credentials {self.home}/auth/admin.key"
-        unit = (DEPLOY / "zraft-etcd.service").read_text().replace("\\\n", "")
+        unit = (DEPLOY / "zraft-etcd.service").read_text().replace("\\\n", "").replace("Type=notify\n", "")
         (self.root / "etc/systemd/system/zraft-etcd.service").write_text(re.sub(r"--listen .*", options, unit))
 
     def copy_node_from(self, other):
@@ -118,7 +119,11 @@ class Machine(Host):
                     self._terminate(self.gateway)
                 case ["restart", "zraft-etcd"]:
                     self._terminate(self.gateway)
-                    self.gateway = self._launch("zraft-etcd.service")
+                    self._start_service("zraft-etcd.service", "gateway")
+                case ["enable", "zraft-etcd"]:
+                    self.enabled.add("zraft-etcd")
+                case ["daemon-reload"]:
+                    self._loaded.clear()
                 case ["enable", "--now", "zraft"]:
                     self.enabled.add("zraft")
                     self._start()
@@ -128,20 +133,25 @@ class Machine(Host):
                 case ["enable", "--now", timer] if timer.endswith(".timer"):
                     assert "OnCalendar" in self._unit(timer)
                     self.enabled.add(timer)
-                case ["start", service] if self._unit(service)["Type"] == "oneshot":
+                case ["restart", service] if self._unit(service)["Type"] == "oneshot":
                     if self._launch(service).wait():
                         raise Failed(f"{service} failed")
                 case _:
                     raise NotImplementedError(arguments)
 
     def _unit(self, name):
-        text = self.localize((self.root / "etc/systemd/system" / name).read_text())
-        return dict(re.findall(r"^(\w+)=(.*)", text, re.MULTILINE))
+        """Return the settings of a unit and its drop-ins. As with systemd, later edits need a `daemon-reload`."""
+        if name not in self._loaded:
+            units = self.root / "etc/systemd/system"
+            text = "".join(file.read_text() for file in (units / name, *sorted(units.glob(f"{name}.d/*.conf"))))
+            text = self.localize(text).replace("\\\n", "").replace("[::]", self.address)
+            self._loaded[name] = dict(re.findall(r"^(\w+)=(.*)", text, re.MULTILINE))
+        return self._loaded[name]
 
     def _launch(self, name, **environment):
         unit = self._unit(name)
         (self.root / "var/lib" / unit.get("StateDirectory", "")).mkdir(parents=True, exist_ok=True)
-        environment |= dict(pair.split("=") for pair in unit.get("Environment", "").split())
+        environment |= dict(pair.split("=") for pair in shlex.split(unit.get("Environment", "")))
         credentials = self.root / "run" / name
         credentials.mkdir(parents=True, exist_ok=True)
         if "LoadCredential" in unit:
@@ -151,17 +161,22 @@ class Machine(Host):
         return self.spawn(shlex.split(command), **environment)
 
     def _start(self):
-        if self.is_running:
-            return
+        if not self.is_running:
+            self._start_service("zraft.service", "node")
+
+    def _start_service(self, name, attribute):
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
             notifications.bind("")
             notifications.settimeout(0.1)
-            self.node = self._launch("zraft.service", NOTIFY_SOCKET=f"@{notifications.getsockname()[1:].decode()}")
-            while self.is_running:
+            process = self._launch(name, NOTIFY_SOCKET=f"@{notifications.getsockname()[1:].decode()}")
+            setattr(self, attribute, process)
+            if self._unit(name).get("Type") != "notify":
+                return
+            while process.poll() is None:
                 with suppress(TimeoutError):
                     if b"READY=1" in notifications.recv(4096):
                         return
-        raise Failed(f"zraft.service failed with status {self.node.returncode}")
+        raise Failed(f"{name} failed with status {process.returncode}")
 
     def _stop(self):
         self._terminate(self.node)

@@ -20,6 +20,8 @@ def _read_sections():
     sections = [section for guide in GUIDES for section in _sections_of(f"docs/guides/{guide}.md")]
     # The other blocks of this guide are single `auth` commands and examples, not procedures on a running cluster.
     sections += [section for section in _sections_of("docs/guides/security.md") if section[0] == "Read the audit log"]
+    gateway = ("Create certificates", "Run under systemd")
+    sections += [section for section in _sections_of("docs/guides/etcd.md") if section[0] in gateway]
     assert len(dict(sections)) == len(sections), "a repeated title would hide a section from the tests"
     return dict(sections)
 

@@ -34,7 +34,8 @@ def gateway_reads(machine):
 def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory):
     install, build, switch, restart, restart_gateway = operator.steps("Upgrade a machine")
     stop_gateway, stop = operator.steps("The first switch")
-    [switch_back] = operator.steps("Roll back")
+    save_units, copy_units = operator.steps("Update the units")
+    switch_back, remove_notify = operator.steps("Roll back")
     [remove] = operator.steps("Remove an old version")
     m1, m2, m3 = site.start(unpack_released_code("0.7.0", tmp_path_factory.mktemp("released")), WITHOUT_A_LINK)
     client, jobs = site.writer.client, (f"job/{number}" for number in range(100))
@@ -82,11 +83,24 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory)
     stop_worker()
     operator.follow(m2, stop)
     operator.follow(m2, switch, NEW="second")
+    units = m2.root / "etc/systemd/system"
+    edited = (units / "zraft-etcd.service").read_text()
+    differences = operator.follow(m2, save_units, PATH_OF_THE_CHECKOUT=checkout)
+    [edit] = {line[1:] for line in differences.splitlines() if line.startswith("+ExecStart=")}
+    (units / "zraft-etcd.service.d").mkdir()
+    (units / "zraft-etcd.service.d/override.conf").write_text(f"[Service]\nExecStart=\n{edit}\n")
+    for step in (copy_units, save_units):
+        operator.follow(m2, step, PATH_OF_THE_CHECKOUT=checkout)
+    assert (units / "zraft-etcd.service.saved").read_text() == edited
+    assert not list(units.glob("zraft-backup*"))
     for step in (restart, restart_gateway):
         operator.follow(m2, step)
     worker = start_worker()
     expect(__version__, f"{m2.link}-second")
 
+    operator.fail(m2, switch_back, "Type=notify", OLD="original")
+    assert m2.link.readlink().name == "zraft-second"
+    operator.follow(m2, remove_notify)
     operator.follow(m2, switch_back, OLD="original")
     operator.once(m2, restart + restart_gateway)
     operator.fail(m2, remove, f"{worker.pid} {m2.link}/bin/python", OLD="second")
