@@ -11,6 +11,6 @@ scrape_configs:
     static_configs:
       - targets: ["10.0.0.1:7401", "10.0.0.2:7401", "10.0.0.3:7401"]
   # With etcd gateways, also scrape their --listen-metrics-urls:
-  # - job_name: zraft-etcd
+  # - job_name: zraft-etcd  # rules.yml selects this name too
   #   static_configs:
   #     - targets: ["10.0.0.1:2381", "10.0.0.2:2381", "10.0.0.3:2381"]

@@ -63,8 +63,8 @@ tests:
       - series: 'zraft_queue_failing_seconds{job="zraft", instance="n3", queue="mail"}'
         values: '_x30 0+60x15 0x9'
     alert_rule_test:
-      - {eval_time: 12m, alertname: ZraftQueueFailing, exp_alerts: []}
-      - eval_time: 13m
+      - {eval_time: 18m, alertname: ZraftQueueFailing, exp_alerts: []}
+      - eval_time: 19m
         alertname: ZraftQueueFailing
         exp_alerts: &failing
           - exp_labels: {severity: warning, job: zraft, queue: mail}
@@ -75,13 +75,15 @@ tests:
       - {eval_time: 40m, alertname: ZraftQueueFailing, exp_alerts: *failing}
       - {eval_time: 44m, alertname: ZraftQueueFailing, exp_alerts: *failing}
       - {eval_time: 49m, alertname: ZraftQueueFailing, exp_alerts: []}
-  - name: some job is always failing, but each recovers within four minutes, also across a leader change
+  - name: some job is always failing, but each recovers within four minutes, also across a rolling restart
     interval: 1m
     input_series:
       - series: 'zraft_queue_failing_seconds{job="zraft", instance="n1", queue="mail"}'
         values: '240x20 stale'
       - series: 'zraft_queue_failing_seconds{job="zraft", instance="n2", queue="mail"}'
-        values: '_x21 0+60x4 240x15'
+        values: '_x21 0+60x4 stale'
+      - series: 'zraft_queue_failing_seconds{job="zraft", instance="n3", queue="mail"}'
+        values: '_x26 0+60x4 240x15'
     alert_rule_test:
       - {eval_time: 20m, alertname: ZraftQueueFailing, exp_alerts: []}
       - {eval_time: 30m, alertname: ZraftQueueFailing, exp_alerts: []}

@@ -176,9 +176,10 @@ groups:
         annotations:
           summary: "Jobs of the queue {{ $labels.queue }} wait for more than 5 minutes: check its workers."
       - alert: ZraftQueueFailing
-        # Each leader measures from 0, so their times are added. The second line ends the alert after a fix.
+        # Each leader measures from 0, and may see other jobs fail, so their times cannot be added. The long range keeps
+        # the alert firing until a new leader has measured 10 minutes. The second line ends the alert after a fix.
         expr: |
-          sum by (job, queue) (max_over_time(zraft_queue_failing_seconds[15m])) > 10 * 60
+          max by (job, queue) (max_over_time(zraft_queue_failing_seconds[15m])) > 10 * 60
             and max by (job, queue) (max_over_time(zraft_queue_failing_seconds[3m])) > 0
         labels: {severity: warning}
         annotations:
@@ -191,6 +192,12 @@ groups:
           summary: "The queue {{ $labels.queue }} has dead letters: read their errors with `zraft-cli queues show`."
   - name: zraft-etcd
     rules:
+      - alert: ZraftGatewayDown
+        expr: up{job="zraft-etcd"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} is down, or its metrics port is unreachable: read its log."
       # A certificate that is valid for only days or hours is reported in the last fifth of its lifetime.
       - alert: ZraftGatewayCertificateExpiring
         expr: |

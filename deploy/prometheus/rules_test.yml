@@ -532,3 +532,19 @@ tests:
       - eval_time: 12m
         alertname: ZraftGatewayCertificateExpiring
         exp_alerts: [*ca-expiring]
+  - name: one gateway stays down, and another restarts
+    interval: 5s
+    input_series:
+      - series: 'up{job="zraft-etcd", instance="g1"}'
+        values: '0x40'
+      - series: 'up{job="zraft-etcd", instance="g2"}'
+        values: '1x20 0x10 1x10'
+      - series: 'up{job="zraft", instance="n1"}'
+        values: '0x40'
+    alert_rule_test:
+      - eval_time: 150s
+        alertname: ZraftGatewayDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft-etcd, instance: g1}
+            exp_annotations:
+              summary: "The gateway g1 is down, or its metrics port is unreachable: read its log."
