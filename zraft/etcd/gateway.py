@@ -141,6 +141,7 @@ class Gateway:
 
     def _new_api(self, client: AsyncClient, identity: str | None) -> Api:
         store = GatewayStore(client, self._node, self._reported, self._terms)
+        store.is_for_probes = identity is None and self._identities is not None
         members = MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http")
         api = Api(store, members, self.load.of(identity))
         api.methods |= HEALTH_METHODS

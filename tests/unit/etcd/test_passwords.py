@@ -121,6 +121,14 @@ async def test_logins_do_not_count_toward_the_limit_on_requests(rig, monkeypatch
 
 
 @with_rig
+async def test_health_checks_do_not_write(rig):
+    """The gateway's own credentials are read-only, so the nodes would log a refusal."""
+    await rig.start()
+    assert await rig.get("/readyz") == await rig.get("/metrics") == 200
+    assert rig.gateway._client.machine.revision == 0
+
+
+@with_rig
 async def test_health_checks_need_no_token(rig):
     await rig.start()
     for path in ("/version", "/health", "/livez", "/readyz", "/metrics"):
