@@ -127,11 +127,12 @@ def _encoding_problem(path: Path, error: UnicodeDecodeError) -> str:
     """Describe the first invalid bytes of a file. The position in `error` is only relative to a buffer."""
     with _open_text(path, "replace") as replaced, _open_text(path, "backslashreplace") as escaped:
         for number, (line, other) in enumerate(zip(replaced, escaped, strict=False), 1):
-            if number == 1 and line.startswith("zraftsnp"):
-                return "expected JSON, not a backup or snapshot: convert it with `zraft-cli export --backup`"
+            if number == 1 and "\0" in line:
+                return "expected JSON, not a backup or snapshot; for a zraft backup, use `zraft-cli export --backup`"
             if line != other:
                 column = next(index for index, character in enumerate(line) if character != other[index]) + 1
-                return f"line {number}, column {column}: not UTF-8: {error.reason}; save the file as JSON in UTF-8"
+                problem = f"not {error.encoding.upper()}: {error.reason}"
+                return f"line {number}, column {column}: {problem}; save the file as JSON in UTF-8"
     return "the file changed while it was read: repeat the import"
 
 

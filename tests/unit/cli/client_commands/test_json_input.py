@@ -169,3 +169,13 @@ def test_import_names_the_command_that_reads_a_backup(tmp_path):
     [snapshot] = make_node(tmp_path).glob("*.snapshot")
     result = run_cli("import", str(snapshot))
     assert result.exit_code == 2 and "export --backup" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [(bytes(16) + b"\xed\xda\x0c\xed", "not a backup or snapshot"), ('{"a": "1"}'.encode("utf-16")[:-1], "not UTF-16")],
+    ids=["etcd snapshot", "truncated"],
+)
+def test_import_tells_binary_files_from_damaged_text(data, cause):
+    result = run_cli("import", stdin=data)
+    assert result.exit_code == 2 and cause in result.stderr
