@@ -126,6 +126,8 @@ async def test_health_checks_do_not_write(rig):
     await rig.start()
     assert await rig.get("/readyz") == await rig.get("/metrics") == 200
     assert rig.gateway._client.machine.revision == 0
+    assert await rig.grpc("kv/range", pb.RangeRequest(key=b"k"), token=await rig.login()) == OK
+    assert any(store.machine.revision for store in rig.stores.values()), "clients need a nonzero revision"
 
 
 @with_rig
