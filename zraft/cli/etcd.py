@@ -204,7 +204,7 @@ def cli(
         line = f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}"
         echo(systemd.for_stream(sys.stderr, line, logging.INFO), err=True)
         if notify := systemd.find_notifier():
-            notify("READY=1")  # even without a cluster, which may start later
+            notify("READY=1")  # even without a cluster; deploy/zraft-env searches this file for the text
 
     log = logging.getLogger("zraft.etcd")
     log.setLevel(logging.INFO)

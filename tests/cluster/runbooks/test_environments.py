@@ -170,12 +170,20 @@ def test_named_extras_are_added_and_only_an_empty_list_drops_them(shell, current
 def test_a_build_neither_changes_the_checkout_nor_keeps_a_copy(shell):
     (shell.checkout / "build/lib").mkdir(parents=True)
     (shell.checkout / "build/lib/removed.py").touch()
-    (shell.checkout / "admin.key").touch()
+    (shell.checkout / "notes").touch()
     before = set(shell.checkout.rglob("*"))
     install(shell.machine.root / "bin", "sync", 'stat -c "mode %a" "$2/incomplete"')
     assert "mode 700" in shell.build("a")
     assert set(shell.checkout.rglob("*")) == before
-    assert not list(shell.link.parent.rglob("admin.key"))
+    assert not list(shell.link.parent.rglob("notes"))
+
+
+def test_an_interrupted_build_leaves_no_credentials_or_backups(shell):
+    shell.run("cd PATH_OF_THE_CHECKOUT && mkdir auth venv && touch own.md auth/own.{key,pem} own.backup")
+    shell.run("touch PATH_OF_THE_CHECKOUT/venv/{pyvenv.cfg,own.py}")
+    install(shell.machine.root / "bin", "python3", "kill -KILL $PPID")
+    shell.fail("zraft-env build a PATH_OF_THE_CHECKOUT", "")
+    assert [path.name for path in shell.environment("a").rglob("own.*")] == ["own.md"]
 
 
 def test_a_checkout_in_the_place_of_the_link_is_not_moved(shell):

@@ -91,7 +91,7 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory)
     (units / "zraft-etcd.service.d/override.conf").write_text(f"[Service]\nExecStart=\n{edit}\n")
     for step in (copy_units, save_units):
         operator.follow(m2, step, PATH_OF_THE_CHECKOUT=checkout)
-    assert (units / "zraft-etcd.service.saved").read_text() == edited
+    assert (units / "zraft-etcd.service.saved").read_text() == (units / "zraft-etcd.service.~1~").read_text() == edited
     assert not list(units.glob("zraft-backup*"))
     for step in (restart, restart_gateway):
         operator.follow(m2, step)
