@@ -262,8 +262,8 @@ class Cluster:
         Args:
             name: The node or its name.
             actor: The actor's name, such as `consensus` or `log_writer`.
-            boundary: The kill point: how many mailbox, send and disk operations the actor passes before it crashes.
-                With 0, it crashes between two messages.
+            boundary: When the actor crashes. With 0, it crashes between two messages. With N, it crashes at the Nth
+                kill point from now. Its mailbox, send and disk operations have kill points.
         """
         fault = {"op": "kill-actor", "actor": actor, "boundary": boundary}
         with suppress(OutcomeUnknown):  # the crash may have dropped the response

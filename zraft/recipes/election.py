@@ -60,7 +60,9 @@ class _Election(LockBase):
         return await self._enter("campaign", value, timeout, blocking)
 
     async def _resign(self) -> None:
-        """Give up leadership or, if this object does not lead, end its waiting campaigns, which raise `Closed`.
+        """Leave the election.
+
+        A leader gives up its leadership. On a standby, the waiting calls of `campaign` and `run` raise `Closed`.
 
         Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
         deleted in the background. It does nothing if this object neither leads nor campaigns.

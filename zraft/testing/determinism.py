@@ -55,8 +55,8 @@ def check(
             ``functools.partial(Seats.book, "12A", name="alice")``.
         previous: The preceding version of the class. It runs the calls up to the string ``"upgrade"``, or all of them
             if there is none. The state is then migrated to `cls`.
-        dump: A file from ``zraft-cli objects dump``. The classes must also be able to open and upgrade that object,
-            which finds the changes that a deploy would be refused for. `calls` may then be empty.
+        dump: A file from ``zraft-cli objects dump``. The check then also opens and upgrades the dumped object with
+            your classes, and fails if the live object would refuse them. `calls` may then be empty.
         setup: A top-level function that each process calls before it imports the class. By default, Django is set up
             if this process has done so with a settings module.
         timeout: The time limit for each process.

@@ -17,7 +17,7 @@ Transactions:
   data put: MAX_CHANGED_BYTES
   keys deleted: MAX_DELETED_KEYS
   keys scanned: MAX_SCANNED_KEYS
-  keys rescanned: permanent
+  keys scanned again: permanent
   transactions that share: MAX_CHANGED_KEYS
   request: MAX_REQUEST_BYTES
   response: MAX_RESPONSE_BYTES

@@ -83,7 +83,8 @@ class LockBase:
         """The caller's acquisition, to pass to work that may outlive it.
 
         Raises:
-            InvalidRequest: The object is not held, or it has several holders and the caller is none of them.
+            InvalidRequest: Nothing is held through this object. Also raised if several threads or tasks hold
+                permits through it, as with a semaphore, and the caller has no permit of its own.
         """
         tickets = self._tickets.of_caller()
         if not tickets:
@@ -103,7 +104,7 @@ class LockBase:
 
     @property
     def key(self) -> bytes:
-        """The key of the holder or waiter, or `b""` if there is none."""
+        """The key with which this object holds the lock or waits for it, or `b""` if it does neither."""
         return next((ticket.acquisition.key for ticket in self._tickets.of_caller() or self._tickets.admitted()), b"")
 
     @property
@@ -113,8 +114,9 @@ class LockBase:
 
     @property
     def lost(self) -> bool:
-        """Whether the holder's key or lease is gone, or may be, so that another contender may have taken over.
+        """Whether the lock was lost while held: its key or lease is gone, or may be, so it may have another holder.
 
+        False does not mean that the lock is held: this is also false on a standby, and after a normal release.
         A loss in a `with` block or `run` is still reported afterwards, until the object is acquired or released again.
         """
         return self.lost_reason is not None
