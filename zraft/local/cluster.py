@@ -262,8 +262,9 @@ class Cluster:
         Args:
             name: The node or its name.
             actor: The actor's name, such as `consensus` or `log_writer`.
-            boundary: When the actor crashes. With 0, it crashes between two messages. With N, it crashes at the Nth
-                kill point from now. Its mailbox, send and disk operations have kill points.
+            boundary: When the actor crashes. With 0, it crashes between two messages. With N, it survives N kill
+                points and crashes at the next. A kill point is at each message that it receives or sends, and around
+                each disk operation.
         """
         fault = {"op": "kill-actor", "actor": actor, "boundary": boundary}
         with suppress(OutcomeUnknown):  # the crash may have dropped the response
