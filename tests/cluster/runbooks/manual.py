@@ -23,16 +23,16 @@ def _read_sections():
     gateway = ("Create certificates", "Run under systemd")
     sections += [section for section in _sections_of("docs/guides/etcd.md") if section[0] in gateway]
     assert len(dict(sections)) == len(sections), "a repeated title would hide a section from the tests"
-    return dict(sections)
+    by_title = dict(sections)
+    # The guide keeps this heading because `zraft-env` cites it, but only links to the steps.
+    moved = "The first switch"
+    assert not blocks(moved, by_title), "the upgrade notes would hide these commands from the tests"
+    return by_title | {moved: UPGRADE_NOTES[moved]}
 
 
-SECTIONS = _read_sections()
-CHANGELOG = dict(_sections_of("CHANGELOG.md"))
-
-
-def blocks(title, sections=SECTIONS):
+def blocks(title, sections=None):
     """Return the indented code blocks between this heading and the next one."""
-    paragraphs = re.split(r"\n\n+", _FENCED.sub("", sections[title]))
+    paragraphs = re.split(r"\n\n+", _FENCED.sub("", (sections or SECTIONS)[title]))
     matches = (re.match(r"(?: {4}.*\n)+", paragraph.strip("\n") + "\n") for paragraph in paragraphs)
     return [textwrap.dedent(match[0]) for match in matches if match]
 
@@ -47,3 +47,7 @@ def header_commands(file):
     """Return the first group of commands in the opening comment of a file in deploy/."""
     lines = re.search(r"(?:^#   .*\n)+", (DEPLOY / file).read_text(), re.MULTILINE)[0]
     return re.sub(r"^#   ", "", lines, flags=re.MULTILINE)
+
+
+UPGRADE_NOTES = dict(_sections_of("docs/reference/upgrade-notes.md"))
+SECTIONS = _read_sections()

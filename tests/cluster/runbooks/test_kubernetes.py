@@ -81,7 +81,7 @@ def test_scale(own, operator):
 @pytest.mark.long
 def test_upgrade_and_roll_back(tmp_path, operator, cleanup, previous_release):
     restart, upgrade = operator.steps("Restarts and upgrades on Kubernetes")
-    [roll_back] = manual.blocks("Roll back to 0.3.0 on Kubernetes", manual.CHANGELOG)
+    [roll_back] = manual.blocks("Roll back to 0.3.0 on Kubernetes", manual.UPGRADE_NOTES)
     own = Deployment(tmp_path, operator, cleanup, {"zraft": previous_release, "new": manual.ROOT})
     operator.follow(own, upgrade, NEW_IMAGE="new")
     assert own.images() == {"new"}

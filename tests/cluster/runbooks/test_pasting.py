@@ -12,11 +12,11 @@ from tests.cluster.runbooks import manual
 from tests.cluster.runbooks.host import SECONDS, Host
 from tests.cluster.runbooks.stand_in import install
 
+SECTIONS = manual.UPGRADE_NOTES | manual.SECTIONS
 WAITING = [
     pytest.param(block, id=f"{title} {number}")
-    for sections in (manual.SECTIONS, manual.CHANGELOG)
-    for title in sections
-    for number, block in enumerate(manual.blocks(title, sections), 1)
+    for title in SECTIONS
+    for number, block in enumerate(manual.blocks(title, SECTIONS), 1)
     if "until zraft-cli health" in block
 ]
 
