@@ -52,6 +52,7 @@ def test_commands() -> None:
 def test_the_changelog_names_the_commit_of_each_release() -> None:
     changelog = (CURRENT_CODE / "CHANGELOG.md").read_text("utf-8")
     assert dict(re.findall(r"^## (\d\S+)\n\n(?:Commit `(\w+)`)?", changelog, re.MULTILINE)) == RELEASES
+    assert set(re.findall(r"^Commit `(\w+)` of \d{4}-\d\d-\d\d\b", changelog, re.MULTILINE)) == set(RELEASES.values())
 
 
 def name_problems(old: Fields, new: Fields) -> list[str]:
