@@ -11,13 +11,13 @@ from tests.unit.etcd.memory_client import api_of, call
 from tests.unit.etcd.watch_client import watching
 from zraft import AsyncClient
 from zraft.etcd.errors import EtcdError
-from zraft.etcd.progress import MIN_SURVEYED
+from zraft.etcd.progress import MIN_SCANNED
 from zraft.etcd.store import member_id_of
 
 
 async def use_every_service(api):
     stream = await watching(api)
-    for number in range(MIN_SURVEYED):
+    for number in range(MIN_SCANNED):
         stream.send(create_request={"key": b"quiet/%d" % number})
         assert (await stream.next()).created
     revision = (await call(api, "kv/put", key=b"quiet/0-unwatched")).header.revision
