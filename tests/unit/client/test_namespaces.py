@@ -191,7 +191,7 @@ def test_a_thread_cannot_wait_for_its_own_lock_under_another_name(client, app):
     with Lock(app, "lock"), Lock(client, "lock"), Lock(client.namespace("other/"), "lock"):
         for again in (Lock(client, "app/lock"), Lock(client.namespace("app"), "/lock")):
             with pytest.raises(zraft.InvalidRequest, match="deadlock"):
-                again.acquire(0)
+                again.acquire()
 
 
 def test_a_lock_notices_that_its_key_was_deleted(client, app):
