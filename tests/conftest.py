@@ -23,6 +23,7 @@ try:
 
     from tests.compatibility.repetitions import mark_older_releases
     from tests.forking import close_servers, forking_nodes
+    from tests.patience import patient_clients, patient_close, stall_free_clock  # noqa: F401 (fixtures)
     from zraft.system.open_files import raise_limit
 except ModuleNotFoundError as error:
     sys.exit(LACKS_MODULE.format(error.name))

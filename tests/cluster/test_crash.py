@@ -16,6 +16,7 @@ from zraft import AsyncClient, Client
 
 
 @pytest.mark.essential
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_killed_leader_is_replaced_and_rejoins(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         old, killed = cluster.leader(), time.monotonic()

@@ -113,6 +113,7 @@ def test_json_lines_can_be_pipelined_on_concurrent_connections(cluster):
 
 
 @pytest.mark.essential
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_stopping_leader_transfers_leadership(cluster):
     """After SIGTERM the node exits with status 0, and writes continue without an election timeout."""
     with RecordedLoad(cluster.endpoints) as load:

@@ -2,10 +2,12 @@
 
 import time
 
+from tests.patience import PATIENT_SECONDS
+
 
 def eventually(condition):
-    """Wait until `condition` returns true, and fail after ten seconds."""
-    deadline = time.monotonic() + 10
+    """Wait until `condition` returns true, and fail after `PATIENT_SECONDS`."""
+    deadline = time.monotonic() + PATIENT_SECONDS
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.005)

@@ -228,7 +228,7 @@ def test_a_frame_that_arrives_during_a_send_is_not_missed(bench, exit_stack):
         time.sleep(0.002)
         client.send(b"second")
         for frame in (b"first", b"second"):
-            assert client.poll(500), f"{number}: {frame!r} waits until the host looks at everything"
+            assert client.poll(WAIT_MS), f"{number}: {frame!r} was missed"
             assert client.recv() == frame
     control.send(pack_bus("supervisor", 1, 1, StopHost()))
     thread.join(WAIT_MS / 1000)

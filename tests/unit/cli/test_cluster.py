@@ -382,6 +382,7 @@ def test_process_exits_are_described(nodes, scripts):
     assert nodes[2].how_it_ended() == "killed by SIGKILL"
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_stop_kills_nodes_that_ignore_sigterm(nodes, scripts, monkeypatch):
     scripts["n2"] = IGNORES_SIGTERM
     for node in nodes:
@@ -393,6 +394,7 @@ def test_stop_kills_nodes_that_ignore_sigterm(nodes, scripts, monkeypatch):
     wait_until(lambda: not any(node.is_running for node in nodes))
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_second_ctrl_c_kills_immediately(nodes, scripts):
     scripts["n1"] = IGNORES_SIGTERM
     nodes[0].start()

@@ -7,6 +7,7 @@ import time
 
 import zmq
 
+from tests.patience import PATIENT_SECONDS
 from tests.unit.client.batches import singles
 from zraft.actors.applier.queue_waiters import QueueWaiters
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_query, encode_result
@@ -147,7 +148,7 @@ class FakeNode:
 
     def wait_for(self, kind, count):
         """Wait until `count` requests of this kind have arrived since the start."""
-        end = time.monotonic() + 10.0
+        end = time.monotonic() + PATIENT_SECONDS
         while sum(item[1] == kind for item in list(self.items)) < count:
             assert time.monotonic() < end, f"fewer than {count} requests of kind {kind} arrived"
             time.sleep(0.002)

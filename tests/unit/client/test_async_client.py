@@ -40,6 +40,7 @@ async def test_every_method(node):
         assert await client.inject_fault(node.endpoint, {"op": "x"}) is None
 
 
+@pytest.mark.usefixtures("patient_close", "stall_free_clock")
 async def test_tasks_share_frames_and_no_thread_is_started(store, node):
     threads = threading.active_count()
     async with zraft.AsyncClient([node.endpoint]) as client:
@@ -82,6 +83,7 @@ async def test_each_response_reaches_its_task_under_varying_load(node):
         await asyncio.gather(*(work(number) for number in range(20)))
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_responses_are_processed_on_arrival_without_waiting_for_a_timer(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         start = time.monotonic()
@@ -94,15 +96,16 @@ async def test_canceling_a_call_does_not_affect_other_calls(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         await client.set("k", "v")
         held = node.intercept
-        node.intercept = lambda item: FakeNode.DROP
+        node.intercept = lambda item: FakeNode.DROP if item[1] == RequestKind.WRITE else None
         waiting = [asyncio.ensure_future(client.set(f"{n}", "v")) for n in range(3)]
         await asyncio.to_thread(node.wait_for, RequestKind.WRITE, 5)
         waiting[1].cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiting[1]
+        await client.get("k")  # the node has now dropped every copy that was sent before the cancellation
         node.intercept = held
         node.frontend_id += 1
         assert await asyncio.gather(waiting[0], waiting[2]) == [3, 4]
-        with pytest.raises(asyncio.CancelledError):
-            await waiting[1]
         assert await client.get("1") is None
         with pytest.raises(asyncio.TimeoutError):
             node.intercept = lambda item: FakeNode.DROP
@@ -111,6 +114,7 @@ async def test_canceling_a_call_does_not_affect_other_calls(node):
         assert await client.get("k") == b"v"
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_deadlines(node):
     with FakeNode() as gone:
         endpoint = gone.endpoint
@@ -131,6 +135,7 @@ async def test_deadlines(node):
         assert time.monotonic() - start < 0.9 and report["error"]
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_close_fails_pending_and_later_calls(node):
     client = zraft.AsyncClient([node.endpoint], timeout=30.0)
     await client.set("k", "v")

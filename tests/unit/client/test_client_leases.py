@@ -200,6 +200,7 @@ def test_listing_leases_reads_all_pages(client, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 def test_on_lost_is_called_and_may_use_the_client(store, client):
     called = threading.Event()
 
@@ -215,6 +216,7 @@ def test_on_lost_is_called_and_may_use_the_client(store, client):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_async_leases_are_revoked_on_exit_and_report_loss(store, node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         async with await client.lease(10) as lease:

@@ -100,6 +100,7 @@ def test_adding_a_member_fails_if_another_node_has_its_address(ask):
         assert changes(leader) == []
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_adding_an_unreachable_member_fails_fast(ask, monkeypatch):
     monkeypatch.setattr("zraft.client.requests.NEW_MEMBER_SECONDS", 0.2)
     with leader_that_answers(ResponseStatus.OK, b'{"index": 1}') as leader:
@@ -141,6 +142,7 @@ def set_status(node, status):
     node.intercept = lambda item: answer if item[1] == RequestKind.STATUS else None
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_members_come_from_the_leader_even_if_its_endpoint_is_not_configured(ask):
     with FakeNode() as follower, FakeNode() as leader, FakeNode() as gone:
         endpoints = [follower.endpoint, leader.endpoint]
@@ -168,6 +170,7 @@ def test_status_includes_discovered_members_only_on_request():
             assert len(client.status(all_members=True)) == 2
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_member_that_responds_at_another_endpoint_is_not_reported_missing(ask, node):
     """Behind a proxy, the advertised address may be unreachable for the client."""
     set_status(node, report("n1", "leader", 3, ["tcp://127.0.0.1:1"]))

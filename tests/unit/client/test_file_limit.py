@@ -203,7 +203,7 @@ def test_users_share_a_context_except_across_a_fork():
 
 def test_a_context_is_never_terminated_under_a_user():
     def work():
-        user = object()
+        user, end = object(), time.monotonic() + 0.3
         while time.monotonic() < end:
             shared = shared_context.acquire(user)
             time.sleep(0.0001)
@@ -219,5 +219,5 @@ def test_a_context_is_never_terminated_under_a_user():
             thread.join()
         assert seen and all(context.closed and not was_closed for context, was_closed in seen)
 
-    seen, end = [], time.monotonic() + 0.3
+    seen = []
     in_forked_child(test)

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 import pytest
 
 import zraft
+from tests.patience import PATIENT_SECONDS
 from tests.unit.client.forking import in_forked_child
 from tests.wording import facts
 from zraft.client.io.thread import GRACE_SECONDS, Wakeup
@@ -315,10 +316,12 @@ def test_a_write_interrupted_before_sending_is_never_applied(client):
 
     with alarm(end) as set_alarm:
         client.set("k", "v")
-        client._thread.act(lambda core: time.sleep(0.3))
+        go_on = threading.Event()
+        client._thread.act(lambda core: go_on.wait(PATIENT_SECONDS))
         with pytest.raises(KeyboardInterrupt):
             set_alarm(0.1)
             client.set("k", "w", timeout=60.0)
+        go_on.set()
         assert client.get("k") == b"v"
         assert client.set("k", "x") == 3
 

@@ -9,6 +9,7 @@ import time
 import pytest
 
 import zraft
+from tests.unit.eventually import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -36,13 +37,15 @@ def iterate(watch, seen):
 
 
 @pytest.mark.parametrize("changes", [0, 3])
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_watch_is_closed_while_another_thread_iterates_over_it(node, changes, client):
     watch = client.watch("k")
     seen = []
     thread = iterate(watch, seen)
     for number in range(changes):
         client.set("k", str(number))
-        time.sleep(0.05)
+    eventually(lambda: len(seen) == changes)
+    time.sleep(0.05)  # so that the thread is waiting again
     started = time.monotonic()
     watch.close()
     thread.join(10.0)
@@ -70,6 +73,7 @@ def test_a_watch_of_a_closed_client_raises_closed(node):
             watch.next(1.0)
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_watch_can_be_closed_while_no_node_is_reachable():
     with zraft.Client("tcp://127.0.0.1:1") as client:
         watch = client.watch("k", since=0)
@@ -83,19 +87,23 @@ def test_a_watch_can_be_closed_while_no_node_is_reachable():
         assert seen == ["the end"]
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_an_async_watch_can_be_closed_by_another_task(node):
     async with zraft.AsyncClient(node.endpoint) as client:
         watch = await client.watch("k")
 
         async def work():
-            return [change.value async for change in watch]
+            async for change in watch:
+                seen.append(change.value)
 
+        seen = []
         task = asyncio.ensure_future(work())
         await client.set("k", "v")
-        await asyncio.sleep(0.1)
+        await asyncio.to_thread(eventually, lambda: seen)
         await watch.close()
         await watch.close()
-        assert await asyncio.wait_for(task, 1.0) == [b"v"]
+        await asyncio.wait_for(task, 1.0)
+        assert seen == [b"v"]
         with pytest.raises(zraft.Closed, match="this watch is closed"):
             await watch.next(1.0)
         other = await client.watch("k")
@@ -103,6 +111,7 @@ async def test_an_async_watch_can_be_closed_by_another_task(node):
         await other.next(1.0)
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 async def test_an_async_watch_can_be_closed_while_no_node_is_reachable():
     async with zraft.AsyncClient("tcp://127.0.0.1:1") as client:
         watch = await client.watch("k", since=0)

@@ -76,6 +76,7 @@ def without_leader(item):
     return ResponseStatus.NOT_LEADER, b""
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_scan_continues_after_a_timeout(node, client):
     scan = client.scan("p/", timeout=0.5)
     found = [next(scan) for _ in range(3)]

@@ -153,6 +153,7 @@ async def test_competing_tasks_lose_no_update(node):
         assert await client.get_many(["0", "999", "x"]) == [b"v", b"v", None]
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_get_many_and_set_many_share_frames(node, client):
     values = {f"{number}": f"{number}" for number in range(2000)}
     client.set_many(values)

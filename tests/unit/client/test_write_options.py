@@ -12,7 +12,7 @@ from zraft.txn import key, put, txn
 
 
 @pytest.fixture(params=[2, 4, 5], ids="level-{}".format)
-def client(request):
+def client(request, patient_clients):
     with DirectClient(request.param) as client:
         client.set("a", "old")
         yield client

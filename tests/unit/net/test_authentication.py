@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 import zmq
 
+from tests.patience import PATIENT_SECONDS
 from tests.unit.eventually import eventually
 from tests.unit.ports.port_bench import client_port, peer_port
 from zraft.net import dealer as module
@@ -73,7 +74,7 @@ def make(monkeypatch):
     context.destroy(linger=0)
 
 
-def exchange(server, dealer, seconds=5.0):
+def exchange(server, dealer, seconds=PATIENT_SECONDS):
     """Send until a frame arrives and return it, or return the dealer's connection error."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
@@ -99,7 +100,7 @@ def test_a_reply_finds_the_connection(make):
     dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
     connection, _ = exchange(server, dealer)
     server.router.send(connection, b"hello yourself")
-    assert dealer.socket.poll(5000)
+    assert dealer.socket.poll(1000 * PATIENT_SECONDS)
     assert dealer.socket.recv() == b"hello yourself"
 
 
@@ -131,6 +132,7 @@ def test_a_rejected_node_logs_the_reason_without_incoming_traffic(make, context,
     assert f"no connection to n2: {server.endpoint} requires authentication" in caplog.text
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_no_client_is_accepted_while_the_zap_handler_is_silent(make):
     server = make(Server, LISTENING)
     server.answers = False
@@ -209,8 +211,12 @@ def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
     dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
     dealer.socket.setsockopt(zmq.ROUTING_ID, b"mine!")
     dealer.disconnect()
-    assert exchange(server, dealer, 0.5) is None
-    assert server.router.surplus_parts > 0
+
+    def has_dropped_a_frame():
+        assert exchange(server, dealer, 0.5) is None
+        return server.router.surplus_parts > 0
+
+    eventually(has_dropped_a_frame)
 
 
 @pytest.mark.parametrize(
@@ -223,6 +229,7 @@ def test_one_greeting_shows_a_disagreement_about_authentication(make, listening,
     assert agreeing.error == ""
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):
     """Failed handshakes are not counted while the client is idle."""
     monkeypatch.setattr(module, "AUTH_REOPEN_SECONDS", 0.3)

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from tests.unit.eventually import eventually
 from tests.unit.ports.tcp_bench import tcp_port
 from tests.wording import facts
 from zraft.net import listening
@@ -71,7 +72,7 @@ def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, m
     assert caplog.text == ""
     waiting = threading.Thread(target=wait_for_addresses, args=(["tcp://late.test:7101"],), daemon=True)
     waiting.start()
-    waiting.join(0.1)
+    eventually(lambda: caplog.messages)
     names["late.test"] = ["192.0.2.1"]
     waiting.join(0.1)
     assert waiting.is_alive()

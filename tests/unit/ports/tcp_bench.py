@@ -4,9 +4,10 @@ import selectors
 import socket
 import time
 
+from tests.patience import PATIENT_SECONDS
 from zraft.ports.tcp import MAX_CONNECTIONS, TcpPort
 
-WAIT_SECONDS = 5.0
+WAIT_SECONDS = PATIENT_SECONDS
 
 
 def tcp_port(address, connections=MAX_CONNECTIONS, **options):

@@ -10,6 +10,7 @@ import time
 import pytest
 
 import zraft
+from tests.patience import PATIENT_SECONDS, impatient
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
@@ -20,18 +21,6 @@ from zraft.protocol.wire.clients import ResponseStatus
 from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def client(node):
-    with zraft.Client([node.endpoint], timeout=0.4) as client:
-        yield client
-
-
-@pytest.fixture
-def other(node):
-    with zraft.Client([node.endpoint]) as client:
-        yield client
 
 
 @pytest.fixture
@@ -56,6 +45,15 @@ def dropping_responses(node):
     return intercept
 
 
+async def cancel_once_applied(node, call):
+    revision = node.store.machine.revision
+    task = asyncio.ensure_future(call)
+    await asyncio.to_thread(eventually, lambda: node.store.machine.revision > revision)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
 def test_a_counter_names_the_key_that_holds_no_number(other):
     other.set("invoices", "many")
     counter = zraft.recipes.Counter(other, "invoices")
@@ -67,12 +65,15 @@ def test_a_counter_names_the_key_that_holds_no_number(other):
 # ---- locks, elections, parties -----------------------------------------------------------------------------------
 
 
-def test_acquire_times_out_during_an_outage(node, other):
-    node.intercept = lambda item: FakeNode.DROP
-    started = time.monotonic()
-    with pytest.raises(zraft.ZraftError):
-        Lock(other, "a").acquire(timeout=0.1)
-    assert time.monotonic() - started < 3.0
+@pytest.mark.usefixtures("stall_free_clock")
+def test_acquire_times_out_during_an_outage():
+    """The `node` fixture would extend the limits that this test measures."""
+    with FakeNode() as node, zraft.Client([node.endpoint]) as client:
+        node.intercept = lambda item: FakeNode.DROP
+        started = time.monotonic()
+        with pytest.raises(zraft.ZraftError):
+            Lock(client, "a").acquire(timeout=0.1)
+        assert time.monotonic() - started < 3.0
 
 
 @pytest.mark.parametrize(
@@ -88,6 +89,7 @@ def test_invalid_names_and_limits_are_rejected(client, make, error):
 
 
 @pytest.mark.usefixtures("separate_grants")
+@pytest.mark.usefixtures("stall_free_clock")
 def test_acquire_retries_if_its_lease_is_lost_meanwhile(node, other):
     """A lost lease is no longer renewed, so the lock would soon pass to another client."""
     slow = [True]
@@ -119,6 +121,7 @@ def test_a_lease_that_expires_before_its_key_is_created_is_replaced(node, other)
     assert ended
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_lock_that_was_lost_can_be_taken_again(client, other):
     election = Election(client, "a", ttl=1.0)
     assert election.campaign("first")
@@ -141,7 +144,7 @@ def test_unrelated_keys_under_a_name_are_not_contenders(other):
 
 def test_a_forked_process_leaves_the_lock_to_its_parent(other):
     lock = Lock(other, "a")
-    with other.lease(10) as lease, lock:
+    with other.lease(60) as lease, lock:
 
         def in_child():
             assert lease.lost and lock.lost
@@ -149,7 +152,7 @@ def test_a_forked_process_leaves_the_lock_to_its_parent(other):
             with pytest.raises(zraft.InvalidRequest, match="forked"):
                 lease.revoke()
             assert not lock.acquire(timeout=0.1), "the parent has it"
-            assert Lock(other, "b").acquire(timeout=5.0)
+            assert Lock(other, "b").acquire(timeout=PATIENT_SECONDS)
 
         in_forked_child(in_child)
 
@@ -168,11 +171,10 @@ def test_a_canceled_acquire_with_an_unknown_outcome_leaves_no_key(node, other):
     async def run():
         async with zraft.AsyncClient([node.endpoint]) as client:
             lock = AsyncLock(client, "a")
-            with pytest.raises(asyncio.TimeoutError):
-                await asyncio.wait_for(lock.acquire(), 0.2)
+            await cancel_once_applied(node, lock.acquire())
             node.intercept = lambda item: None
             assert other.range("a/") == []
-            assert await lock.acquire(timeout=5.0)
+            assert await lock.acquire(timeout=PATIENT_SECONDS)
             await lock.release()
 
     node.intercept = dropping_responses(node)
@@ -185,7 +187,7 @@ def test_observing_an_election_survives_an_outage(node, client, other):
     node.intercept = lambda item: FakeNode.DROP if b"a/" in item[2] else None
     timer = threading.Timer(0.8, lambda: setattr(node, "intercept", lambda item: None))
     timer.start()
-    with other.lease(10) as lease:
+    with other.lease(10) as lease, impatient(client, 0.4):
         threading.Timer(1.0, lambda: other.set(f"a/{lease.id:x}", "leader", lease=lease)).start()
         assert next(leaders).value == b"leader"
 
@@ -193,16 +195,17 @@ def test_observing_an_election_survives_an_outage(node, client, other):
 # ---- queues ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_claim_with_an_unknown_outcome_is_released(node, client, other):
     queue, colleague = Queue(client, "jobs"), Queue(other, "jobs")
     queue.put("1")
     queue.put("2")
     first = queue.take()
     node.intercept = dropping_responses(node)
-    with pytest.raises(zraft.OutcomeUnknown):
+    with pytest.raises(zraft.OutcomeUnknown), impatient(client, 1.0):
         queue.take(timeout=0)
     node.intercept = lambda item: None
-    second = colleague.take(timeout=5.0)
+    second = colleague.take(timeout=PATIENT_SECONDS)
     assert second is not None and second.value == b"2"
     assert first.done(), "earlier claims are unaffected"
 
@@ -213,20 +216,21 @@ async def test_a_canceled_take_releases_its_claim(node, other):
         queue = AsyncQueue(client, "jobs")
         await queue.put("1")
         node.intercept = dropping_responses(node)
-        with pytest.raises(asyncio.TimeoutError):
-            await asyncio.wait_for(queue.take(), 0.2)
+        await cancel_once_applied(node, queue.take())
         node.intercept = lambda item: None
-        taken = Queue(other, "jobs").take(timeout=5.0)
+        taken = Queue(other, "jobs").take(timeout=PATIENT_SECONDS)
         assert taken is not None and taken.value == b"1"
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_an_item_is_redelivered_if_its_acknowledgment_fails(node, client, other):
     queue = Queue(client, "jobs")
     queue.put("1")
-    with pytest.raises(zraft.ZraftError), queue.take():
+    item = queue.take()
+    with pytest.raises(zraft.ZraftError), impatient(client, 0.4), item:
         node.intercept = lambda item: FakeNode.DROP if is_transaction(item) else None
     node.intercept = lambda item: None
-    taken = Queue(other, "jobs").take(timeout=5.0)
+    taken = Queue(other, "jobs").take(timeout=PATIENT_SECONDS)
     assert taken is not None and taken.value == b"1"
 
 
@@ -308,9 +312,10 @@ def test_a_mirror_recovers_from_an_outage(node, client, other, monkeypatch):
     other.set("c/a", "1")
     with Mirror(client, "c/") as config:
         answers = []
-        node.intercept = compacted_then_unavailable(answers)
-        eventually(lambda: "none" in answers)
-        time.sleep(0.5)  # until the client gives up
+        with impatient(client, 0.4):
+            node.intercept = compacted_then_unavailable(answers)
+            eventually(lambda: "none" in answers)
+            time.sleep(0.5)  # until the client gives up
         assert dict(config) == {b"c/a": b"1"}
         node.intercept = lambda item: None
         other.delete("c/a")
@@ -320,12 +325,13 @@ def test_a_mirror_recovers_from_an_outage(node, client, other, monkeypatch):
 
 async def test_an_async_mirror_recovers_from_an_outage(node, other, monkeypatch):
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
-    async with zraft.AsyncClient([node.endpoint], timeout=0.2) as client, AsyncMirror(client, "c/") as config:
+    async with zraft.AsyncClient([node.endpoint]) as client, AsyncMirror(client, "c/") as config:
         answers = []
-        node.intercept = compacted_then_unavailable(answers)
-        while "none" not in answers:
-            await asyncio.sleep(0.01)
-        await asyncio.sleep(0.3)
+        with impatient(client, 0.2):
+            node.intercept = compacted_then_unavailable(answers)
+            while "none" not in answers:
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(0.3)
         node.intercept = lambda item: None
         other.set("c/b", "2")
         while not config:

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.patience import impatient
 from zraft import AsyncClient, Client, InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.recipes import AsyncMirror, AsyncQueue, Counter, Election, Lock, Party, Queue, ReadWriteLock, Semaphore
 from zraft.recipes.queue.delivery import Delivery
@@ -57,7 +58,8 @@ def test_control_characters_are_escaped(client, fail):
 def test_a_timeout_is_reported_as_the_recipes_call(node, recipe, call, arguments):
     node.stop()
     with (
-        Client([node.endpoint], 0.03) as client,
+        Client([node.endpoint]) as client,
+        impatient(client, 0.03),
         pytest.raises((Unavailable, OutcomeUnknown), match=rf"^{call} on 'mail\\n': "),
     ):
         getattr(recipe(client, "mail\n"), call)(**arguments)

@@ -50,7 +50,7 @@ def cluster():
 
 
 @pytest.fixture
-def console(cluster, monkeypatch):
+def console(cluster, monkeypatch, stall_free_clock):
     """A sampler that polls only when the test asks it to. Its tasks end with the test's event loop."""
     monkeypatch.setattr(sampler, "INTERVAL_SECONDS", 3600)
     monkeypatch.setattr(sampler, "ROUND_SECONDS", 0.01)

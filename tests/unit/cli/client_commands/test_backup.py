@@ -368,6 +368,7 @@ def test_later_writes_do_not_hide_a_stalled_snapshot(client, pending, tmp_path):
 
 
 @pytest.mark.parametrize("phase", ["catching up", "writing"])
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_slow_source_is_kept_while_it_makes_progress(client, pending, tmp_path, phase):
     def status(number):
         if number == 30:

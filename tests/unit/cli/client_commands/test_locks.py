@@ -12,7 +12,7 @@ from zraft.recipes import Lock
 
 
 @pytest.fixture
-def node():
+def node(patient_clients):
     with FakeNode(Store(level=4)) as node:
         yield node
 

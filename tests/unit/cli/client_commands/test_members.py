@@ -194,6 +194,7 @@ def test_a_stuck_change_times_out_with_advice(client):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sign", ["match", "snapshot", "load"])
+@pytest.mark.usefixtures("stall_free_clock")
 def test_progress_extends_the_timeout(client, monkeypatch, sign):
     monkeypatch.setattr(module, "POLL_SECONDS", 0.03)
     for step in range(10):

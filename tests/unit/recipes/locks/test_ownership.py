@@ -15,12 +15,6 @@ from zraft.recipes import Election, Lock, ReadWriteLock, Semaphore
 from zraft.recipes.locks.acquisition import Acquisition
 
 
-@pytest.fixture(autouse=True)
-def patient_requests(monkeypatch):
-    monkeypatch.setattr("zraft.recipes.waiting.MIN_REQUEST_SECONDS", 30)
-    monkeypatch.setattr("zraft.recipes.locks.base.REVOKE_SECONDS", 30)
-
-
 @pytest.fixture
 def on():
     """Call a function in one of three threads, in a context of its own, as FastAPI does."""

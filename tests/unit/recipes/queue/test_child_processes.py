@@ -115,6 +115,7 @@ def survivors(jobs, monkeypatch):
     return found
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_timeout_kills_the_process_group_first_and_says_where_it_was(client, jobs, survivors, caplog):
     queue = filled(client, "holds_the_gil", "healthy")
     queue.work(jobs, isolate=True, timeout=1.5, until_empty=True)
@@ -125,6 +126,7 @@ def test_a_timeout_kills_the_process_group_first_and_says_where_it_was(client, j
     assert "runners.py" not in where and "failed in attempt" not in caplog.text
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_timeout_locates_a_handler_whose_stack_is_deeper_than_the_dump(client, jobs, caplog):
     filled(client, "hangs_deep_down").work(jobs, isolate=True, timeout=1, until_empty=True)
     assert "in wait_for" in caplog.text
@@ -226,6 +228,7 @@ def test_a_fork_that_leaves_the_handler_exits_and_cannot_end_the_job(client, job
     assert jobs.notes("healthy") == jobs.notes("loading") and dead_letters(queue) == {}
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_child_is_ready_before_its_job_is_claimed(client, jobs, caplog, monkeypatch):
     monkeypatch.setattr(parent, "SLOW_START_SECONDS", 1.2)
     jobs.on_load = "waits"

@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 
 import zraft
+from tests.patience import impatient
 from tests.sampling import sampled
 from tests.unit.client.batches import count_commands
 from tests.unit.client.fake_node import FakeNode, Store
@@ -160,11 +161,12 @@ def test_a_retry_does_not_bring_back_a_deleted_item(client):
 def test_take_survives_an_outage_and_ends_with_its_client(node, other):
     filled(other, "x")
     node.intercept = lambda item: FakeNode.DROP
-    with ThreadPoolExecutor() as pool, zraft.Client([node.endpoint], timeout=0.3) as client:
+    with ThreadPoolExecutor() as pool, zraft.Client([node.endpoint]) as client:
         queue = Queue(client, "jobs")
-        worker = pool.submit(queue.take)
-        with pytest.raises(zraft.Unavailable):
-            queue.take(timedelta(seconds=1))
+        with impatient(client, 0.3):
+            worker = pool.submit(queue.take)
+            with pytest.raises(zraft.Unavailable):
+                queue.take(timedelta(seconds=1))
         node.intercept = lambda item: None
         assert worker.result(30).value == b"x"
         idle = [pool.submit(queue.take) for _ in range(3)]

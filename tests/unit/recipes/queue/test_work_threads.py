@@ -198,6 +198,7 @@ def test_each_job_starts_with_the_context_of_the_call(queue):
     assert seen == ["default", "default"]
 
 
+@pytest.mark.usefixtures("stall_free_clock")
 def test_a_timeout_replaces_the_thread_of_a_hung_job(client, caplog):
     queue = Queue(client, "jobs", max_attempts=1)
     for value in ("hangs", "good"):

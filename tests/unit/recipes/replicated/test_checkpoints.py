@@ -34,7 +34,7 @@ def store():
 
 
 @pytest.fixture
-def client(store):
+def client(store, patient_clients):
     with FakeNode(store) as node, zraft.Client([node.endpoint], timeout=20) as client:
         yield client
 

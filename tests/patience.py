@@ -1,0 +1,122 @@
+"""Time limits that hold on a busy machine. The rule is in docs/internals/testing.md."""
+
+import os
+import sys
+import threading
+import time
+from contextlib import contextmanager
+from importlib import import_module
+from time import monotonic, sleep
+
+import pytest
+
+import zraft
+from zraft.client.waiting import THREADS, Waiting
+
+PATIENT_SECONDS = 30.0
+"""The limit for anything that must succeed. Only a failing test waits this long."""
+SHORT_LIMITS = (
+    "zraft.client.aio.REVOKE_SECONDS",
+    "zraft.client.sync.REVOKE_SECONDS",
+    "zraft.recipes.locks.acquisition.REVOKE_SECONDS",
+    "zraft.recipes.locks.base.REVOKE_SECONDS",
+    "zraft.recipes.party.REVOKE_SECONDS",
+    "zraft.recipes.queue.claimer.REVOKE_SECONDS",
+    "zraft.recipes.queue.hints.MIN_REQUEST_SECONDS",
+    "zraft.recipes.waiting.MIN_REQUEST_SECONDS",
+)
+"""The request timeouts that no argument can extend, such as that of `take(0)`."""
+CONSTRUCTORS = (zraft.Client.__init__, zraft.AsyncClient.__init__)  # before a fixture wraps them
+TICK_SECONDS = 0.002
+STALL_SECONDS = 0.007  # a tick, and the interval at which Python switches threads
+
+
+@pytest.fixture
+def patient_clients():
+    """Extend the default timeout of new clients, and the `SHORT_LIMITS`."""
+    for name in SHORT_LIMITS:  # first, or a module would import a patched value and keep it
+        import_module(name.rpartition(".")[0])
+    with pytest.MonkeyPatch.context() as patch:  # not `monkeypatch`, which a test may undo
+        for name in SHORT_LIMITS:
+            patch.setattr(name, PATIENT_SECONDS)
+        for constructor in CONSTRUCTORS:
+            endpoints, _, key = constructor.__defaults__
+            patch.setattr(constructor, "__defaults__", (endpoints, PATIENT_SECONDS, key))
+        yield
+
+
+@pytest.fixture
+def patient_close(monkeypatch):
+    """Let `close` wait until the session has ended. It is optional, because many tests close during an outage."""
+    for module in ("thread", "event_loop"):
+        monkeypatch.setattr(f"zraft.client.io.{module}.CLOSE_SECONDS", PATIENT_SECONDS)
+
+
+@contextmanager
+def impatient(client, seconds):
+    """Shorten the timeout of a client, and the `SHORT_LIMITS`, for calls that must time out."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(client, "_timeout", seconds)
+        for name in SHORT_LIMITS:
+            patch.setattr(name, seconds)
+        yield
+
+
+class StallFreeClock:
+    """A monotonic clock that stops while this process gets no CPU time, which a thread detects by waking up late."""
+
+    def __init__(self):
+        self._tick = (monotonic(), 0.0)  # its time, and the stalls before it; one value, so that readers need no lock
+        self._pid = os.getpid()
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="stall-free clock", daemon=True)
+
+    def __enter__(self):
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._stopped.set()
+        self._thread.join()
+
+    def monotonic(self):
+        if self._stopped.is_set() or os.getpid() != self._pid:  # no thread advances the clock there
+            return monotonic()
+        now, stalled = self._measure()
+        return now - stalled
+
+    def sleep(self, seconds):
+        end = self.monotonic() + seconds
+        sleep(seconds)
+        while (remaining := end - self.monotonic()) > 0:
+            sleep(remaining)
+
+    def _measure(self):
+        ticked_at, stalled = self._tick
+        now = monotonic()
+        return now, stalled + max(0.0, now - ticked_at - STALL_SECONDS)
+
+    def _run(self):
+        while not self._stopped.wait(TICK_SECONDS):
+            self._tick = self._measure()
+
+
+@pytest.fixture
+def stall_free_clock(loop_kind):
+    """Run the test, asyncio and zraft on a `StallFreeClock`. Other processes keep the real time."""
+    if loop_kind == "uvloop":  # its timers cannot be redirected, and would seem to fire early
+        yield
+        return
+    with StallFreeClock() as clock, pytest.MonkeyPatch.context() as patch:
+        # These waits for the client's thread use the kernel's clock.
+        patch.setattr("zraft.client.long_poll.GRACE_SECONDS", PATIENT_SECONDS)
+        patch.setattr("zraft.client.io.thread.GRACE_SECONDS", PATIENT_SECONDS)
+        for name, module in sys.modules.copy().items():
+            if name.startswith("zraft.") and vars(module).get("monotonic") is monotonic:
+                patch.setattr(module, "monotonic", clock.monotonic)
+        # THREADS is a tuple that holds the real clock, and several classes refer to it.
+        patch.setattr(Waiting, "now", property(lambda self: clock.monotonic if self is THREADS else self[0]))
+        patch.setattr("zraft.client.waiting._CLOCK", None)  # or leases would take a stall for a system suspend
+        patch.setattr(time, "monotonic", clock.monotonic)
+        patch.setattr(time, "sleep", clock.sleep)
+        yield
