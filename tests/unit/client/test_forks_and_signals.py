@@ -314,12 +314,13 @@ def test_a_write_interrupted_before_sending_is_never_applied(client):
     def end():
         raise KeyboardInterrupt
 
-    with alarm(end) as set_alarm:
+    with alarm(end):
         client.set("k", "v")
         go_on = threading.Event()
         client._thread.act(lambda core: go_on.wait(PATIENT_SECONDS))
         with pytest.raises(KeyboardInterrupt):
-            set_alarm(0.1)
+            # After a stall, the kernel may deliver an alarm to another thread, which would not interrupt this one.
+            threading.Timer(0.1, signal.pthread_kill, (threading.get_ident(), signal.SIGALRM)).start()
             client.set("k", "w", timeout=60.0)
         go_on.set()
         assert client.get("k") == b"v"
