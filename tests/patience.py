@@ -29,6 +29,7 @@ SHORT_LIMITS = (
 CONSTRUCTORS = (zraft.Client.__init__, zraft.AsyncClient.__init__)  # before a fixture wraps them
 TICK_SECONDS = 0.002
 STALL_SECONDS = 0.007  # a tick, and the interval at which Python switches threads
+STALLED_SPEED = 0.001  # not 0, because zraft orders some events by their times
 
 
 @pytest.fixture
@@ -94,7 +95,7 @@ class StallFreeClock:
     def _measure(self):
         ticked_at, stalled = self._tick
         now = monotonic()
-        return now, stalled + max(0.0, now - ticked_at - STALL_SECONDS)
+        return now, stalled + max(0.0, now - ticked_at - STALL_SECONDS) * (1 - STALLED_SPEED)
 
     def _run(self):
         while not self._stopped.wait(TICK_SECONDS):
