@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -225,8 +226,10 @@ def test_closing_the_output_stops_the_nodes(tmp_path):
     program = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     line = next(line for line in program.stdout if " pid " in line)
     program.stdout.close()
-    assert program.wait(20) == 0
     pid = int(line.split(" pid ")[1].split(",")[0])
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGSTOP)  # only a write reveals the closed pipe, and that line may have been the last
+    assert program.wait(20) == 0
     with pytest.raises(ProcessLookupError):
         os.kill(pid, 0)
 
