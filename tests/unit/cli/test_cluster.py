@@ -224,7 +224,7 @@ def test_closing_the_output_stops_the_nodes(tmp_path):
     run("--init", str(tmp_path), "--port", str(PortReservation().take()))
     command = [sys.executable, "-m", "zraft.cli.cluster", "--configs", str(tmp_path / "n1.yaml")]
     program = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    line = next(line for line in program.stdout if " pid " in line)
+    line = next(line for line in program.stdout if " pid " in line and " role " in line)
     program.stdout.close()
     pid = int(line.split(" pid ")[1].split(",")[0])
     with suppress(ProcessLookupError):
