@@ -44,7 +44,7 @@ class Echo(Actor):
     """Echoes each batch as a Propose with (token, b"") per Appended. Special numbers trigger other behavior."""
 
     name = "echo"
-    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, LONG_WORK = range(1001, 1008)
+    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, LONG_WORK, DIE_NEXT = range(1001, 1009)
 
     def __init__(self, context):
         super().__init__(context)
@@ -61,6 +61,9 @@ class Echo(Actor):
             raise NodeMustStop("the disk is gone")
         if message.sequence == self.KILL_THREAD:
             raise SystemExit  # neither an Exception nor a kill, as if the host itself had a bug
+        if message.sequence == self.DIE_NEXT:
+            self.context.kill(0)
+            return  # an echo would be the next kill point
         if message.sequence == self.WAKE_ME:
             self.wakeup_ms = self.context.now_ms() + 5
         if message.sequence == self.WORK:
@@ -299,10 +302,10 @@ def test_kill_points_are_counted_from_the_kill_request(bench):
 
 def test_a_kill_at_a_port(bench):
     bench.start()
-    bench.say(1)
-    assert bench.answer() == [1]
-    # Set directly: the host reads its sockets in no fixed order, and each poll of a port is a kill point.
-    bench.host.slots["echo"].context.kill(0)
+    context = bench.host.slots["echo"].context
+    # Set from this thread, the kill could arrive between the port's kill point and its read.
+    bench.say(Echo.DIE_NEXT)
+    eventually("the kill is set", lambda: context.kill_points_left is not None)
     bench.port.send(b"5")
     assert bench.told() == ActorDied("echo", 1, "killed on request", killed=True, fatal=False)
     bench.start(incarnation=2)
