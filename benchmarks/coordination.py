@@ -24,6 +24,7 @@ from peers import HERE
 from peers.etcd import Etcd
 from peers.zraft import Zraft
 from rounds import (
+    CPU,
     LATENCY,
     RATE,
     Benchmark,
@@ -75,7 +76,7 @@ def run(store: Zraft | Etcd, connections: int, cell: Cell) -> Loaded:
 @against_option
 def main(rounds: int, seconds: float, age: float, loads: list[str], stores: list[str], against: Path | None) -> None:
     subjects = [STORES[name]() for name in stores] + others(against)
-    results = Results(("load", "store"), (RATE._replace(decimals=1), *LATENCY), baselines(against))
+    results = Results(("load", "store"), (RATE._replace(decimals=1), *LATENCY, *CPU), baselines(against))
     with aged(subjects, age):
         for store in interleaved(subjects, rounds):
             for load in map(LOADS.__getitem__, loads):

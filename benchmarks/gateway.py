@@ -11,6 +11,7 @@ from checkouts import OtherZraft, against_option, baselines, program_in
 from peers.etcd import Etcd
 from peers.gateway import Gateway, TlsGateway
 from rounds import (
+    CPU,
     LATENCY,
     RATE,
     Benchmark,
@@ -25,7 +26,7 @@ from rounds import (
 )
 from workload import Cell, measure
 
-CPU_BY_PROCESS = (Column("gateway CPU, µs/op", "gateway_us"), Column("node CPU, µs/op", "nodes_us"))
+CPU_BY_PROCESS = (Column("gateway CPU, µs/op", "gateway_us"), Column("node CPU, µs/op", "nodes_us"), CPU[-1])
 STORES = {store.name: store for store in (Etcd, Gateway, TlsGateway)}
 
 
