@@ -63,6 +63,12 @@ def impatient(client, seconds):
         yield
 
 
+def essential_but_timed(seconds):
+    """Give a cluster test the parameter `limit`: a patient one in the default tier, and also `seconds` with --all."""
+    patient = pytest.param(PATIENT_SECONDS, id="patient", marks=pytest.mark.essential)
+    return pytest.mark.parametrize("limit", [patient, pytest.param(seconds, id="timed")])
+
+
 class StallFreeClock:
     """A monotonic clock that stops while this process gets no CPU time, which a thread detects by waking up late."""
 

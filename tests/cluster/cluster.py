@@ -14,6 +14,7 @@ import msgpack
 import zmq
 from click.testing import CliRunner
 
+from tests.patience import PATIENT_SECONDS
 from zraft import testing
 from zraft.cli import chaos, main
 from zraft.local.cluster import eventually
@@ -36,7 +37,6 @@ ACTORS = (
     "monitor",
 )
 
-STATUS_SECONDS = 3.0
 STATUS_RETRY_SECONDS = 0.5
 
 
@@ -68,7 +68,7 @@ class Connection:
     def send(self, kind, body):
         self._socket.send(msgpack.packb([1, [[1, kind, body]]]))
 
-    def receive(self, seconds=STATUS_SECONDS):
+    def receive(self, seconds=PATIENT_SECONDS):
         """Return the next response as (ResponseStatus, body). Raises NoAnswer."""
         if not self._socket.poll(int(seconds * 1000)):
             raise NoAnswer(f"{self._endpoint} did not respond")
@@ -88,13 +88,13 @@ class Node(testing.Node):
         """Return a new connection to the node's client port."""
         return Connection(self._context, self.endpoint)
 
-    def ask(self, kind, body=b"", seconds=STATUS_SECONDS):
+    def ask(self, kind, body=b"", seconds=PATIENT_SECONDS):
         """Send a request over a new connection. Return (ResponseStatus, body). Raises NoAnswer."""
         with self.connect() as connection:
             connection.send(kind, body)
             return connection.receive(seconds)
 
-    def status(self, seconds=STATUS_SECONDS):
+    def status(self, seconds=PATIENT_SECONDS):
         """Return the status, retrying because a frontend crash drops the request. Raises NoAnswer."""
         deadline = time.monotonic() + seconds
         while True:
@@ -109,7 +109,7 @@ class Node(testing.Node):
 
     def ask_json(self, *requests):
         """Pipeline the requests to the JSON lines port and return the responses."""
-        with socket.create_connection((HOST, self.json_port), timeout=10) as connection:
+        with socket.create_connection((HOST, self.json_port), timeout=PATIENT_SECONDS) as connection:
             connection.sendall(b"".join(json.dumps(request).encode() + b"\n" for request in requests))
             with connection.makefile("rb") as answers:
                 return [json.loads(answers.readline()) for _ in requests]

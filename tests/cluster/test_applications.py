@@ -32,7 +32,7 @@ def client_of(cluster, name):
 
 
 @pytest.fixture
-def shared(tmp_path):
+def shared(tmp_path, patient_clients):
     with Cluster(1, tmp_path / "cluster", auth=True, quota_bytes=2 * MIB) as cluster:
         for name, prefix in (("hog", b"big/"), ("shop", b"shop/")):
             directory.add(cluster.folder / "keys", name, Role.WRITE, [prefix])

@@ -127,7 +127,11 @@ def test_only_known_credentials_are_accepted(cluster, clients):
     stranger = ClientSecurity(new_pair(), admin.cluster)
     leader = cluster.leader()
     assert ask(clients.connect(leader.endpoint, admin), RequestKind.PING) == (ResponseStatus.OK, b"")
-    before = leader_status(cluster)
+
+    def status():
+        return eventually("the node responds", lambda: cluster.statuses([leader]).get(leader.name))
+
+    before = status()
     rejected = [
         clients.connect(leader.endpoint, None),
         clients.connect(leader.endpoint, stranger),
@@ -138,11 +142,11 @@ def test_only_known_credentials_are_accepted(cluster, clients):
     ]
     for dealer in rejected:
         send(dealer, RequestKind.PING)
+    # The other three fail earlier in the handshake.
+    eventually("three are refused", lambda: status()["access_refused"] - before["access_refused"] >= 3)
     time.sleep(NO_RESPONSE_SECONDS)
     assert [dealer.poll(0) for dealer in rejected] == [0] * len(rejected)
-    after = leader_status(cluster)
-    assert after["access_refused"] - before["access_refused"] >= 3  # the rest fail earlier in the handshake
-    assert after["peer_dropped_in"] == before["peer_dropped_in"]
+    assert status()["peer_dropped_in"] == before["peer_dropped_in"]
     # Its address is not known if the connection is closed before the node has looked at it.
     pattern = re.compile("refused a client at (127.0.0.1|an unknown address): its credentials are missing")
     eventually("the log tells who had no key", lambda: pattern.search(leader.log()))

@@ -12,6 +12,7 @@ import yaml
 import zmq
 
 from tests.cluster.cluster import HOST, READ, WRITE, Cluster, eventually, run_node
+from tests.patience import PATIENT_SECONDS
 from zraft import Client
 from zraft.protocol.wire.peers import PEER_VERSION
 
@@ -67,7 +68,7 @@ def flood(address, frames, count_dropped):
 
 def serves(node):
     """Return whether a client that knows only this node can write and read."""
-    with Client(node.endpoint, timeout=5.0) as client:
+    with Client(node.endpoint, PATIENT_SECONDS) as client:
         value = str(time.monotonic())
         client.set("alive", value)
         return client.get("alive") == value.encode()

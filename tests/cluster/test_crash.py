@@ -11,19 +11,19 @@ import pytest
 from tests.cluster.cluster import ACTORS, HOST, eventually
 from tests.cluster.probe import fill
 from tests.cluster.recorded_load import RecordedLoad
+from tests.patience import essential_but_timed
 from tests.wording import mentions
 from zraft import AsyncClient, Client
 
 
-@pytest.mark.essential
-@pytest.mark.usefixtures("stall_free_clock")
-def test_a_killed_leader_is_replaced_and_rejoins(cluster):
+@essential_but_timed(2.0)
+def test_a_killed_leader_is_replaced_and_rejoins(cluster, limit):
     with RecordedLoad(cluster.endpoints) as load:
         old, killed = cluster.leader(), time.monotonic()
         old.kill()
         assert cluster.leader() is not old
         load.wait_for(100)
-        assert load.longest_gap_seconds(killed) < 2.0
+        assert load.longest_gap_seconds(killed) < limit
         old.start()
         cluster.wait_following(old)
     load.check(cluster)

@@ -67,12 +67,11 @@ def test_the_leader_is_partitioned_away(cluster):
     """The others elect a leader and serve, and the old leader stops answering. After healing it has the new writes."""
     with RecordedLoad(cluster.endpoints) as load:
         old = cluster.leader()
-        others = [node.name for node in cluster.followers()]
-        eventually("the leader serves", lambda: serves_reads(old))
+        others = [name for name in cluster.nodes if name != old.name]
+        eventually("the leader serves", lambda: serves_reads(cluster.leader()))
         chaos(cluster, "partition", old.name, "/", ",".join(others))
-        new = leader_other_than(cluster, old)
+        eventually("the new leader serves", lambda: serves_reads(leader_other_than(cluster, old)))
         load.wait_for(50)
-        eventually("the new leader serves", lambda: serves_reads(new))
         eventually(f"{old.name} has stepped down", lambda: old.status()["role"] != "leader", 5.0)
         assert not serves_reads(old)
         term = old.status()["term"]

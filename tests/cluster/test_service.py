@@ -7,6 +7,7 @@ import pytest
 
 from tests.cluster.cluster import STATUS, eventually
 from tests.cluster.recorded_load import RecordedLoad
+from tests.patience import PATIENT_SECONDS, essential_but_timed
 from zraft import Client, Unavailable
 
 NOT_LEADER, REFUSED = 1, 5
@@ -15,7 +16,7 @@ NOT_LEADER, REFUSED = 1, 5
 @pytest.mark.essential
 def test_every_operation_through_every_node(cluster):
     for name, node in cluster.nodes.items():
-        with Client(node.endpoint) as client:
+        with Client(node.endpoint, PATIENT_SECONDS) as client:
             key = f"{name}/a"
             first = client.set(key, "1")
             assert client.get(key) == b"1"
@@ -112,10 +113,10 @@ def test_json_lines_can_be_pipelined_on_concurrent_connections(cluster):
     assert not failures
 
 
-@pytest.mark.essential
-@pytest.mark.usefixtures("stall_free_clock")
-def test_a_stopping_leader_transfers_leadership(cluster):
+@essential_but_timed(1.0)
+def test_a_stopping_leader_transfers_leadership(make_cluster, limit):
     """After SIGTERM the node exits with status 0, and writes continue without an election timeout."""
+    cluster = make_cluster(election_timeout_ms=[1500, 3000])  # or a busy machine could depose the leader first
     with RecordedLoad(cluster.endpoints) as load:
         leader = cluster.leader()
         assert leader.stop() == 0
@@ -124,7 +125,7 @@ def test_a_stopping_leader_transfers_leadership(cluster):
         leader.start()
         load.wait_for(100)
     assert load.unknown == 0, load.summary()
-    assert load.longest_call_seconds < 1.0, load.summary()
+    assert load.longest_call_seconds < limit, load.summary()
     load.check(cluster)
 
 

@@ -18,6 +18,8 @@ import zraft
 
 PAUSE_SECONDS = 0.01
 """A pause between calls, so that tests can observe all nodes at the same applied index."""
+TIMEOUT_SECONDS = 30.0
+"""Long, because the test decides whether the slowest call was too slow."""
 
 
 class Observations:
@@ -40,7 +42,7 @@ class Observations:
 
 def work(name: str, endpoints: str, observations: Observations) -> None:
     """Count with compare-and-swap, which fails if a write is applied twice, and read each value back."""
-    with zraft.Client(endpoints) as client:
+    with zraft.Client(endpoints, TIMEOUT_SECONDS) as client:
         key, before = f"{name}/thread", None
         for number in itertools.count():
             if observations.stopping:
@@ -55,7 +57,7 @@ def work(name: str, endpoints: str, observations: Observations) -> None:
 
 async def work_with_asyncio(name: str, endpoints: str, observations: Observations) -> None:
     """Set a key repeatedly, and check that each write is applied once and delivered to a watch once."""
-    async with zraft.AsyncClient(endpoints) as client:
+    async with zraft.AsyncClient(endpoints, TIMEOUT_SECONDS) as client:
         key = f"{name}/task"
         watch = await client.watch(key)
         for number in itertools.count(1):
@@ -70,7 +72,7 @@ async def work_with_asyncio(name: str, endpoints: str, observations: Observation
             seen = (entry.value, entry.version, entry.mod_revision)
             observations.note(began, f"range {number}", seen, (value, number, revision))
             began = time.monotonic()
-            change = await watch.next(timeout=5.0)
+            change = await watch.next(timeout=TIMEOUT_SECONDS)
             observations.note(began, f"watch {number}", change and change[:3], (key.encode(), value, revision))
             await asyncio.sleep(PAUSE_SECONDS)
 
@@ -97,7 +99,7 @@ def start_thread(observations: Observations, call, *arguments) -> threading.Thre
 
 def main(name: str, endpoints: str) -> None:
     observations = Observations()
-    with zraft.Client(endpoints) as client:
+    with zraft.Client(endpoints, TIMEOUT_SECONDS) as client:
         start_thread(observations, watch_all, client)
         threads = [
             start_thread(observations, work, name, endpoints),
@@ -114,7 +116,7 @@ def main(name: str, endpoints: str) -> None:
             thread.join()
         print(flush=True)
 
-        last, deadline = int(sys.stdin.readline()), time.monotonic() + 5.0
+        last, deadline = int(sys.stdin.readline()), time.monotonic() + TIMEOUT_SECONDS
         while (not observations.changes or observations.changes[-1][0] < last) and time.monotonic() < deadline:
             time.sleep(PAUSE_SECONDS)
         print(json.dumps(vars(observations)), flush=True)
