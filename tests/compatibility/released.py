@@ -27,11 +27,14 @@ RELEASES = {
     "0.5.0": "f4009725",
     "0.6.0": "37add556",
     "0.7.0": "7162ca8c",
+    "f9221043": "f9221043",
 }
 """The commit of each release. Its programs, data and nodes must work with every later version.
 
-0.2.0 reports its version as 0.1.0, and 0.3.0 to 0.7.0 report theirs with the suffix .dev0.
+0.2.0 reports its version as 0.1.0, and 0.3.0 to 0.7.0 report theirs with the suffix .dev0. f9221043 has no number,
+and reports 0.8.0.dev0.
 """
+NUMBERED = {version: commit for version, commit in RELEASES.items() if version != commit}
 
 CURRENT_CODE = Path(__file__).parents[2]
 

@@ -1,23 +1,22 @@
 """Leaves the repetitions for older releases to --long, so that a new release does not lengthen --all."""
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable
 
 import pytest
 
-from tests.compatibility.released import RELEASES
+from tests.compatibility.released import NUMBERED, RELEASES, releases_since
 
 RECENT = 2
-"""The number of releases for which --all runs every test."""
-VERSION = re.compile(r"\d+\.\d+\.\d+")
+"""The number of numbered releases for which --all runs every test. One without a number goes with its predecessor."""
 
 
 def age(item: pytest.Item) -> int | None:
-    """Return how many releases have followed the oldest one in a test's parameters, or None if they name none."""
-    newest_first = list(reversed(RELEASES))
-    named = [version for version in VERSION.findall(item.name) if version in RELEASES]
-    return max(map(newest_first.index, named), default=None)
+    """Return how many numbered releases have followed the oldest release in a test's parameters, if they name one."""
+    for version in RELEASES:
+        if version in item.name:
+            return len(NUMBERED.keys() & releases_since(version)[1:])
+    return None
 
 
 def mark_older_releases(items: Iterable[pytest.Item]) -> None:

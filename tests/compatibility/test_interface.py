@@ -15,7 +15,8 @@ import pytest
 
 from tests.compatibility import interface
 from tests.compatibility.interface import DATA
-from tests.compatibility.released import CURRENT_CODE, RELEASES
+from tests.compatibility.released import CURRENT_CODE, NUMBERED, RELEASES
+from zraft import __version__
 
 pytestmark = pytest.mark.essential
 
@@ -51,8 +52,10 @@ def test_commands() -> None:
 
 def test_the_changelog_names_the_commit_of_each_release() -> None:
     changelog = (CURRENT_CODE / "CHANGELOG.md").read_text("utf-8")
-    assert dict(re.findall(r"^## (\d\S+)\n\n(?:Commit `(\w+)`)?", changelog, re.MULTILINE)) == RELEASES
-    assert set(re.findall(r"^Commit `(\w+)` of \d{4}-\d\d-\d\d\b", changelog, re.MULTILINE)) == set(RELEASES.values())
+    sections = re.findall(r"^## (\d\S+)\n\n(?:Commit `(\w+)` of \d{4}-\d\d-\d\d\b)?", changelog, re.MULTILINE)
+    unrecorded = {} if "dev" in __version__ else {__version__: ""}  # a release's commit cannot contain its own hash
+    assert dict(sections) == unrecorded | NUMBERED
+    assert all(f"`{commit}`" in changelog for commit in RELEASES.values())
 
 
 def name_problems(old: Fields, new: Fields) -> list[str]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter, releases_since
 from zraft import Compacted
 
 pytestmark = pytest.mark.thorough
@@ -29,7 +29,7 @@ def first_change(cluster, since):
         return client.watch("leader", since=since).next(30).value
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.6.0", "0.7.0", "current"])
+@pytest.mark.parametrize("version", [*releases_since("0.5.0"), "current"])
 @pytest.mark.parametrize("jump", ["restore", "restore --small-revisions", "advance"])
 def test_only_a_position_after_the_jump_resumes(releases, tmp_path, version, jump):
     code = CURRENT_CODE if version == "current" else releases[version]

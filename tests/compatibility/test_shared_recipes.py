@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since
 from zraft.local.cluster import eventually
 
 LOCKS = {
@@ -23,7 +23,7 @@ LOCKS = {
         "0.5.0 on new nodes",
         "0.6.0 on its nodes",
         "0.6.0 on new nodes",
-        "0.7.0 on new nodes",
+        *(f"{version} on new nodes" for version in releases_since("0.7.0")),
     ],
 )
 def programs(releases, request):
