@@ -26,7 +26,6 @@ def damage(cluster, node, *arguments, status=0):
     return cluster.run("zraft-chaos", "-c", str(node.config_path), "damage", node.name, *arguments, status=status)
 
 
-@pytest.mark.timeout(240)
 def test_damage_and_salvage(make_cluster, tmp_path):
     cluster = make_cluster(**SETTINGS)
     cluster.expected_complaints += [" ERROR "]

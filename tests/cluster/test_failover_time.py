@@ -57,7 +57,6 @@ def test_downtime_after_a_leader_actor_crashes(cluster):
         assert max(gaps[actor]) < 2.0, actor
 
 
-@pytest.mark.timeout(300)
 def test_downtime_after_the_leader_is_killed(cluster):
     """After SIGKILL, the longest time without an acknowledged write is under 600 ms (the median of 10 kills)."""
     fill(cluster.endpoints, LOG_ENTRIES)

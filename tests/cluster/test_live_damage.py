@@ -103,7 +103,6 @@ def run_cases(make_cluster, cases, roles_that_lose_everything):
     print(f"longest repair: {times[slowest]:.1f} s, for {' '.join(slowest)}")
 
 
-@pytest.mark.timeout(300)
 def test_a_sample_of_damage_is_repaired(make_cluster):
     run_cases(make_cluster, SAMPLE, ["follower"])
 

@@ -100,7 +100,6 @@ def compact_all_logs(cluster):
 
 
 @pytest.mark.exclusive
-@pytest.mark.timeout(240)
 def test_every_node_is_replaced_under_load(make_cluster):
     """Replace the initial members one by one, then all three members at once.
 

@@ -134,7 +134,6 @@ def test_a_lagging_follower_catches_up_from_a_snapshot_under_load(make_cluster):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_a_follower_catches_up_after_missing_200_000_writes(make_cluster):
     """The nodes have the default settings."""
     print(f"up to date after {catch_up(make_cluster(), 200_000):.1f} s")

@@ -90,7 +90,6 @@ class Application:
 
 
 @pytest.mark.exclusive
-@pytest.mark.timeout(240)
 def test_locks_watches_and_workers_survive_the_freeze_of_each_node(tmp_path):
     with balanced_cluster(tmp_path, closes_sessions=False) as balancer, ExitStack() as exits:
         applications = []

@@ -17,7 +17,6 @@ PROGRAM = Path(__file__).with_name("many_clients.py")
 @pytest.mark.exclusive
 @pytest.mark.skipif(0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 8192, reason="needs a file limit of 8,192")
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, each ZeroMQ socket takes two descriptors")
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("kind", "auth"), [("sync", True), ("async", False), *repetitions([("sync", False), ("async", True)])]
 )

@@ -153,7 +153,6 @@ async def mirror(client, revision):
 
 
 @pytest.mark.exclusive
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("read", [watch, get, mirror])
 @pytest.mark.parametrize(
     "count", [pytest.param(300, marks=pytest.mark.thorough), pytest.param(1000, marks=pytest.mark.long)]

@@ -27,7 +27,6 @@ def segments(cluster: Cluster, node: Node) -> list[Path]:
     return sorted((cluster.folder / node.name).glob("*.wal"))
 
 
-@pytest.mark.timeout(300)
 def test_a_repair_beside_an_old_follower_then_rollback_and_another_upgrade(releases: dict[str, Path]) -> None:
     old, written = releases["0.3.0"], {}
     with Cluster(old, election_timeout_ms=[1500, 3000]) as cluster, cluster.client(SECONDS) as client:

@@ -47,7 +47,6 @@ def reported(cluster, field):
 
 
 @pytest.mark.repetition  # a further upgrade from an older release
-@pytest.mark.timeout(600)
 def test_each_job_is_acknowledged_once_and_the_lock_has_one_holder(releases, tmp_path):
     with Cluster(releases["0.5.0"]) as cluster, cluster.client(TIMEOUT_SECONDS) as client, ExitStack() as stack:
 

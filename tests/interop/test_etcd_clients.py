@@ -15,8 +15,6 @@ CLIENTS = Path(__file__).parent / "clients"
 GO_PACKAGES = Path("/usr/share/gocode")
 """Where Debian's golang-etcd-server-dev installs its Go packages."""
 
-pytestmark = pytest.mark.timeout(600)
-
 
 def run(*command: object) -> None:
     done = subprocess.run(list(map(str, command)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

@@ -19,7 +19,6 @@ from zraft.testing import Cluster
 CLIENTS = Path(__file__).parent / "clients"
 PASSWORD = "only for this tést"
 
-pytestmark = pytest.mark.timeout(600)
 needs_etcdctl = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="needs etcdctl")
 
 

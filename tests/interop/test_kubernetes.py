@@ -23,7 +23,6 @@ SECRETS = "/api/v1/namespaces/default/secrets"
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(600),
     pytest.mark.skipif(
         not all(map(shutil.which, ("kube-apiserver", "openssl"))), reason="needs kube-apiserver and openssl"
     ),

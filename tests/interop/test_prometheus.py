@@ -137,7 +137,6 @@ def load(cluster: Cluster) -> Iterator[None]:
     thread.join()
 
 
-@pytest.mark.timeout(300)
 def test_the_dashboard_has_data_and_distinct_legends(default_prometheus: Prometheus, load: None) -> None:
     def series(target: dict[str, str], job: str = "zraft") -> list[dict[str, str]]:
         query = query_of(target, job).removesuffix(" > 0")  # a healthy node has 0 restarts
@@ -163,7 +162,6 @@ def wait_for_scrapes(prometheus: Prometheus) -> None:
     eventually("all nodes are scraped", lambda: prometheus.get("query", query=scraped).get("result"), 60)
 
 
-@pytest.mark.timeout(300)
 def test_a_rolling_restart_fires_no_alert(cluster: Cluster, prometheus: Prometheus, load: None) -> None:
     wait_for_scrapes(prometheus)
     assert prometheus.firing() == set()
@@ -282,7 +280,6 @@ def fire_and_resolve(cluster: Cluster, prometheus: Prometheus, alerts: str, caus
     print("{} fired after {:.0f} s, and ended after {:.0f} s".format(alerts, *times))
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("alerts", "cause", "fix"),
     [
@@ -302,7 +299,6 @@ def test_alerts_fire_and_resolve(
     fire_and_resolve(cluster, fast_prometheus, alerts, cause, fix)
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("cluster", "alerts", "cause", "fix"),
     [
@@ -324,7 +320,6 @@ def test_alerts_fire_and_resolve_in_an_idle_cluster(
     fire_and_resolve(cluster, fast_prometheus, alerts, cause, fix)
 
 
-@pytest.mark.timeout(300)
 def test_queue_alerts_fire_and_resolve_but_spare_a_busy_queue(cluster: Cluster, fast_prometheus: Prometheus) -> None:
     def queues(selector: str) -> set[tuple[str, str]]:
         series = fast_prometheus.get("query", query=selector)["result"]

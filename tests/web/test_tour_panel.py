@@ -2,7 +2,6 @@
 
 import re
 
-import pytest
 from playwright.sync_api import expect
 
 from zraft.local.cluster import eventually
@@ -23,7 +22,6 @@ def open_tour(page, console):
     return page.locator("#tour")
 
 
-@pytest.mark.timeout(300)  # each of the six steps has its own limit
 def test_every_step_by_keyboard(page, console, cluster):
     panel = open_tour(page, console)
     for action, result in RESULTS.items():

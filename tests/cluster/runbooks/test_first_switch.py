@@ -4,16 +4,12 @@ import json
 import urllib.request
 from contextlib import suppress
 
-import pytest
-
 from tests.cluster.runbooks.host import SECONDS, wait_for
 from tests.cluster.runbooks.manual import ROOT
 from tests.cluster.runbooks.three_machines import WITHOUT_A_LINK
 from tests.compatibility.released import unpack_released_code
 from zraft import __version__
 from zraft.recipes import Queue
-
-pytestmark = pytest.mark.timeout(600)
 
 OLD_VERSION = "0.7.0.dev0"
 WORKER = """

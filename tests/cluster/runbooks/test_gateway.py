@@ -8,8 +8,6 @@ import pytest
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT
 
-pytestmark = pytest.mark.timeout(600)
-
 
 def test_a_gateway_starts_without_its_cluster_and_a_failed_start_is_reported(site, operator):
     if not shutil.which("curl") or not subprocess.getoutput("openssl version").startswith("OpenSSL 3"):

@@ -12,8 +12,6 @@ from tests.cluster.runbooks.kubernetes import Kubernetes
 from tests.cluster.runbooks.stand_in import StandIn
 from tests.cluster.runbooks.writer import Writer
 
-pytestmark = pytest.mark.timeout(600)
-
 
 class Deployment(Host):
     """The operator's machine, with a copy of deploy/ as its working directory, and the cluster that it has deployed."""

@@ -4,14 +4,10 @@ import json
 import re
 import signal
 
-import pytest
-
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT, blocks
 from zraft import __version__
 from zraft.protocol.levels import HIGHEST_LEVEL
-
-pytestmark = pytest.mark.timeout(600)
 
 
 def test_add_move_and_remove(site, operator):

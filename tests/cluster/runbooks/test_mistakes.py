@@ -9,7 +9,6 @@ from tests.cluster.runbooks.manual import blocks
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(600),
     pytest.mark.parametrize("operator", ["once"], indirect=True),
 ]
 

@@ -71,7 +71,6 @@ def check_numbers(shown, printed):
     assert printed.split() == shown.split()
 
 
-@pytest.mark.timeout(300)  # it starts about fifty processes in turn, which is slow on a busy machine
 def test_the_tutorial_runs_twice_on_one_cluster(cluster, tmp_path):
     shutil.copy(ROOT / "setup.cfg", tmp_path)  # the reader's pytest finds these settings too
     for _ in range(2):

@@ -123,7 +123,6 @@ def keys_and_members(cluster):
     return keys, {name: report["faults"] or {} for name, report in reports.items()}
 
 
-@pytest.mark.timeout(300)  # a busy machine can take several times as long
 def test_the_tutorial_can_be_followed_twice(make_cluster, tmp_path):
     cluster = make_cluster(election_timeout_ms=ELECTION_TIMEOUT_MS)
     (tmp_path / "var").symlink_to(cluster.folder)

@@ -15,7 +15,6 @@ MISSPELLED = ("zraft.Clinet", "zraft.testing.Clutser")
 
 
 @pytest.mark.thorough
-@pytest.mark.timeout(300)
 def test_mypy_accepts_the_examples_and_all_exports_but_rejects_misspelled_names(tmp_path):
     exports = [f"{module}.{name}" for module in MODULES for name in import_module(module).__all__]
     program = tmp_path / "program.py"

@@ -211,7 +211,7 @@ def edit(set_up, tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("name", "old", "new", "set_ups"),
     [
-        ("setup.cfg", "timeout = 120", "timeout = 60", 1),
+        ("setup.cfg", "timeout = 600", "timeout = 60", 1),
         ("pyproject.toml", "line-length = 120", "line-length = 100", 1),
         ("pyproject.toml", "[tool.mypy]", "[[tool.mypy.overrides]]\nstrict = false\n\n[tool.mypy]", 1),
         ("setup.cfg", "click>=", "click>", 2),

@@ -12,7 +12,7 @@ from bin.checkout_files import DIRECTORIES, copy_shipped
 
 ROOT = Path(__file__).resolve().parents[3]
 
-pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.thorough
 
 
 def build(source, site):

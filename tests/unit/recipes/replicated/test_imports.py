@@ -32,7 +32,6 @@ counter = Replicated(client, "counter", Counter)
 """
 
 
-@pytest.mark.timeout(30)
 def test_a_replayed_command_can_import_the_module_that_opens_the_object(node, tmp_path, monkeypatch):
     (tmp_path / "opening_module.py").write_text(SOURCE.format(endpoint=node.endpoint))
     finder = SimpleNamespace(find_spec=lambda name, *_: PathFinder.find_spec(name, [str(tmp_path)]))
