@@ -193,6 +193,14 @@ def write_without_one_member(cluster: Cluster) -> None:
         eventually("11,000 entries are written", lambda: cluster.statuses()[leader.name]["commit_index"] > 11_000, 60)
 
 
+def delay_one_member(cluster: Cluster) -> None:
+    """Make a member fall behind although it keeps responding."""
+    slow = cluster.followers()[0]
+    rules = {name: {"out": {"delay_ms": [7_000, 7_000]}} for name in cluster.nodes if name != slow.name}
+    with cluster.client(30) as client:
+        client.inject_fault(slow.endpoint, {"op": "links", "rules": rules})
+
+
 def fill_a_disk(cluster: Cluster) -> None:
     cluster.full_disk("n1")
 
@@ -285,7 +293,8 @@ def fire_and_resolve(cluster: Cluster, prometheus: Prometheus, alerts: str, caus
     [
         ("ZraftNoLeader", separate_all, Cluster.heal),
         ("ZraftNodeDown", kill_a_node, restart),
-        ("ZraftMemberBehind ZraftMemberCutOff", write_without_one_member, Cluster.heal),
+        ("ZraftMemberCutOff", write_without_one_member, Cluster.heal),
+        ("ZraftMemberBehind", delay_one_member, Cluster.heal),
         ("ZraftDiskFull", fill_a_disk, Cluster.heal),
         ("ZraftDiskSlow", slow_a_disk, Cluster.heal),
         ("ZraftLeaderChanges", depose_leaders, Cluster.heal),
