@@ -130,6 +130,12 @@ def test_the_current_environment_is_neither_built_over_nor_removed(shell):
     assert "already points" in shell.run("zraft-env switch a")
 
 
+def test_a_repeated_removal_deletes_what_an_interrupted_one_has_left(shell):
+    shell.run("mkdir -p /opt/zraft.removed/lib")
+    shell.fail("zraft-env remove a", "is not an environment")
+    assert shell.entries() == []
+
+
 def test_the_check_runs_as_the_user_of_the_node_and_a_failure_changes_nothing(shell):
     shell.build("a")
     programs = shell.environment("a") / "bin"
