@@ -1,6 +1,7 @@
 """Pastes command blocks into a shell, and repeats or interrupts them."""
 
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -39,7 +40,7 @@ class Operator:
     def follow(self, host, step, *, again=None, answer="", **replacements):
         """Run a step according to the habit, and return its output.
 
-        A repetition must succeed too, unless it prints `again`. `answer` is typed at a prompt.
+        A repetition must succeed too, unless its output matches `again`. `answer` is typed at a prompt.
         """
         if self.habit == "repeats":
             output = self.once(host, step, answer=answer, **replacements)
@@ -55,7 +56,7 @@ class Operator:
         deadline = time.monotonic() + SECONDS
         while "another change is in progress" in result.output and time.monotonic() < deadline:
             result = self.run(host, step, answer=answer, **replacements)  # the manual says to wait
-        if result.status and not (again and again in result.output):
+        if result.status and not (again and re.search(again, result.output)):
             self.failed_repetitions.append(f"{step}{result.output}")  # the test continues, to see what was lost
         return output + result.output
 
