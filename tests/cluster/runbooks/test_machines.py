@@ -54,7 +54,7 @@ def test_replace(site, operator):
     operator.once(m4, "systemctl start zraft")
     addresses = {f"--{kind} ADDR": f"--{kind} {m4.address}:{port}" for kind, port in (("peer", 7201), ("client", 7101))}
     # After an interruption between the two commands, only the removal fails.
-    operator.follow(site.own, rename, again="n4 is (already a voter|a voting member)", **addresses)
+    operator.follow(site.own, rename, again="n4 is (already )?a voting member", **addresses)
     site.expect_voters(n1=m1, n3=m3, n4=m4)
     site.writer.verify()
 
