@@ -22,19 +22,21 @@ from rounds import (
     LATENCY,
     RATE,
     Benchmark,
+    Column,
     Results,
     interleaved,
     rounds_option,
     running,
     seconds_option,
 )
-from workload import KEY_BYTES, KEYS, Cell, Loaded
+from workload import KEY_BYTES, KEYS, Cell, Loaded, measure
 
 from zraft import AsyncClient
 from zraft.recipes import AsyncReplicated, command, query
 
 REPLICAS = 3
 IN_FLIGHT = (1, 64)
+TOTAL_CPU = Column("CPU, µs/op", "nodes_cpu_s_per_1000", 1000)  # the load generator runs inside a replica
 
 
 @dataclass
@@ -99,6 +101,9 @@ class Replicas(Zraft):
             self._cleanup.callback(process.kill)
             self._pipes.append(ours)
 
+    def pids(self) -> list[int]:
+        return super().pids() + [replica.pid for replica in multiprocessing.active_children() if replica.pid]
+
     def fill(self) -> None:
         self._call(fill, self.keys)
 
@@ -126,14 +131,14 @@ def main(rounds: int, seconds: float, keys: int) -> None:
         peers.append(Synced())
     except NotInstalled as error:
         click.echo(f"skipping PySyncObj: {error}", err=True)
-    results = Results(("in flight", "store"), (RATE, *LATENCY), (Synced.name,))
+    results = Results(("in flight", "store"), (RATE, *LATENCY, TOTAL_CPU), (Synced.name,))
     for peer in interleaved(peers, rounds):
         peer.keys = keys
         with running(peer):  # one cluster at a time, because idle nodes use CPU too
             peer.fill()
             for in_flight in IN_FLIGHT:
-                loaded = peer.load(Cell("put", in_flight, seconds / 5, seconds))
-                results.add((str(in_flight), peer.name), loaded._asdict())
+                sample = measure(peer, Cell("put", in_flight, seconds / 5, seconds))
+                results.add((str(in_flight), peer.name), sample)
     click.echo(results.table())
 
 

@@ -25,6 +25,7 @@ from typing import Any
 
 import click
 from checkouts import against_option, cache_bytecode, others
+from machine import cpu_seconds
 from peers import HERE
 from peers.zraft import Zraft
 from rounds import (
@@ -81,17 +82,25 @@ class Scene:
         return time.monotonic() - began
 
 
+def children_of(pid: int) -> list[int]:
+    return [int(word) for each in Path(f"/proc/{pid}/task").glob("*/children") for word in each.read_text().split()]
+
+
 def rate(store: Zraft, client: Client, seconds: float, **options: Any) -> Sample:
     backlog = round(BACKLOG_PER_SECOND * (seconds + 1))
     scene = Scene(store, client, backlog)
-    with scene.worker("empty", **options):
+    with scene.worker("empty", **options) as worker:
         eventually("all workers run", lambda: scene.queue.counts().claimed == options["concurrency"], PATIENCE_SECONDS)
+        groups = {"nodes": store.pids(), "worker": [worker.pid, *children_of(worker.pid)]}
+        used = {name: cpu_seconds(pids) for name, pids in groups.items()}
         before, began = scene.queue.size(), time.monotonic()
         time.sleep(seconds)
         after, ended = scene.queue.size(), time.monotonic()
+        used = {name: cpu_seconds(pids) - used[name] for name, pids in groups.items()}
     if not after:
         raise RuntimeError("the queue ran empty; lower --seconds")
-    return {"value": (before - after) / (ended - began)}
+    jobs = before - after
+    return {"value": jobs / (ended - began), **{name: total / max(jobs, 1) for name, total in used.items()}}
 
 
 def child(store: Zraft, client: Client) -> Sample:
@@ -101,7 +110,7 @@ def child(store: Zraft, client: Client) -> Sample:
     scene = Scene(store, client, 1)
     with scene.worker("empty", isolate=True) as worker:
         seconds = scene.seconds_until_empty() - in_a_thread
-        (pid,) = "".join(each.read_text() for each in Path(f"/proc/{worker.pid}/task").glob("*/children")).split()
+        (pid,) = children_of(worker.pid)
         sizes = dict(re.findall(r"(\w+): +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text()))
     return {"value": seconds, "private": int(sizes["Private_Dirty"]) / 1024, "resident": int(sizes["Rss"]) / 1024}
 
@@ -135,8 +144,9 @@ def main(rounds: int, seconds: float, loads: list[str], against: Path | None) ->
     stores = [Zraft(), *others(against)]
     baselines = tuple(store.name for store in stores[1:])
     memory = [Column("private memory, MiB", "private"), Column("resident memory, MiB", "resident")]
+    cpu = [Column("server CPU, µs/op", "nodes", 1e6), Column("client CPU, µs/op", "worker", 1e6)]
     tables = {
-        "rate": Results(("concurrency", "workers"), [Column("jobs/s", "value")], (Zraft.name, *baselines)),
+        "rate": Results(("concurrency", "workers"), [Column("jobs/s", "value"), *cpu], (Zraft.name, *baselines)),
         "child": Results(("store",), [Column("start-up, ms", "value", 1000), *memory], ()),
         "recovery": Results(("fault", "max_attempts", "store"), [Column("seconds", "value", 1, 2)], baselines),
     }
