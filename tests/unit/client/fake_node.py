@@ -107,7 +107,7 @@ class FakeNode:
         intercept: Called with each request. It returns (status, body) to override the response, `DROP` to drop the
             request, or None to serve it.
         members: The endpoints returned for discovery requests, which are counted in `asked`.
-        items: The requests received, except those for discovery and cluster checks.
+        items: The requests received, except pings and those for discovery and cluster checks.
         frames: The number of frames that contained such items.
     """
 
@@ -186,7 +186,8 @@ class FakeNode:
             return request_id, ResponseStatus.OK, pack_term_report(TermReport(self.store.cluster_id, 1, 1))
         if kind == RequestKind.STREAM:  # a stream may end with its first response
             item = request_id, kind, body = request_id, RequestKind.WATCH, body
-        self.items.append(item)
+        if kind != RequestKind.PING:  # a client pings whenever a response is late, as on a busy machine
+            self.items.append(item)
         answer = self.intercept(item)
         if answer is self.DROP:
             return None
