@@ -102,6 +102,7 @@ def test_lost_fsyncs_are_detected(tmp_path):
     check_violation(done, history)
 
 
+@pytest.mark.exclusive  # a read can be stale only if writes succeed during the few seconds of the partition
 def test_stale_reads_from_a_deposed_leader_are_detected(tmp_path):
     """An isolated leader serves reads without confirming its leadership."""
     seed = seed_that_begins_with("partitions", "isolate", "leader", 6, 3.5)
