@@ -37,6 +37,9 @@ CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop", "web")
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    # Likewise under nohup. A handler keeps this process alive too, but the programs that it starts do not inherit one.
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # The user's variables would direct the tests to a real cluster, or make a script in bin/ rebuild the tests' .venv.
 for variable in [name for name in os.environ if name.startswith("ZRAFT_") and not name.startswith(TEST_VARIABLES)]:
