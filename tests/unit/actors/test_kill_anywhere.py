@@ -30,7 +30,7 @@ pytestmark = pytest.mark.slow
 
 THOROUGH = pytest.mark.thorough
 REPETITION = pytest.mark.repetition
-LONG = (pytest.mark.long, pytest.mark.timeout(900))
+LONG = (pytest.mark.long, pytest.mark.timeout(1800))  # a case for the timer takes ten minutes on half a core
 SERVES_AGAIN_MS = 1_000
 ROLES = ("leader", "follower")
 ALL_ONCE = dict.fromkeys(ACTORS, 1)

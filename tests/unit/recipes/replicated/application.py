@@ -7,6 +7,8 @@ from types import ModuleType
 
 import pytest
 
+from zraft.recipes.replicated.machine.classes import cached_names
+
 
 @pytest.fixture
 def deploy(tmp_path, monkeypatch):
@@ -22,7 +24,8 @@ def deploy(tmp_path, monkeypatch):
             exec(compile(source, module.__file__, "exec"), vars(module))
         return module
 
-    return deploy
+    yield deploy
+    cached_names.cache_clear()  # it would keep each deployed class and its module, which adds up to gigabytes
 
 
 def edited(sources, old, new):

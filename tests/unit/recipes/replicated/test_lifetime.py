@@ -396,8 +396,9 @@ def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch,
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-def test_many_lifetimes_meet_every_refusal(monkeypatch, deploy):
-    counts = sum((live(seed, 100, monkeypatch, deploy) for seed in range(100, 400)), Counter())
+@pytest.mark.parametrize("first", range(100, 400, 30))  # split to fit the timeout
+def test_many_lifetimes_meet_every_refusal(first, monkeypatch, deploy):
+    counts = sum((live(seed, 100, monkeypatch, deploy) for seed in range(first, first + 30)), Counter())
     refusable = set(MISTAKES) - {"new command", "clock in migration"}
     assert counts["deploy_over_unencodable_state"] and all(counts[leave.__name__] for leave in EXITS), counts
     assert counts["voted"] and all(counts[f"refused: {mistake}"] for mistake in refusable), counts
