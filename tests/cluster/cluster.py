@@ -17,11 +17,12 @@ from click.testing import CliRunner
 from tests.patience import PATIENT_SECONDS
 from zraft import testing
 from zraft.cli import chaos, main
+from zraft.diagnosis.survivors import NO_CLUSTER_ID
 from zraft.local.cluster import eventually
 from zraft.local.ports import HOST
 
 __all__ = ["ACTORS", "CHAOS", "HOST", "OK", "PING", "READ", "STATUS", "TRANSFER", "WRITE"]
-__all__ += ["Cluster", "Connection", "NoAnswer", "Node", "eventually", "run_node"]
+__all__ += ["Cluster", "Connection", "NoAnswer", "Node", "eventually", "run_node", "wait_for_cluster_id"]
 
 WRITE, READ, STATUS, TRANSFER, CHAOS, PING = 1, 2, 3, 4, 5, 6
 OK = 0
@@ -126,6 +127,17 @@ class Node(testing.Node):
     def incarnations(self):
         """Return how many times each actor has been started in this process."""
         return {actor: int(report["incarnation"]) for actor, report in self.status()["actors"].items()}
+
+
+def wait_for_cluster_id(cluster):
+    """Return the id once every node knows it. A new cluster has a leader first, and an id after its first commit."""
+
+    def agreed():
+        statuses = cluster.statuses()
+        ids = {statuses.get(name, {}).get("cluster_id", NO_CLUSTER_ID) for name in cluster.nodes}
+        return len(ids) == 1 and NO_CLUSTER_ID not in ids and ids.pop()
+
+    return eventually("every node knows the cluster id", agreed, PATIENT_SECONDS)
 
 
 class Cluster(testing.Cluster):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.cluster import Cluster
+from tests.cluster.cluster import Cluster, wait_for_cluster_id
 
 _clusters = []
 
@@ -24,6 +24,7 @@ def _make(folder, size, settings):
         _clusters.append(cluster)
         try:
             cluster.start()
+            wait_for_cluster_id(cluster)
             yield cluster
             complaints = cluster.complaints()
         finally:

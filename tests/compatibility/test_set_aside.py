@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.cluster import wait_for_cluster_id
 from tests.compatibility.released import CURRENT_CODE, Cluster, Node, cli, releases_since
 from zraft.errors import SafetyStop
 from zraft.local.cluster import eventually
@@ -31,7 +32,7 @@ def test_a_release_waits_although_its_configuration_could_bootstrap(releases: di
     with Cluster(releases[version], nodes=1) as cluster:
         cluster.start()
         [node] = cluster.nodes.values()
-        set_aside(cluster, node, "--abandon", cluster.statuses()["n1"]["cluster_id"])
+        set_aside(cluster, node, "--abandon", wait_for_cluster_id(cluster))
         eventually("n1 waits", lambda: role(cluster, node) == "joining", SECONDS)
         assert cluster.statuses()["n1"]["recent_repairs"] == 0
 
