@@ -10,13 +10,15 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.patience import PATIENT_SECONDS
 from tests.prerequisites import missing
-from zraft import testing
+from zraft import InvalidRequest, testing
 from zraft.local.cluster import eventually
 
 RELEASES = {
@@ -167,10 +169,15 @@ class Cluster(testing.Cluster):
         return node
 
     def lead(self, name: str) -> None:
-        """Transfer leadership to this node."""
+        """Transfer leadership to this node. The leader aborts a transfer while the node's disk or CPU is stalled."""
+        deadline = time.monotonic() + PATIENT_SECONDS
         with self.client(timeout=15.0) as client:
             while self.wait_for_leader() != name:
-                client.transfer_leadership(name)
+                try:
+                    client.transfer_leadership(name)
+                except InvalidRequest as error:
+                    if "did not take over in time" not in str(error) or time.monotonic() > deadline:
+                        raise
 
     def move(self, name: str) -> None:
         """Restart a member at new addresses, and record them in the cluster."""

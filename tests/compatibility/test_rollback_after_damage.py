@@ -49,13 +49,13 @@ def test_a_repair_beside_an_old_follower_then_rollback_and_another_upgrade(relea
         write(b"old")
         restart(cluster, CURRENT_CODE, n2, n3)
         write(b"upgraded")
-        client.transfer_leadership("n1")
+        cluster.lead("n1")
 
         n3.kill()
         segments(cluster, n3)[-1].unlink()
         n3.start()
         eventually("n3 waits", lambda: "older version" in status(n3).get("repair", {}).get("waiting", ""), SECONDS)
-        client.transfer_leadership("n2")
+        cluster.lead("n2")
         eventually("n3 is repaired", lambda: status(n3).get("recent_repairs") and len(voters()) == 3, SECONDS)
         write(b"repaired")
 

@@ -71,7 +71,8 @@ def replace(cluster: Cluster, node: Node, code: Path) -> None:
     assert node.stop() == 0, node.log()
     node.code = code
     node.start()
-    cluster.wait_following(node)
+    # If the others have not elected a leader yet, this node may win.
+    eventually(f"{node.name} knows the leader", lambda: cluster.statuses([node]).get(node.name, {}).get("leader"))
     hashes: dict[int, dict[str, str]] = defaultdict(dict)
 
     def compared() -> bool:

@@ -22,8 +22,7 @@ def test_a_running_client_is_denied_until_the_upgrade_is_finalized(releases: dic
             for name, node in cluster.nodes.items():
                 node.code = CURRENT_CODE
                 cluster.restart_node(name)
-                while cluster.wait_for_leader() != name:
-                    admin.transfer_leadership(name)
+                cluster.lead(name)
                 with pytest.raises(PermissionDenied, match="finalize-upgrade"):
                     app.set("app/k", "early")
                 assert len({status["state_hash"] for status in cluster.wait_converged().values()}) == 1
