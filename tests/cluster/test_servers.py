@@ -10,22 +10,27 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 
 import zraft
+from tests.patience import PATIENT_SECONDS
 from tests.prerequisites import missing
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 from zraft.recipes import Lock
+from zraft.recipes.replicated.store.layout import YES, Layout
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/embedding.md").read_text("utf-8")
 SCRIPT, WSGI, ASGI = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-GUNICORN, PRELOAD, UWSGI, UVICORN, UVICORN_WORKERS = re.findall(r"^    (\w+ --.*:app)$", PAGE, re.MULTILINE)
+GUNICORN, PRELOAD, UWSGI, UVICORN, UVICORN_WORKERS = re.findall(r"(?m)^    (\w+ --.*:app)$", PAGE.replace("\\\n", ""))
 NOBODY = 65534
+
+one_worker = pytest.mark.parametrize("command", [f"{GUNICORN} --workers 1", UVICORN], ids=["gunicorn", "uvicorn"])
 
 # A route that tells the test when the workers have been replaced.
 STARTED = """
@@ -178,6 +183,48 @@ def test_a_reload_keeps_the_node(copies, command):
         assert not copy.book("12A", "carol")
     copy.process.terminate()
     copy.process.wait(30)
+
+
+def test_uwsgi_runs_the_fork_hooks(copies):
+    [copy] = copies(1)
+    (copy.folder / "wsgi.py").write_text(WSGI + "\napp.get('/forks', endpoint='forks')(lambda: str(len(started) - 1))")
+    copy.start(UWSGI)
+    copy.wait_until_healthy()
+    assert copy.request("GET", "/forks") == (200, b"1")
+
+
+@one_worker
+def test_the_health_check_opens_no_replica_and_reports_a_failed_one(copies, command):
+    [copy] = copies(1)
+    copy.start(command)
+    with zraft.Client([copy.endpoint], timeout=60) as client:
+        client.set("quorum", "yes")
+        copy.wait_until_healthy()
+        assert client.delete_prefix("seats/") == 0
+        assert copy.book("12A", "alice")
+        assert copy.request("GET", "/health")[0] == 200
+        client.delete_prefix("seats/")
+    eventually("the health check fails", lambda: copy.request("GET", "/health")[0] == 500)
+
+
+@one_worker
+def test_the_health_check_ignores_a_divergence(copies, command):
+    [copy] = copies(1)
+    copy.start(command)
+    assert copy.book("12A", "alice")
+    with zraft.Client([copy.endpoint], timeout=60) as client:
+        client.set(Layout(b"seats").diverged, YES)
+    eventually("the replica stops", lambda: copy.request("POST", "/seats/12A/alice")[0] == 500)
+    assert copy.request("GET", "/health")[0] == 200
+
+
+def test_threads_do_not_queue_up_without_a_quorum(copies):
+    copy, *_ = copies(3)
+    copy.start(f"{GUNICORN} --workers 1 --threads 12")
+    copy.wait_until_healthy()
+    with ThreadPoolExecutor(12) as pool:  # one after another, these would take 60 s
+        statuses = pool.map(lambda _: copy.request("POST", "/seats/1A/alice", PATIENT_SECONDS)[0], range(12))
+    assert list(statuses) == [503] * 12
 
 
 def test_uvicorn_with_uvloop_holds_locks_for_several_ttls(copies):
