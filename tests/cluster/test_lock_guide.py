@@ -43,6 +43,7 @@ def start(cluster, tmp_path):
 
     with ExitStack() as cleanup:
         yield run
+    assert not any("one object for each job" in log.read_text() for log in tmp_path.glob("*.log"))
 
 
 @pytest.fixture
@@ -79,6 +80,28 @@ def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(clus
         eventually("the first copy works again", lambda: client.get("schedule/checked"), 60)
         assert stop(first) == 0 and client.range("locks/scheduler/") == []
         assert "leading" not in standby.log() and "Traceback" not in first.log() + second.log() + standby.log()
+
+
+def test_a_job_that_has_lost_its_lock_cannot_write_or_release_the_next_one(cluster, start, tmp_path):
+    def next_holder():
+        eventually("a job has started", lambda: len(list(tmp_path.glob("job-*"))) == 1 + len(lost), 60)
+        return lock.holders()[0]
+
+    script, lost = tmp_path / "shop/backups.py", []
+    until_opened = "import os; os.mkfifo(f'job-{lock.token}'); open(f'job-{lock.token}').close()"
+    script.write_text(script.read_text().replace("time.sleep(3)", until_opened).replace("ttl=4", "ttl=60"))
+    with cluster.client() as client:
+        scheduler, lock = start("shop.backups"), Lock(client, "locks/backup")
+        lost.append(next_holder())
+        client.delete(lost[0].key)
+        second = next_holder()
+        (tmp_path / f"job-{lost[0].token}").write_text("")
+        eventually("the first job is fenced", lambda: "LockLost" in scheduler.log(), 60)
+        assert client.get("backup/finished") is None
+        scheduler.terminate()
+        (tmp_path / f"job-{second.token}").write_text("")
+        assert scheduler.wait(60) == 0 and client.get("backup/finished")
+        client.delete_prefix("locks/backup/")  # the signal may have interrupted the withdrawal of an attempt
 
 
 @pytest.mark.parametrize("server", SERVERS)

@@ -24,7 +24,7 @@ AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 
 
 class Lock(BlockingLockBase):
-    """A fair, non-reentrant distributed lock. Threads may share one object, as they would a `threading.Lock`.
+    """A fair, non-reentrant distributed lock. Threads may share one object if each releases what it has acquired.
 
     Example:
         with Lock(client, "locks/nightly-report") as lock:
@@ -72,7 +72,7 @@ class _Semaphore(TimedLockBase):
 
 
 class Semaphore(_Semaphore, BlockingLockBase):
-    """A fair lock with up to `limit` holders. Threads may share one object, and each gets its own permit."""
+    """A fair lock with up to `limit` holders. Threads may share one object if each releases its own permit."""
 
 
 class AsyncSemaphore(_Semaphore, AsyncLockBase):

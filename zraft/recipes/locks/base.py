@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import os
 from collections.abc import Callable
 from math import inf
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from zraft.client.adapters import contenders_of
 from zraft.client.aio import AsyncClient
@@ -23,11 +24,14 @@ from zraft.recipes.locks.acquisition import READER, UNLIMITED, WRITER, Acquisiti
 from zraft.recipes.locks.callers import Callers
 from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.locks.holders import Holder, read_line
+from zraft.recipes.locks.subclasses import wrap_own_exit
 from zraft.recipes.locks.tickets import Ticket, Tickets
 from zraft.recipes.naming import naming
 from zraft.recipes.waiting import Deadline
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
+
+log = logging.getLogger("zraft.client")
 
 Blocking = TypeVar("Blocking", bound="BlockingLockBase")
 Awaited = TypeVar("Awaited", bound="AsyncLockBase")
@@ -180,6 +184,7 @@ class LockBase:
         acquisition = Acquisition(self._client, self._terms, checked_value(value))
         ticket = Ticket(acquisition)
         for superseded in self._tickets.superseded_by(ticket):
+            self._tickets.has_dropped_lost = superseded.pid == ticket.pid
             await self._end(superseded, REVOKE_SECONDS)
         if deadline.remaining == inf:
             self._check_reentry(ticket)
@@ -187,12 +192,15 @@ class LockBase:
         try:
             self._callers.add(self._full_name, ticket)
             if await self._tickets.admit(ticket, deadline):
+                if self._tickets.was_handed_over:
+                    self._warn_of_jobs()
                 with naming(call, self._name):
                     is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
             if ticket.is_withdrawn:
                 raise Closed(f"{self._title}: the campaign was ended by resign()")
             if is_acquired and self._noun:
                 acquisition._log_loss_as(f"{self._noun} {self._title}")
+                ticket.replaces_lost, self._tickets.has_dropped_lost = self._tickets.has_dropped_lost, False
             return is_acquired
         finally:
             if not is_acquired:
@@ -221,7 +229,7 @@ class LockBase:
     @property
     def _deadlock(self) -> str:
         who = "thread" if self._client_type is Client else "task"
-        advice = f"if another {who} releases it, pass a timeout"
+        advice = f"if another {who} releases it, create one object for each job, and pass a timeout"
         if self._client_type is Client and isinstance(caller(), asyncio.Future):
             advice += "; in an async function, use AsyncClient and the Async classes"
         return f"{self._title} is already held by this {who}, so acquiring it again would deadlock: {advice}"
@@ -245,9 +253,22 @@ class LockBase:
         """Release one ticket to which the caller refers. Returns whether there was one."""
         self._tickets.forget_losses()
         for ticket in self._tickets.to_release():
+            if is_handed_over := ticket.is_handed_over:
+                self._tickets.was_handed_over = True
             if await self._end(ticket):
+                if is_handed_over and ticket.replaces_lost:
+                    self._warn_of_jobs()
                 return True
         return False
+
+    def _warn_of_jobs(self) -> None:
+        if isinstance(self, TimedLockBase) and not self._tickets.has_warned:
+            self._tickets.has_warned = True
+            log.warning(
+                "%s is acquired and released by different threads or tasks, so after a loss an old job could release "
+                "the next one's turn: create one object for each job, and pass a timeout",
+                self._title,
+            )
 
     async def _end(self, ticket: Ticket, timeout: float | None = None) -> bool:
         """Release `ticket`. Returns False if another thread has already done that."""
@@ -257,6 +278,8 @@ class LockBase:
             return False
         if ticket.pid == os.getpid():  # after a fork, the key stays with the parent
             await ticket.acquisition._release(timeout)
+            if self._on_lost is not None and self._client_type is AsyncClient and ticket.acquisition._real_loss:
+                await asyncio.sleep(0)  # a scheduled `on_lost` must not cancel the caller's next turn
         return True
 
 
@@ -307,6 +330,10 @@ class BlockingLockBase(TimedLockBase):
     locked = sync_method(LockBase._locked)
     holders = sync_method(LockBase._holders)
 
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        wrap_own_exit(cls, BlockingLockBase.__exit__)
+
     def __enter__(self: Blocking) -> Blocking:
         seconds = self._with_seconds
         self._begin_block(self.acquire() if seconds is None else self.acquire(timeout=seconds))
@@ -326,6 +353,10 @@ class AsyncLockBase(TimedLockBase):
     release = LockBase._leave
     locked = LockBase._locked
     holders = LockBase._holders
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        wrap_own_exit(cls, AsyncLockBase.__aexit__)
 
     async def __aenter__(self: Awaited) -> Awaited:
         seconds = self._with_seconds

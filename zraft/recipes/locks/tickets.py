@@ -3,11 +3,19 @@
 Callers queue up here before they contend in the cluster, and keep their slot until they release, even if they lose the
 lock. So a `Lock` object has one acquisition at a time, and a helper thread cannot fence with the next holder's.
 
-The rule of ownership: a ticket belongs to the thread or task that acquired it, and the end of a block (`with` or `run`)
-releases that block's ticket, in whichever thread it happens. If that ticket is gone, it releases the one that the block
-has acquired since, or else nothing. Any other call refers to the caller's newest ticket. A caller that has no ticket
-and no open block acts for a holder: the one whose context it has inherited, or else any. Only if `__exit__` is called
-directly in another thread, as by an `ExitStack`, is its block unknown; each such call then ends exactly one.
+These rules are exact. A ticket belongs to the thread or task that acquired it, whose calls refer to its newest ticket.
+The end of a block (`with` or `run`) releases that block's ticket, in whichever thread it happens. If that ticket is
+gone, it releases the one that the block has acquired since, or else nothing.
+
+These are guesses, which remain because released programs rely on them:
+
+- A caller that has no ticket and no open block acts for a holder: the one whose context it has inherited, or else any.
+- Whoever acquires again after a loss has finished with the lost ticket (`superseded_by`).
+- An `__exit__` that is called directly in another thread, as by an `ExitStack`, ends the likeliest block (`closeness`).
+
+Add no further guess. Suppose that A acquires, loses the lock and acquires again, and B then releases. If B assists A,
+the new turn must end. If B is a job that A started in the lost turn, the new one must stay. The calls are the same, so
+any rule that repairs one program breaks the other. One object for each job is unambiguous, so a warning advises that.
 
 There is no mutex, because signal handlers may call in at any point: each change is one operation on a list or dict.
 """
@@ -19,7 +27,7 @@ import inspect
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from weakref import WeakSet, ref
 
@@ -64,6 +72,15 @@ class Ticket:
         self.pid = os.getpid()
         self.admitted = acquisition._client.waiting.signal()
         self.is_withdrawn = False
+        self.replaces_lost = False
+
+    @property
+    def is_handed_over(self) -> bool:
+        """Whether a release by the caller would look like that of a job to which the owner has left this ticket."""
+        if self.owner is caller() or self.block is not None or self.acquisition.lost:
+            return False
+        # A task that has ended may be that of `asyncio.wait_for(lock.acquire())`.
+        return self.replaces_lost or self.owner is self.thread or not self.owner_has_ended
 
     @property
     def waiter(self) -> object:
@@ -96,6 +113,7 @@ class Block:
         self.owner = caller()
         self.generator = _current_generator()
         self.releases_in: Tickets | None = None  # set only meanwhile, because callbacks keep copies of `_ending`
+        self.is_exiting = self.has_exited = self.held_to_the_end = False  # only for `Tickets.own_exit`
 
     def has_acquired_again(self, ticket: Ticket) -> bool:
         is_own = ticket.owner in (self.owner, caller()) or ticket.generator == self.generator != 0
@@ -117,6 +135,7 @@ class Tickets:
         self._blocks: list[Block] = []
         self._owners: WeakSet[object] = WeakSet()  # all threads and tasks that have ever had a ticket
         self._losses: dict[object, str | None] = {}  # why each one's last block lost its turn, or None if it did not
+        self.was_handed_over = self.has_dropped_lost = self.has_warned = False  # only for the warning
 
     def __reduce__(self) -> tuple[type[Tickets], tuple[int]]:
         """Tickets stay with their process, so an unpickled lock is not held."""
@@ -164,6 +183,8 @@ class Tickets:
             self._queue.remove(ticket)
         except ValueError:
             return False
+        if (block := ticket.block) is not None and block.has_exited:
+            self._remove_block(block)
         if self._capacity < UNLIMITED:
             for other in self.admitted():
                 if not other.acquisition.key and other.pid == os.getpid():
@@ -194,6 +215,9 @@ class Tickets:
         if own := self._own():
             return own[0].acquisition.lost_reason
         if self._caller_is_in_block:  # it must also stop if another thread, such as that of `on_lost`, has released
+            block = next((each for each in self._blocks[::-1] if each.owner is caller()), None)
+            if block is not None and block.ticket is not None and block.held_to_the_end:
+                return block.ticket.acquisition._real_loss
             return Loss.RELEASED.value
         me, losses = caller(), self._losses.copy()
         if losses.get(me) or (me in losses and self._capacity > 1):
@@ -265,8 +289,7 @@ class Tickets:
     @contextmanager
     def _releasing(self, block: Block) -> Iterator[None]:
         outer = _ending.get()
-        if block.ticket not in self._queue:
-            block.ticket = next(filter(block.has_acquired_again, self.holding()), block.ticket)
+        self._update_ticket(block)
         try:
             block.releases_in = self
             _ending.set(block)
@@ -274,22 +297,61 @@ class Tickets:
         finally:
             block.releases_in = None
             _ending.set(outer)
-            if (ticket := block.ticket) is not None:
-                self._losses[caller()] = ticket.acquisition._real_loss
-                if ticket.block is block:
-                    ticket.block = None
+            self._finish(block)
+
+    def own_exit(self) -> AbstractContextManager[None]:
+        """Wrap a subclass's `__exit__`, so that its block ends even if the inherited method is never called.
+
+        The block stays open meanwhile, so the override's calls refer to the same ticket as those in the block. If it
+        still holds that afterwards, it stays until the release, because the inherited method may yet run elsewhere.
+        """
+        block = self._block_to_end([each for each in self._blocks[::-1] if not each.is_exiting])
+        return nullcontext() if block is None else self._exiting(block)
+
+    @contextmanager
+    def _exiting(self, block: Block) -> Iterator[None]:
+        block.is_exiting = True
+        self._update_ticket(block)
+        block.held_to_the_end = block.ticket in self._queue
+        try:
+            yield
+        finally:
+            block.has_exited = True
+            is_holding = block.ticket is not None and block.ticket.block is block and block.ticket in self._queue
+            if not is_holding and self._remove_block(block):
+                self._finish(block)
+
+    def _update_ticket(self, block: Block) -> None:
+        if block.ticket not in self._queue and (ticket := next(filter(block.has_acquired_again, self.holding()), None)):
+            block.ticket, ticket.block = ticket, block
+
+    def _finish(self, block: Block) -> None:
+        if (ticket := block.ticket) is not None:
+            self._losses[caller()] = ticket.acquisition._real_loss
+            if ticket.block is block:
+                ticket.block = None
 
     def _take_block(self) -> Block:
         """Remove and return the block that the caller is ending."""
-        me, generator = caller(), _current_generator()
-        while True:
-            blocks = self._blocks[::-1]
-            own = (each for each in blocks if each.generator == generator and (generator or each.owner is me))
-            block = next(own, None)
-            if block is None:  # `__exit__` was not called by a `with` statement, and `__enter__` perhaps not at all
-                if not blocks or (self.own_outside_blocks() and not self._caller_is_in_block):
-                    return Block(next(iter(self.to_release()), None))
-                block = max(reversed(blocks), key=Block.closeness)
-            with suppress(ValueError):  # another thread was faster
-                self._blocks.remove(block)
+        while (block := self._block_to_end(self._blocks[::-1])) is not None:
+            if self._remove_block(block):
                 return block
+        return Block(next(iter(self.to_release()), None))
+
+    def _block_to_end(self, newest_first: list[Block]) -> Block | None:
+        me, generator = caller(), _current_generator()
+        for block in newest_first:
+            if block.generator == generator and (generator or block.owner is me):
+                return block
+        # `__exit__` was not called by a `with` statement, and `__enter__` perhaps not at all.
+        if not newest_first or (self.own_outside_blocks() and not self._caller_is_in_block):
+            return None
+        return max(reversed(newest_first), key=Block.closeness)
+
+    def _remove_block(self, block: Block) -> bool:
+        """Forget `block`. Returns False if that has already happened, as in another thread."""
+        try:
+            self._blocks.remove(block)
+        except ValueError:
+            return False
+        return True

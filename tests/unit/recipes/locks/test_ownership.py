@@ -2,40 +2,15 @@
 
 import asyncio
 import signal
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from contextvars import Context
 from math import inf
 
 import pytest
 
-from tests.unit.eventually import eventually
+from tests.unit.recipes.locks.steps import dependency, keys, lose
 from zraft import InvalidRequest, LockTimeout
 from zraft.recipes import Election, Lock, ReadWriteLock, Semaphore
 from zraft.recipes.locks.acquisition import Acquisition
-
-
-@pytest.fixture
-def on():
-    """Call a function in one of three threads, in a context of its own, as FastAPI does."""
-    with ExitStack() as stack:
-        pools = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(3)]
-        yield lambda thread, *call: pools[thread].submit(Context().run, *call).result(60)
-
-
-def dependency(lock):
-    with lock:
-        yield lock.acquisition
-
-
-def keys(client):
-    return {entry.key for entry in client.range("a/")}
-
-
-def lose(client, holder):
-    client.delete(holder.key)
-    eventually(lambda: holder.lost)
-
 
 # ---- re-entry ----------------------------------------------------------------------------------------------------
 
@@ -46,7 +21,9 @@ def test_only_a_wait_without_a_limit_is_refused(client, is_shared):
         lock = holder if is_shared else Lock(client, "a")
         assert [lock.acquire(blocking=False), lock.acquire(-1), lock.acquire(0.01)] == [False] * 3
         for timeout in (None, True, inf):
-            with pytest.raises(InvalidRequest, match="if another thread releases it, pass a timeout$"):
+            with pytest.raises(
+                InvalidRequest, match="releases it, create one object for each job, and pass a timeout$"
+            ):
                 lock.acquire(timeout)
         assert keys(client) == {holder.key}
     assert getattr(client, "_root_client", client)._contenders == {}

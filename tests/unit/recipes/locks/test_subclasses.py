@@ -1,0 +1,185 @@
+"""Subclasses with an `__exit__` of their own."""
+
+import asyncio
+import gc
+import weakref
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from tests.unit.recipes.locks.steps import dependency, keys, lose
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft import InvalidRequest
+from zraft.recipes import AsyncLock, AsyncSemaphore, Lock, Semaphore
+
+
+class Releases:
+    def __exit__(self, *_):
+        self.seen = [self.lost]
+        with suppress(InvalidRequest):
+            self.release()
+        self.seen.append(self.lost)
+
+
+class Own(Lock):
+    __exit__ = Releases.__exit__
+
+
+class Mixed(Releases, Lock):
+    pass
+
+
+class Derived(Own):
+    pass
+
+
+class Chained(Own):
+    def __exit__(self, *error):
+        return super().__exit__(*error)
+
+
+class OwnSemaphore(Releases, Semaphore):
+    pass
+
+
+def use(lock):
+    with lock:
+        return weakref.ref(lock.acquisition)
+
+
+@pytest.mark.parametrize("kind", [Own, Mixed, Derived, Chained])
+def test_a_normal_block_leaves_nothing_behind_and_reports_no_loss(client, on, kind):
+    lock = kind(client, "a")
+    used = [*(on(thread, use, lock) for thread in range(3)), use(lock)]
+    assert (lock.seen, lock.lost) == ([False, False], False)
+    gc.collect()
+    assert [each() for each in used] == [None] * 4
+
+
+def test_a_loss_is_reported_during_and_after_the_exit(client):
+    with Own(client, "a") as lock:
+        lose(client, lock)
+    assert lock.seen == [True, True] and "deleted" in lock.lost_reason
+
+
+def test_a_loss_is_not_reported_if_the_block_has_acquired_again(client):
+    with Own(client, "a") as lock:
+        lose(client, lock)
+        lock.acquire()
+    assert (lock.seen, lock.lost, keys(client)) == ([False, False], False, set())
+
+
+def test_an_exit_sees_the_release_of_another_thread_and_leaves_the_successor_alone(client, on):
+    with Own(client, "a") as lock:
+        on(0, lock.release)
+        on(0, lock.acquire)
+    assert lock.seen == [True, True] and len(keys(client)) == 1
+
+
+def test_a_chain_of_overrides_ends_only_one_block(client, on):
+    lock = Chained(client, "a")
+    on(0, lock.__enter__)
+    lock.release()
+    use(lock)
+    assert on(0, lambda: lock.lost)
+
+
+def test_a_dependency_ends_its_own_block_in_another_thread(client, on):
+    semaphore = OwnSemaphore(client, "a", 2)
+    first, second = dependency(semaphore), dependency(semaphore)
+    kept = on(0, next, first)
+    on(1, next, second)
+    on(0, next, second, None)
+    assert keys(client) == {kept.key} and [each.ticket.acquisition for each in semaphore._tickets._blocks] == [kept]
+    first.close()
+
+
+def test_overlapping_exits_in_other_threads_each_end_a_block(client, on):
+    class Overlapping(Semaphore):
+        def __exit__(self, *_):
+            self.release()
+            if threads:
+                on(threads.pop(), self.__exit__)
+
+    semaphore, threads = Overlapping(client, "a", 2), [2]
+    on(0, semaphore.__enter__)
+    on(1, semaphore.__enter__)
+    semaphore.__exit__()
+    assert (keys(client), semaphore._tickets._blocks) == (set(), [])
+
+
+def test_an_exit_that_raises_or_keeps_the_lock_ends_its_block_with_the_release(client, on):
+    class Keeps(Lock):
+        def __exit__(self, *_):
+            raise KeyError
+
+    with pytest.raises(KeyError), Keeps(client, "a") as lock:
+        pass
+    on(0, lock.release)
+    assert (lock.lost, lock._tickets._blocks) == (False, [])
+
+
+def test_the_inner_blocks_of_a_reentrant_subclass_end_at_once(client):
+    class Reentrant(Lock):
+        def acquire(self):
+            return self.token or super().acquire()
+
+        def __exit__(self, *_):
+            return True
+
+    with Reentrant(client, "a") as lock:
+        with lock:
+            raise KeyError
+        assert len(lock._tickets._blocks) == 1
+
+
+def test_an_exit_needs_no_block_and_no_initialized_lock(client):
+    class Double(Lock):
+        def __init__(self):
+            pass
+
+        def __exit__(self, exc_type, exc=None, traceback=None):
+            return exc_type
+
+    with ExitStack() as stack:
+        stack.push(Own(client, "a")).acquire()
+    assert not keys(client) and Double().__exit__(exc_type=KeyError) is KeyError
+
+
+def test_the_method_resolution_order_is_kept(client):
+    class Suppresses(Own):
+        def __exit__(self, *error):
+            return not super().__exit__(*error)
+
+    class Both(Derived, Suppresses):
+        pass
+
+    with Both(client, "a"):
+        raise KeyError
+    assert not keys(client)
+
+
+@in_virtual_time
+async def test_an_asynchronous_exit_ends_its_block(node):
+    class AsyncOwn(AsyncLock):
+        async def __aexit__(self, *_):
+            await self.release()
+
+    async with AsyncOwn(node.client, "a") as lock:
+        pass
+    assert (lock.lost, lock._tickets._blocks) == (False, [])
+
+
+@in_virtual_time
+async def test_the_inherited_exit_may_run_later_in_another_task(node):
+    class Lazy(AsyncSemaphore):
+        async def __aexit__(self, *error):
+            self.release_task = asyncio.create_task(super().__aexit__(*error))
+
+    semaphore = Lazy(node.client, "a", 2)
+    await asyncio.create_task(semaphore.__aenter__())
+    kept = await node.client.range("a/")
+    async with semaphore:
+        pass
+    await semaphore.release_task
+    assert list(await node.client.range("a/")) == list(kept)
