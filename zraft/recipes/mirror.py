@@ -1,4 +1,9 @@
-"""A read-only local copy of the keys under a prefix, kept up to date by a watch."""
+"""A read-only local copy of the keys under a prefix, kept up to date by a watch.
+
+A `Mirror` has one updater in each process. After a fork, Python's fork hook starts the new one. Some servers run no
+hooks, so each use also checks the process ID. The parent's updater can survive the fork, if it is a greenlet or if
+`on_change` has forked. Therefore an updater checks after each wait whether it was replaced, and then changes nothing.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +13,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import contextmanager, suppress
 from itertools import groupby
 from typing import Any
 
@@ -20,6 +26,7 @@ from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient, RecipeWatch, awaited, caller, check_client, sync_method
 from zraft.recipes.pickling import Unpicklable
+from zraft.recipes.starting import StartLock
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger(__name__)
@@ -35,7 +42,15 @@ An `on_change` that runs this long leaves the mirror just as stale, and counts a
 PROGRESS_SECONDS = 0.02
 """How long `wait_for` waits before it requests progress: a write outside the prefix does not wake the watch."""
 
+RELOAD_SECONDS = 1.0
+"""How long the first use after a fork without hooks waits for current values."""
+RELOAD_POLL_SECONDS = 0.005
+
 OnChange = Callable[[list[Change]], object]
+
+
+class _Replaced(Exception):
+    """Ends an updater that has survived a fork."""
 
 
 async def _read_all(client: RecipeClient, prefix: bytes) -> tuple[dict[bytes, Change], RecipeWatch]:
@@ -97,12 +112,16 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._watch: RecipeWatch | None = None
         self._waiters: dict[Signal, int] = {}
         self._follower: object = None
+        self._forks = 0
+        self._reloads: dict[int, Deadline | None] = {os.getpid(): None}
+        """The process that has the updater, and until when its readers wait for a pending reload."""
         self._loaded = False
         self._closed = False
 
     @property
     def revision(self) -> int:
         """The store revision up to which all changes have been applied."""
+        self._notice_fork()
         return self._revision
 
     @property
@@ -111,9 +130,12 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
 
         It is `Unavailable` during an outage, and while a call of `on_change` has been running for 12 s or more.
         """
+        self._notice_fork()
         # Computed by the reader, because the mirror's own thread or task is in the callback.
         if (callback := self._callback) is not None and callback.expired and not self._closed:
             return Unavailable(f"{self._title} is stale: on_change has not returned for {SILENCE_SECONDS:g} s")
+        if self._error is None and self._reloads.get(os.getpid()) is not None:
+            return Unavailable(f"{self._title} is stale: it has not been reloaded since the fork")
         return self._error
 
     def __getitem__(self, key: Data) -> bytes:
@@ -169,7 +191,21 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         """Return the values of a `snapshot`."""
         return self.snapshot().values()
 
+    def _notice_fork(self) -> None:
+        """Give this process an updater. A task needs no replacement: it runs wherever its event loop does."""
+
+    @contextmanager
+    def _ending_if_replaced(self) -> Iterator[None]:
+        """Wrap a wait of the updater."""
+        forks = self._forks
+        try:
+            yield
+        finally:
+            if self._forks != forks:
+                raise _Replaced
+
     def _check_readable(self) -> None:
+        self._notice_fork()
         if not self._loaded:
             raise InvalidRequest(f"{self._title} is not started: use `async with` or `await mirror.start()`")
         # An outage ends by itself. A rejection does not, so the values would stay stale indefinitely.
@@ -197,7 +233,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         signal = self._client.waiting.signal()
         try:
             self._waiters[signal] = revision
-            while self._revision < revision:
+            while self.revision < revision:
                 self._check_readable()
                 if self._closed:
                     raise Closed(f"{self._title} is closed")
@@ -214,7 +250,8 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
 
     async def _load(self) -> None:
         """Read all keys, apply the difference as one revision, and watch from there."""
-        latest, watch = await _read_all(self._client, self._prefix)
+        with self._ending_if_replaced():
+            latest, watch = await _read_all(self._client, self._prefix)
         self._watch = watch
         if self._closed:
             await watch.close()
@@ -238,13 +275,17 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         if self._error is not None and not self._closed:
             self._error = None
             log.info("%s is being updated again", self._title)
+        if (pid := os.getpid()) in self._reloads:
+            self._reloads[pid] = None
         self._wake()
         if changes and self._loaded and self._on_change is not None:
-            self._callback = Deadline(SILENCE_SECONDS)
+            self._callback = callback = Deadline(SILENCE_SECONDS)
             try:
-                await self._notify(self._on_change, changes)
+                with self._ending_if_replaced():
+                    await self._notify(self._on_change, changes)
             finally:
-                self._callback = None
+                if self._callback is callback:
+                    self._callback = None
 
     async def _notify(self, on_change: OnChange, changes: list[Change]) -> None:
         try:
@@ -258,13 +299,13 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                 signal.set()
 
     async def _follow(self) -> None:
-        """Apply changes until the mirror or its client is closed."""
-        self._follower = caller()
+        """Apply changes until the mirror or its client is closed, or this updater is replaced."""
+        self._follower, forks = caller(), self._forks
         try:
-            while not self._closed:
+            while not self._closed and self._forks == forks:
                 try:
                     await (self._load() if self._watch is None else self._apply_next(self._watch))
-                except Closed:
+                except (Closed, _Replaced):
                     return
                 except Compacted:
                     self._watch = None
@@ -274,10 +315,12 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                     self._error = error
                     await self._client.waiting.sleep(RETRY_SECONDS)
         finally:
-            await self._close()
+            if self._forks == forks:
+                await self._close()
 
     async def _apply_next(self, watch: RecipeWatch) -> None:
-        batch = await watch.next_batch(SILENCE_SECONDS)
+        with self._ending_if_replaced():
+            batch = await watch.next_batch(SILENCE_SECONDS)
         if batch is None:
             raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
         for revision, changes in groupby(batch.changes, key=lambda change: change.revision):
@@ -329,13 +372,25 @@ class Mirror(_Mirror):
     wait_for = sync_method(_Mirror._wait_for)
 
     def _start(self) -> None:
-        self._thread = threading.Thread(target=finish, args=(self._follow(),), name="zraft-mirror", daemon=True)
+        self._thread = threading.Thread(target=lambda: finish(self._follow()), name="zraft-mirror", daemon=True)
         self._thread.start()
 
-    def _start_in_child(self) -> None:
+    def _start_in_child(self, reload: Deadline | None = None) -> None:
         """Reload after a fork, because the parent's thread may have held changes that it had not applied yet."""
-        self._watch = self._callback = None
-        self._start()
+        pid = os.getpid()
+        # `setdefault` picks one of several threads. A lock could deadlock a reader in a signal handler.
+        if pid not in self._reloads and self._reloads.setdefault(pid, reload) is reload:
+            self._reloads = {pid: reload}  # a descendant may get the ID of an ancestor that has exited
+            self._forks += 1
+            self._watch = self._callback = None
+            self._start()
+
+    def _notice_fork(self) -> None:
+        if (pid := os.getpid()) not in self._reloads and not self._closed:
+            with suppress(RuntimeError):  # no thread can start, as at exit: reads still work, and `error` is set
+                self._start_in_child(Deadline(RELOAD_SECONDS))
+        while (reload := self._reloads.get(pid)) is not None and not reload.expired and not self._closed:
+            finish(self._client.waiting.sleep(RELOAD_POLL_SECONDS))
 
     def close(self) -> None:
         """Stop updating. The last values remain readable.
@@ -343,7 +398,8 @@ class Mirror(_Mirror):
         It waits for a running `on_change` until that has run for 12 s, and then leaves it running in its thread.
         """
         finish(self._close())
-        if self._thread is not threading.current_thread():
+        # Without fork hooks, the parent's thread still appears to be running.
+        if os.getpid() in self._reloads and self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join((self._callback or Deadline(SILENCE_SECONDS)).remaining)
             self._warn_if_callback_runs()
 
@@ -381,7 +437,7 @@ class AsyncMirror(_Mirror):
         super().__init__(client, prefix, on_change)
         self._tasks: list[asyncio.Task[None]] = []  # the one that updates the mirror, and the sentinel
         self._running: asyncio.Future[None] | None = None
-        self._starting = asyncio.Lock()
+        self._starting = StartLock()
 
     wait_for = _Mirror._wait_for
 
@@ -410,16 +466,18 @@ class AsyncMirror(_Mirror):
             Unavailable: The initial load timed out.
             Closed: The mirror was closed during the load, or an `on_change` from before `close` is still running.
         """
-        async with self._starting:
-            if not self._tasks or self._tasks[0].done():
-                self._closed = False
-                await self._load()
-                follower = asyncio.create_task(self._follow())
-                self._running = asyncio.shield(follower)
-                self._tasks = [follower, asyncio.create_task(_await(self._running))]
-            elif self._closed and self._callback is not None:
-                raise Closed(f"{self._title} cannot be started again until its on_change has returned")
+        await self._starting.attempt(self._start)
         return self
+
+    async def _start(self) -> None:
+        if not self._tasks or self._tasks[0].done():
+            self._closed = False
+            await self._load()
+            follower = asyncio.create_task(self._follow())
+            self._running = asyncio.shield(follower)
+            self._tasks = [follower, asyncio.create_task(_await(self._running))]
+        elif self._closed and self._callback is not None:
+            raise Closed(f"{self._title} cannot be started again until its on_change has returned")
 
     async def close(self) -> None:
         """Stop updating, and cancel `on_change` if it is running. The last values remain readable.
