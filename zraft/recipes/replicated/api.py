@@ -19,13 +19,14 @@ from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
-from zraft.recipes.adapters import awaited, check_client
+from zraft.recipes.adapters import awaited, caller, check_client
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.replicated.machine.migration import check_upgrade
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import WRITE_BYTES
 from zraft.recipes.replicated.runtime.engine import Engine, Progress
 from zraft.recipes.replicated.runtime.workers import Tasks, Threads
+from zraft.recipes.starting import StartLock
 
 RELOAD_SECONDS = 1.0
 """How long a blocking stale query waits for a replica that is reloading."""
@@ -302,17 +303,23 @@ class AsyncReplicated(_Replicated[T]):
         super().__init__(client, name, cls, previous, checkpoint_every, chunk_bytes)
         self._recover = recover
         self._tasks: Tasks | None = None
-        self._lifecycle = asyncio.Lock()
+        self._lifecycle = StartLock()
+        self._openings: list[asyncio.Task[None]] = []
+        self._entering: list[object] = []  # the tasks in `__aenter__`, which calls `start` for the sake of subclasses
 
     async def start(self) -> AsyncReplicated[T]:
-        """Load the replica and start updating it, unless it is already started."""
-        async with self._lifecycle:
-            if self._tasks is None:
-                context, tasks = copy_context(), Tasks()
-                engine = self._new_engine({model.version: model.running_in(context) for model in self._models})
-                await engine.open(self._recover, tasks)
-                tasks.start(engine.follow())
-                self._engine, self._tasks = engine, tasks
+        """Load the replica and start updating it, unless it is already started.
+
+        If the call is canceled, loading continues until `close`. Canceling ``async with`` or a recovery ends it.
+
+        Raises:
+            Unavailable: A request timed out.
+            Closed: The object was closed during the load.
+        """
+        if self._tasks is not None or self._recover or caller() in self._entering:
+            await self._lifecycle.attempt(self._open)
+        else:
+            await self._open_in_background()
         if self._recover:
             try:
                 await self._running().finish_recovery()
@@ -321,6 +328,28 @@ class AsyncReplicated(_Replicated[T]):
                 raise
             self._recover = False  # a restart must not hide a later divergence
         return self
+
+    async def _open(self) -> None:
+        if self._tasks is None:
+            context, tasks = copy_context(), Tasks()
+            engine = self._new_engine({model.version: model.running_in(context) for model in self._models})
+            await engine.open(self._recover, tasks)
+            tasks.start(engine.follow())
+            self._engine, self._tasks = engine, tasks
+
+    async def _open_in_background(self) -> None:
+        """Outlast the caller, because opening can take longer than the deadline of every request that needs it."""
+        self._openings.append(opening := asyncio.create_task(self._lifecycle.attempt(self._open)))
+        opening.add_done_callback(self._forget)
+        await asyncio.wait([opening])
+        if opening.cancelled():
+            raise Closed("this replicated object is closed")
+        opening.result()
+
+    def _forget(self, opening: asyncio.Task[None]) -> None:
+        self._openings.remove(opening)
+        if not opening.cancelled():
+            opening.exception()  # or asyncio would log it once for each canceled caller
 
     @property
     def call(self) -> AsyncCalls[T]:
@@ -342,6 +371,8 @@ class AsyncReplicated(_Replicated[T]):
         await self._running().checkpoint()
 
     async def close(self) -> None:
+        for opening in self._openings:
+            opening.cancel()
         async with self._lifecycle:
             tasks, self._tasks = self._tasks, None
             if tasks is not None:
@@ -349,7 +380,11 @@ class AsyncReplicated(_Replicated[T]):
                 await tasks.join()
 
     async def __aenter__(self) -> AsyncReplicated[T]:
-        return await self.start()
+        self._entering.append(task := caller())
+        try:
+            return await self.start()
+        finally:
+            self._entering.remove(task)
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
