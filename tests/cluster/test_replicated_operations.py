@@ -143,5 +143,24 @@ def test_replicas_continue_after_each_restore_and_say_so(make_cluster, tmp_path,
                 eventually("both say so", lambda expected=2 * number: count_continuations(caplog) == expected)
 
 
+def test_a_diverged_replica_resumes_after_each_restore(make_cluster, tmp_path):
+    cluster, file = make_cluster(1), tmp_path / "backup"
+    with cluster.client(timeout=30) as client, Replicated(client, "j", Journal) as journal:
+        journal.call.add("in the backup")
+        cluster.run("zraft-cli", "backup", str(file))
+        reader = journal._running().reader
+        for restores_the_divergence_first in (False, True):
+            journal.call.add("lost")
+            client.set("j/live/diverged", "1")
+            eventually("it diverges", lambda: isinstance(journal.error, Diverged))
+            if restores_the_divergence_first:  # it then diverges while loading, and so has no watch of the log
+                cluster.run("zraft-cli", "backup", str(tmp_path / "diverged"))
+                wipe_and_restore(cluster, tmp_path / "diverged")
+                eventually("it diverges again", lambda: reader.restores == 2 and reader.failure and reader.watch)
+            wipe_and_restore(cluster, file)
+            eventually("it resumes", lambda: journal.error is None)
+            assert journal.call.read() == ["in the backup"]
+
+
 def count_continuations(caplog):
     return sum(each.levelno == logging.WARNING and "continues" in each.getMessage() for each in caplog.records)

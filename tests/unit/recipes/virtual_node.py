@@ -22,6 +22,7 @@ LATENCY_US = 1_000
 IDLE_WATCH_US = 1_000_000
 MAX_SECONDS = 200
 MAX_FRAMES = 5_000
+GUARDED = {RequestKind[name] for name in ("READ", "READ_HERE", "WRITE", "COMMAND", "WATCH", "STREAM")}
 
 
 class VirtualNode:
@@ -29,13 +30,14 @@ class VirtualNode:
 
     It drops all frames while `is_down`, and holds all watches while `holds_watches`. It also holds the watches from
     revisions below `holds_watches_below`. Long polls for items count as watches, and are kept in `polls`.
+    While `denies`, it rejects the client's credentials.
 
     `exits` ends what a test has started on purpose. Any task that remains after that fails the test.
     """
 
     def __init__(self, store):
         self.store = store
-        self.is_down = self.holds_watches = False
+        self.is_down = self.holds_watches = self.denies = False
         self.frames = self.holds_watches_below = 0
         self.exits = AsyncExitStack()
         self._scheduler = Scheduler()
@@ -100,7 +102,9 @@ class VirtualNode:
     def _serve(self, frame):
         self.frames += 1
         for request_id, kind, body in singles(unpack_requests(frame)):
-            if kind in (RequestKind.WATCH, RequestKind.STREAM):
+            if self.denies and kind in GUARDED:
+                self._respond(request_id, b"permission denied", ResponseStatus.FORBIDDEN)
+            elif kind in (RequestKind.WATCH, RequestKind.STREAM):
                 query, (since, *_) = decode_query(body)
                 if query != Query.AVAILABLE:
                     self._watches.append((request_id, body, since, self._scheduler.now_us + IDLE_WATCH_US))
@@ -134,8 +138,8 @@ class VirtualNode:
                 self._watches.remove(watch)
                 self._respond(request_id, self.store.read(body))
 
-    def _respond(self, request_id, body):
-        self._program.take("n1", pack_responses(1, [(request_id, ResponseStatus.OK, body)]))
+    def _respond(self, request_id, body, status=ResponseStatus.OK):
+        self._program.take("n1", pack_responses(1, [(request_id, status, body)]))
 
 
 def limit_to_usage(node):

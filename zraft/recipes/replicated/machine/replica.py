@@ -83,6 +83,7 @@ class Replica:
         self.checkpoint: PendingCheckpoint | None = None
         self.checkpoint_error: Exception | None = None
         self.encoding_error: Exception | None = None
+        self.is_read_only = False  # whether it has dropped a checkpoint that it had no permission to publish
         self.publish_error: ZraftError | None = None
         self._hashes = {self.position: self.running_hash}
         self._undecided: set[int] = set()

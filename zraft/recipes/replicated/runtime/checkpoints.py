@@ -49,7 +49,7 @@ class Checkpointer:
         self._claim = 0
         self._observed_claim, self._observed_at = 0, 0.0  # the revision of another replica's claim, first seen then
         self._patience = TAKEOVER_SECONDS
-        self._needs_space = self._is_trim_due = self._is_read_only = False
+        self._needs_space = self._is_trim_due = False
 
     def free_space(self) -> None:
         """Trim the whole log soon. In a full store it cannot grow to the next regular checkpoint."""
@@ -57,10 +57,10 @@ class Checkpointer:
 
     def has_work(self) -> bool:
         reader = self._reader
-        if reader.phase is not Phase.FOLLOWING:
+        if reader.phase is not Phase.FOLLOWING or reader.rejection:
             return False
         replica = reader.replica
-        is_due = replica.checkpoint is not None or (replica.needs_extension and not self._is_read_only)
+        is_due = replica.checkpoint is not None or (replica.needs_extension and not replica.is_read_only)
         return self._needs_space or (is_due and (reader.verification.may_publish or self._is_obsolete()))
 
     def _is_obsolete(self) -> bool:
@@ -78,7 +78,7 @@ class Checkpointer:
             raise
         except PermissionDenied:  # a read-only replica leaves checkpoints to the writers
             reader.replica.checkpoint = None
-            self._needs_space, self._is_read_only = False, True
+            self._needs_space, reader.replica.is_read_only = False, True
         except ZraftError as error:
             if type(error) is not type(replica.publish_error):
                 log.warning("%s: checkpoint failed, and will be retried: %s", self._keys.title, error)

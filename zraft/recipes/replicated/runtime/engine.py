@@ -9,7 +9,7 @@ from functools import partial
 from typing import NamedTuple
 
 from zraft.client.txn import put
-from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
+from zraft.errors import Closed, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.machine.model import Model
@@ -69,10 +69,10 @@ class Engine:
     async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
-        except Diverged:  # the log reader learns of it from the log, and may resume
+        except (Diverged, PermissionDenied):  # the log reader learns of it by itself, and may resume
             await self.reader.sleep(RETRY_SECONDS)
         except ZraftError as error:
-            if self.reader.failure is None and not isinstance(error, Closed):
+            if not self.reader.has_ended and not isinstance(error, Closed):
                 log.error("%s has stopped: %s", self._keys.title, error)
             await self.reader.stop(error)
         except BaseException:
@@ -84,7 +84,7 @@ class Engine:
         return any(lock._is_owned() for lock in (self.reader.lock, self._appender.lock))  # type: ignore[attr-defined]
 
     async def store_checksum(self) -> None:
-        if not self.reader.outage:
+        if not self.reader.outage and not self.reader.rejection:
             await self._checksums.store_last(CHECKSUM_SECONDS)
 
     async def close(self) -> None:

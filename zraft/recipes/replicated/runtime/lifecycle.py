@@ -1,4 +1,4 @@
-"""Opens a replica, and reloads it after failures, restores and recoveries."""
+"""Opens a replica, and reloads it after failures, rejections, restores and recoveries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 from contextlib import suppress
 
 from zraft.client import txn
-from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
+from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
@@ -63,27 +63,59 @@ class Lifecycle:
             try:
                 if reader.phase is Phase.DIVERGED:
                     await self._resume_if_recovered()
+                elif reader.rejection:
+                    await self._resume_if_accepted()
                 elif not await self._advance(SILENCE_SECONDS):
                     raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
                 reader.outage = None
             except Diverged as error:
                 await reader.diverge(error)
                 log.error("%s has stopped: %s", self._keys.title, reader.failure)
+            except PermissionDenied as error:
+                if reader.rejection is None:
+                    log.error("%s has stopped until its credentials are accepted: %s", self._keys.title, error)
+                reader.reject(error)
             except (Closed, InvalidRequest, ReplicaFailed):
                 raise
             except ZraftError as error:
                 reader.outage = error
                 await reader.sleep(RETRY_SECONDS)
+        await reader.unwatch()  # one that was opened while the replica was being closed
+
+    async def _pause(self) -> bool:
+        """Wait before the next attempt to resume. Return False if the replica has stopped."""
+        reader, due = self._reader, self._reader.waiting.now() + RECOVERY_POLL_SECONDS
+        return not await reader.changed.wait(lambda: reader.phase is Phase.STOPPED, due)
+
+    async def _resume_if_accepted(self) -> None:
+        reader = self._reader
+        if not await self._pause():
+            return
+        if (watch := reader.watch) is not None:
+            watch.request_progress()
+        await self._advance(SILENCE_SECONDS)
+        if reader.failure is None:
+            log.info("%s is being updated again", self._keys.title)
+            if reader.replica.is_read_only:  # a replay brings back the checkpoint, which no other replica may have
+                reader.discard()
+                await reader.unwatch()
 
     async def _resume_if_recovered(self) -> None:
-        reader, due = self._reader, self._reader.waiting.now() + RECOVERY_POLL_SECONDS
-        if await reader.changed.wait(lambda: reader.phase is Phase.STOPPED, due):
+        reader = self._reader
+        if not await self._pause():
             return
+        try:
+            if (watch := reader.watch) is not None:
+                await watch.next_batch(0)
+        except Compacted as error:
+            return await self._drop_watch(error)
         read = txn.range(txn.key(self._keys.recovered))
-        [found] = (await self._client.txn([], [read], timeout=RECOVERY_POLL_SECONDS)).results  # closing waits for it
-        if found and found[0].mod_revision != reader.recovered:
+        result = await self._client.txn([], [read], timeout=RECOVERY_POLL_SECONDS)  # closing waits for it
+        if (found := result.results[0]) and found[0].mod_revision != reader.recovered:
             reader.recovered = found[0].mod_revision
             await self._start_over("it was recovered")
+        elif reader.watch is None:  # a restore preserves the key's revision, but fails a watch
+            reader.watch = await self._client.watch(self._keys.recovered, since=result.revision)
 
     async def _find(self) -> None:
         """Create the object unless it exists. During an upgrade, it gets the version that all processes have."""
@@ -109,7 +141,8 @@ class Lifecycle:
     async def _advance(self, timeout: float) -> bool:
         """Load the replica, apply the next changes, or prepare a reload. Return False if nothing arrived in time."""
         reader = self._reader
-        reader.check()
+        if reader.has_ended:
+            reader.check()
         try:
             if reader.watch is not None:
                 return await reader.follow(reader.watch, timeout)
@@ -119,7 +152,7 @@ class Lifecycle:
             if is_restoring:
                 log.warning("%s continues from position %d", self._keys.title, reader.replica.position)
         except Compacted as error:
-            await (self._start_over("the cluster was replaced") if error.cluster else reader.unwatch())
+            await self._drop_watch(error)
         except Restored as error:
             await self._start_over(str(error))
         except Overruled as error:
@@ -129,6 +162,9 @@ class Lifecycle:
             await reader.unwatch()
             await self._handle(failure)
         return True
+
+    async def _drop_watch(self, error: Compacted) -> None:
+        await (self._start_over("the cluster was replaced") if error.cluster else self._reader.unwatch())
 
     async def _start_over(self, reason: str) -> None:
         log.warning("%s is reloading, and may lose its latest commands: %s", self._keys.title, reason)

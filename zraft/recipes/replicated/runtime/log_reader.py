@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from zraft.client.txn import Comparison, key, put
 from zraft.client.values import Change, KeyValue
-from zraft.errors import Unavailable, ZraftError
+from zraft.errors import PermissionDenied, Unavailable, ZraftError
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import RecipeClient, RecipeWatch
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
@@ -56,6 +56,7 @@ class LogReader:
         restores: How often the object's history was replaced.
         recovered: The revision of the last recovery that this replica knows of.
         checksum_time: When the last checksum was computed. That took `checksum_seconds`.
+        rejection: Why the cluster rejects this replica's reads. It fails all calls, until a read succeeds again.
         outcomes: The lists to fill when the entries with these keys are applied.
         errors: What the calls that are to be skipped have raised here.
     """
@@ -77,6 +78,7 @@ class LogReader:
         self.checksum_time, self.checksum_seconds = self.waiting.now(), 0.0
         self.head = self.restores = self.recovered = 0
         self.outage: ZraftError | None = None
+        self.rejection: PermissionDenied | None = None
         self.outcomes: dict[bytes, list[Outcome]] = {}
         self.errors: dict[Place, BaseException] = {}
         self.last_key = b""
@@ -90,7 +92,12 @@ class LogReader:
 
     @property
     def failure(self) -> ZraftError | None:
-        return self._phases.failure
+        return self._phases.failure or self.rejection
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it has diverged or stopped."""
+        return self._phases.failure is not None
 
     @property
     def is_valid(self) -> bool:
@@ -197,19 +204,26 @@ class LogReader:
         with self.lock:
             self._phases.enter(Phase.RESTORING)
             self.verification, self.head, self.errors = Verification(), 0, {}
+            self.rejection = None
             self.restores += 1
         self.changed.notify()
         await self.unwatch()
 
     async def diverge(self, divergence: Diverged) -> None:
-        """Fail all calls until a recovery. Stop the others too if the log may contradict results from here."""
+        """Fail all calls until a recovery or restore. Stop the others too if the log may contradict our results."""
         if self.failure is None and reason_of(divergence) is not Reason.DIVERGENCE_RECORDED:
             divergence = await self._report(divergence)
-        await self.stop(divergence, Phase.DIVERGED)
+        self._phases.enter(Phase.DIVERGED, divergence)  # the watch stays open, because only it reports a restore
+        self.changed.notify()
 
-    async def stop(self, failure: ZraftError, phase: Phase = Phase.STOPPED) -> None:
+    def reject(self, rejection: PermissionDenied) -> None:
+        """Fail all calls until the next update."""
+        self.rejection = rejection
+        self.changed.notify()
+
+    async def stop(self, failure: ZraftError) -> None:
         """Stop all workers, and fail all calls."""
-        self._phases.enter(phase, failure)
+        self._phases.enter(Phase.STOPPED, failure)
         self.changed.notify()
         await self.unwatch()
 
@@ -231,6 +245,7 @@ class LogReader:
         """Hide the replica from queries during an update, and until it is reloaded if the update fails."""
         with self.lock:
             self._phases.enter(Phase.LOADING)
+            self.rejection = None
             try:
                 yield
             except (ReplicaFailed, Overruled, Restored):

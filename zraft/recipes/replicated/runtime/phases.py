@@ -17,7 +17,7 @@ class Phase(Enum):
     STALLED = auto()
     """The next entry has a call that fails here. The replica can be read, but appends and publishes nothing."""
     DIVERGED = auto()
-    """Calls fail until the object is recovered."""
+    """Calls fail until the object is recovered or restored."""
     STOPPED = auto()
 
 
