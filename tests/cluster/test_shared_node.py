@@ -1,5 +1,6 @@
 """`start_node(shared=True)` runs one node for as long as any process uses it."""
 
+import errno
 import json
 import os
 import shutil
@@ -9,10 +10,12 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 import zraft
+from tests.prerequisites import missing
 from tests.wording import facts
 from zraft.local import embedded
 from zraft.local.cluster import eventually
@@ -76,7 +79,53 @@ def test_a_node_with_a_user_does_not_stop(config, tmp_path, monkeypatch):
         waiting = pool.submit(sharing.wait_until_unwanted, tmp_path / "n1", user.description)
         assert not wait([waiting], 0.5).done
         user.close()
-    assert (tmp_path / "n1/.shared/wanted").read_text() == ""  # or a new user could join the stopping node
+    assert (tmp_path / "n1/.shared/wanted").read_text() != user.description  # or a user could join the stopping node
+
+
+ON_A_FULL_DISK = """
+import contextlib, json, os, sys, zraft
+
+config = json.loads(sys.argv[1])
+with zraft.start_node(config, shared=True) as node, zraft.Client(node.endpoints, 30) as client:
+    client.set("k", "v")
+    if sys.argv[2] == "abandoned":
+        node._share.close()
+        assert os.waitpid(node.pid, 0)[0] == node.pid
+with contextlib.suppress(OSError), open(config["data_dir"] + "/../filler", "wb", 0) as filler:
+    for _ in range(1024):
+        filler.write(bytes(65536))
+assert os.statvfs(config["data_dir"]).f_bavail == 0
+with zraft.start_node(config, shared=True) as node:
+    assert node.is_running
+"""
+
+
+@pytest.mark.parametrize("ending", ["stopped", "abandoned"])
+def test_the_node_starts_again_on_a_full_disk(config, tmp_path, ending):
+    small_disk = ["unshare", "-rm", "sh", "-c", 'mount -t tmpfs -o size=64m none "$0" && exec "$@"', tmp_path]
+    if not shutil.which("unshare") or subprocess.run([*small_disk, "true"]).returncode:
+        missing("requires unshare, and user namespaces that can mount a tmpfs")
+    subprocess.run([*small_disk, sys.executable, "-c", ON_A_FULL_DISK, json.dumps(config), ending], check=True)
+
+
+def test_the_node_stops_on_a_full_disk_that_cannot_overwrite(config, monkeypatch):
+    with share(config):
+        monkeypatch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    assert not is_listening(config)
+
+
+def test_a_shorter_description_leaves_nothing_of_the_previous_one(config):
+    share(config).stop()
+    with zraft.start_node(config, shared=True, log_level="error") as first:
+        pid = first.pid
+        with zraft.start_node(config, shared=True, log_level="error") as second:
+            assert second.pid == pid
+
+
+def test_a_node_that_is_loading_does_not_have_the_previous_pid(config):
+    share(config).stop()
+    with closing(sharing.Share(embedded.parse_config(config), "warning")) as user:
+        assert user.join(lambda lock: user.pid) is None
 
 
 @pytest.mark.parametrize("change", ["settings", "version", "failure"])

@@ -6,6 +6,10 @@
 
 The kernel releases a lock on exit and on exec, and a fork inherits it, so this works however a server manages its
 workers. No process is signaled by its ID, which may have been reused or belong to another user.
+
+The files are overwritten in place, because a full disk would not give an emptied file its blocks back. So "no node" is
+the process ID 0 in `node`, and an empty first line in `wanted`. Versions up to 0.8.0 empty the files instead, and
+every version reads both forms.
 """
 
 from __future__ import annotations
@@ -33,6 +37,7 @@ LINGER_SECONDS = 5.0
 """How long a node runs without users. This bridges a reload, in which the old workers exit before new ones start."""
 EXIT_SECONDS = 10.0
 """How long to wait for a node that is no longer wanted."""
+PID_BYTES = 32
 
 
 class Share:
@@ -67,7 +72,9 @@ class Share:
             if name not in ("", self._name) and _is_locked(self._node, fcntl.LOCK_SH):
                 raise ZraftError(f"{data_dir}: in use by {name}: give {self._name} its own data_dir")
             with self._stopped() as lock:
-                (self._folder / "wanted").write_text(self.description, "utf-8")
+                with (self._folder / "wanted").open("r+b") as file:
+                    file.write(self.description.encode())
+                    file.truncate()
                 return start(lock)
 
     @property
@@ -75,7 +82,7 @@ class Share:
         """The process ID of the node, or None unless it is ready. It works in a worker that has dropped privileges."""
         if self._node is None or not _is_locked(self._node, fcntl.LOCK_SH):
             return None
-        return int(os.pread(self._node, 32, 0) or 0) or None
+        return _announced(self._node)
 
     def close(self) -> None:
         """Stop using the node."""
@@ -98,21 +105,34 @@ class Share:
     @contextmanager
     def _stopped(self) -> Iterator[int]:
         """Stop the node if one is running, and yield its lock."""
-        (self._folder / "wanted").write_bytes(b"")
+        _withdraw(self._folder)
         deadline = time.monotonic() + EXIT_SECONDS
         with _opened(self._folder / "node") as lock:
             while not _try_lock(lock, fcntl.LOCK_EX):
                 if time.monotonic() > deadline:
-                    pid = os.pread(lock, 32, 0).decode() or "unknown"
+                    pid = _announced(lock) or "unknown"
                     raise ZraftError(f"the previous process of {self._name} (pid {pid}) did not stop: kill it")
                 time.sleep(POLL_SECONDS)
-            os.ftruncate(lock, 0)
+            os.pwrite(lock, b"0".ljust(PID_BYTES), 0)
             yield lock
 
 
 def announce(lock: int) -> None:
     """Tell the users that this process is the node, and is ready."""
     os.pwrite(lock, str(os.getpid()).encode(), 0)
+
+
+def _announced(lock: int) -> int | None:
+    return int(os.pread(lock, PID_BYTES, 0) or 0) or None
+
+
+def _withdraw(folder: Path) -> None:
+    """Make `wanted` describe no node."""
+    with _opened(folder / "wanted") as wanted:
+        try:
+            os.pwrite(wanted, b"\n", 0)
+        except OSError:  # the node must also stop on a full copy-on-write file system
+            os.ftruncate(wanted, 0)
 
 
 def wait_until_unwanted(data_dir: Path, description: str) -> None:
@@ -127,7 +147,7 @@ def wait_until_unwanted(data_dir: Path, description: str) -> None:
                 if _is_locked(users, fcntl.LOCK_EX):
                     last_used = time.monotonic()
                 elif time.monotonic() > last_used + LINGER_SECONDS:
-                    (folder / "wanted").write_bytes(b"")  # so that no process joins a node that is stopping
+                    _withdraw(folder)  # so that no process joins a node that is stopping
                     return
         except FileNotFoundError:
             return
