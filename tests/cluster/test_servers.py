@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -247,6 +248,50 @@ def test_the_first_copies_wait_for_the_last_one(copies):
         assert copy.request("POST", "/seats/1A/alice")[0] == 503
     last.start(PRELOAD)
     assert [copy.book("12A", copy.folder.name) for copy in (*early, last)] == [True, False, False]
+
+
+def test_rotating_the_clusters_key(copies, tmp_path, monkeypatch):
+    if not shutil.which("flock"):
+        missing("requires flock from util-linux")
+    steps = (ROOT / "docs/guides/security.md").read_text("utf-8").partition("## Rotate the cluster's key")[2]
+    keep, rotate, wait, check = re.findall(r"(?m)^ {7}(\S.*)$", steps)
+    [rejection] = re.findall(r"must fail with\s+`(.*?)`", steps)
+    [copy] = copies(1)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+
+    def run(command, must_succeed=True):
+        words = shlex.split(command.replace("DATA_DIR", str(copy.folder / "data")).replace("ADDR", copy.endpoint))
+        return subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=must_succeed)
+
+    def install(*names):
+        for name in names:
+            shutil.copy(tmp_path / "auth" / name, copy.folder)
+
+    run("zraft-cli auth init auth")
+    run("zraft-cli auth add auth web --role write")
+    install("cluster.key", "clients", "web.key")
+    config = copy.folder / "node.yaml"
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"auth_dir": "."}))
+    monkeypatch.setenv("ZRAFT_CREDENTIALS", str(copy.folder / "web.key"))
+    copy.start(GUNICORN)
+    assert copy.book("12A", "alice")
+
+    run(keep)
+    run(rotate)
+    install("cluster.key", "clients")
+    with zraft.start_node(config, shared=True):  # keeps the node even if the reload is slow
+        copy.reload()
+    assert run(check, must_succeed=False).returncode == 0, "a key that is copied in advance must not take effect"
+
+    copy.process.terminate()
+    copy.process.wait(60)
+    run(wait)
+    copy.start(GUNICORN)
+    copy.wait_until_healthy()
+    install("web.key")
+    checked = run(check, must_succeed=False)
+    assert checked.returncode != 0 and rejection in checked.stdout + checked.stderr
+    assert not copy.book("12A", "bob")
 
 
 @pytest.mark.parametrize(("command", "owner"), [(GUNICORN, NOBODY), (PRELOAD, 0)], ids=["gunicorn", "preload"])
