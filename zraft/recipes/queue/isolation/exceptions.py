@@ -1,6 +1,7 @@
 """Carries an exception from a child to its worker, with the tracebacks and causes that pickling drops.
 
-The worker logs it, because logging and error trackers may be configured only there.
+The worker logs it, because logging and error trackers may be configured only there. An exception can refer to
+a whole document, which must stay out of the worker: a memory limit in the handler does not cover that.
 """
 
 from __future__ import annotations
@@ -9,10 +10,13 @@ import io
 import pickle
 import sys
 import traceback
-from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType, FunctionType, TracebackType
 from typing import Any
+
+HUGE_BYTES = 1024 * 1024
+SHORTENED_LENGTH = 64 * 1024
+"""What remains of each string in an exception of more than `HUGE_BYTES`."""
 
 
 class Raised:
@@ -26,6 +30,9 @@ class Raised:
             self._message = str(error)
             self._pickled = pickle.dumps(error)
         self._notes = list(map(str, vars(error).get("__notes__", ())))
+        if max(map(len, (self._pickled, self._message, *self._notes))) > HUGE_BYTES:
+            self._message, self._notes = _shortened(self._message), list(map(_shortened, self._notes))
+            self._pickled = _pickle_shortened(error)
         self._frames = [
             (frame.f_globals.get("__name__"), frame.f_code.co_filename, frame.f_code.co_name, line or 0)
             for frame, line in traceback.walk_tb(error.__traceback__)
@@ -40,8 +47,7 @@ class Raised:
     def rebuild(self) -> BaseException:
         error, trace = self._copy(), None
         for module, file, function, line in reversed(self._frames):
-            code = _own_frame.__code__.replace(co_filename=file, co_name=function, co_firstlineno=line)
-            trace = TracebackType(trace, FunctionType(code, {"__name__": module})(sys._getframe), -1, line)
+            trace = TracebackType(trace, _frame_at(module, file, function, line), 0, line)
         if self._notes:
             vars(error)["__notes__"] = self._notes
         if self._earlier is not None:
@@ -54,7 +60,12 @@ class Raised:
             return BaseExceptionGroup(self._message, [each.rebuild() for each in self._members])  # noqa: F821
         with suppress(Exception):
             error = _WithoutImports(io.BytesIO(self._pickled)).load()
-            if isinstance(error, BaseException) and str(error) == self._message:
+            if isinstance(error, tuple):  # without `__init__`, which may derive attributes from the shortened data
+                kind, arguments, attributes = error
+                error = kind.__new__(kind, *arguments)
+                BaseException.__init__(error, *arguments)
+                vars(error).update(attributes)
+            if isinstance(error, BaseException) and _shortened(str(error)) == _shortened(self._message):
                 return error
         substitute: type[Exception] = type(self._name, (Exception,), {"__module__": self._module})
         return substitute(self._message)
@@ -69,5 +80,28 @@ class _WithoutImports(pickle.Unpickler):
         return super().find_class(module, name)
 
 
-def _own_frame(current_frame: Callable[[], FrameType]) -> FrameType:
-    return current_frame()
+def _shortened(value: Any) -> Any:
+    if isinstance(value, str) and len(value) > SHORTENED_LENGTH:
+        return value[:SHORTENED_LENGTH] + "..."
+    return value[:SHORTENED_LENGTH] if isinstance(value, bytes) else value
+
+
+def _pickle_shortened(error: BaseException) -> bytes:
+    """Return the class, the arguments and the attributes, or nothing if they are still huge."""
+    with suppress(Exception):
+        attributes = {name: _shortened(value) for name, value in vars(error).items()}
+        pickled = pickle.dumps((type(error), list(map(_shortened, error.args)), attributes))
+        if len(pickled) <= HUGE_BYTES:
+            return pickled
+    return b""
+
+
+def _frame_at(module: str | None, file: str, function: str, line: int) -> FrameType:
+    """Return the frame of a generator that never starts.
+
+    It has no caller, whose variables would form a cycle with the exception. Error reports look up the columns of a
+    traceback's instruction, so that must exist, and a generator's first one has no columns to mark.
+    """
+    code = (lambda: (yield)).__code__.replace(co_filename=file, co_name=function, co_firstlineno=line)
+    frame: FrameType = FunctionType(code, {"__name__": module})().gi_frame
+    return frame
