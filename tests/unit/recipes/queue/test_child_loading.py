@@ -97,3 +97,59 @@ main = Model()
 """
     script += GUARDED.replace("isolate=True", "isolate=True, concurrency=2")
     assert run({"worker.py": script}, "-X", "tracemalloc", "worker.py") == "pickled\n1\n"
+
+
+UNGUARDED = """
+import _thread, os, threading
+from concurrent.futures import ThreadPoolExecutor
+from threading import Thread, Timer
+
+in_job, has_ended = threading.Event(), threading.Event()
+generation = os.environ["GENERATION"] = os.environ.get("GENERATION", "") + "I"
+
+def main(job):
+    in_job.set()
+    print("ran" if has_ended.wait(30) else "multiplied")
+
+def later(function):
+    if generation == "I" or (generation == "II" and in_job.wait(60)):  # a third starts nothing, whatever goes wrong
+        function()
+
+def serve():
+    try:
+        work()
+    except RuntimeError:  # as a pool does
+        pass
+    has_ended.set()
+"""
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        "Thread(target=later, args=[Timer(0, serve).start]).start()",
+        pytest.param("ThreadPoolExecutor().submit(later, serve)", marks=pytest.mark.thorough),
+        pytest.param("_thread.start_new_thread(later, (serve,))", marks=pytest.mark.thorough),
+    ],
+)
+def test_a_worker_in_a_thread_without_a_guard_gets_advice_and_does_not_multiply(run, start):
+    script = f"{UNGUARDED}{WORK}{start}\nif generation == 'I':\n    has_ended.wait()"
+    advice, result = run({"worker.py": script}, "worker.py").splitlines()
+    assert 'if __name__ == "__main__":' in advice and result == "ran"
+
+
+@pytest.mark.parametrize("depth", [pytest.param(0, marks=pytest.mark.thorough), 2])
+def test_a_handler_runs_a_nested_worker_in_its_threads(run, depth):
+    script = f"""
+import concurrent.futures, sys, zraft.recipes
+def part(job):
+    print("ran")
+def main(job, depth={depth}):
+    if depth:
+        return concurrent.futures.ThreadPoolExecutor().submit(main, job, depth - 1).result()
+    with zraft.Client(sys.argv[1], 30) as client:
+        parts = zraft.recipes.Queue(client, "parts")
+        parts.put("")
+        parts.work(part, isolate=True, until_empty=True)
+"""
+    assert run({"worker.py": script + GUARDED}, "worker.py") == "ran\n"

@@ -1,8 +1,14 @@
-"""Lets a child import the same script and handler as its worker, however that was started."""
+"""Lets a child import the same script and handler as its worker, however that was started.
+
+A script without a main guard calls `work` again in each child, and so would start processes without end. It may do so
+in a thread, long after the import, and even while a job runs. But a handler may run an isolated worker of its own. So
+in a child, only the *job threads* may: none during the import, then the main thread, and each that a job thread starts.
+"""
 
 from __future__ import annotations
 
 import io
+import logging
 import os
 import pickle
 import sys
@@ -10,14 +16,17 @@ from functools import cache
 from importlib.machinery import PathFinder
 from importlib.util import find_spec, module_from_spec
 from multiprocessing import spawn
+from threading import Thread, current_thread, main_thread
 from typing import Any
+from weakref import WeakSet
 
 from zraft.recipes.queue.records import describe
 from zraft.recipes.queue.runners import Handler
 
-is_loading = False
-"""Whether this process is a child that is importing its worker's script or handler."""
+log = logging.getLogger("zraft.recipes.queue")
 
+_is_child = False
+_job_threads: WeakSet[Thread] = WeakSet()
 _first_target = cache(os.path.realpath)
 
 
@@ -28,8 +37,11 @@ def pinned(path: str) -> str:
 
 
 def pickle_handler(handler: Handler) -> bytes:
-    if is_loading:
-        raise RuntimeError('each child imports the script, so call work under `if __name__ == "__main__":`')
+    if _is_child and current_thread() not in _job_threads:
+        advice = 'each child imports the script, so call work under `if __name__ == "__main__":`'
+        if current_thread() is not main_thread():
+            log.warning(advice)  # a thread pool would hide the exception
+        raise RuntimeError(advice)
     try:
         return pickle.dumps(handler)
     except Exception as error:
@@ -52,8 +64,8 @@ def describe_script() -> dict[str, Any]:
 
 def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
     """Load the handler in a child, from the results of `describe_script` and `pickle_handler`."""
-    global is_loading
-    is_loading = True
+    global _is_child
+    _is_child = True
 
     class Unpickler(pickle.Unpickler):
         def find_class(self, module: str, name: str) -> Any:
@@ -63,8 +75,21 @@ def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
 
     spawn.prepare(preparation)
     handler: Handler = Unpickler(io.BytesIO(pickled)).load()
-    is_loading = False
+    _track_job_threads()
     return handler
+
+
+def _track_job_threads() -> None:
+    """Python does not record which thread has started another, and threads need not inherit context variables."""
+    original = Thread.start
+
+    def start(self: Thread) -> None:
+        if current_thread() in _job_threads:
+            _job_threads.add(self)
+        original(self)
+
+    _job_threads.add(current_thread())
+    Thread.start = start  # type: ignore[method-assign]
 
 
 def _import_main(module: str | None, wanted: str) -> None:
