@@ -6,6 +6,7 @@ import inspect
 import logging
 import re
 from contextlib import suppress
+from copy import copy
 from time import monotonic
 from traceback import FrameSummary
 
@@ -201,5 +202,5 @@ def _respond(delivery: Delivery, request: Request) -> Response:
         if inspect.iscoroutine(result):
             result = finish(result)
     except ZraftError as error:
-        result = error
+        result = copy(error)  # without its traceback, which would form a cycle with this frame
     return Response(request.number, result, delivery.is_lost, delivery.has_claim)
