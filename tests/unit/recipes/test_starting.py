@@ -84,13 +84,18 @@ async def test_close_ends_the_opening_and_allows_another(node):
     assert await (await journal.start()).call.add("a") == 1
 
 
-@in_virtual_time
-async def test_an_abandoned_opening_fails_silently(node, caplog):
-    journal, node.is_down = opened(node), True
-    assert (await begin(journal.start())).cancel()
-    await asyncio.sleep(2 * TIMEOUT_SECONDS)
+def test_an_abandoned_opening_fails_silently(node, caplog):
+    async def main():
+        async with zraft.AsyncClient([node.endpoint]) as client:
+            journal = AsyncReplicated(client, "j", Journal)
+            assert (await begin(journal.start(), 0)).cancel()
+        while journal._openings:
+            await asyncio.sleep(0.01)
+
+    node.intercept = lambda item: node.DROP
+    asyncio.run(main())
     gc.collect()
-    assert not journal._openings and "never retrieved" not in caplog.text
+    assert "never retrieved" not in caplog.text
 
 
 @in_virtual_time

@@ -57,7 +57,7 @@ class Checkpointer:
 
     def has_work(self) -> bool:
         reader = self._reader
-        if reader.phase is not Phase.FOLLOWING or reader.rejection:
+        if reader.phase is not Phase.FOLLOWING:
             return False
         replica = reader.replica
         is_due = replica.checkpoint is not None or (replica.needs_extension and not replica.is_read_only)
