@@ -30,6 +30,7 @@ from zraft.client import requests
 from zraft.client.core.core import CLOSE_SECONDS, ClientCore
 from zraft.client.core.link import Call
 from zraft.client.core.requests import Request, failure
+from zraft.client.io.log_relay import LogRelay
 from zraft.client.io.polling import Polling
 from zraft.client.survey import StatusSurvey
 from zraft.errors import Closed, Unavailable, ZraftError
@@ -330,16 +331,17 @@ class ClientThread:
         self._ident = native.get_ident()
         self._wakeup = wakeup
         self._state = _RUNNING
-        try:
-            self._work(Polling(self._core, wakeup.receiver, self._security))
-        except BaseException as error:
-            self._core.close(0.0, _nothing, f"the client's thread failed: {error!r}")
-            raise
-        finally:
-            self._woken = _AWAKE
-            self._state = _ENDED
-            self._wakeup = None  # frees its descriptors, even if the closed client stays referenced
-            self._do_actions()
+        with LogRelay(lambda target: new_thread(target, "zraft-log").start()):
+            try:
+                self._work(Polling(self._core, wakeup.receiver, self._security))
+            except BaseException as error:
+                self._core.close(0.0, _nothing, f"the client's thread failed: {error!r}")
+                raise
+            finally:
+                self._woken = _AWAKE
+                self._state = _ENDED
+                self._wakeup = None  # frees its descriptors, even if the closed client stays referenced
+                self._do_actions()
 
     def _work(self, polling: Polling) -> None:
         closed: list[bool] = []
