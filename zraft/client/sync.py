@@ -309,7 +309,10 @@ class Client(BaseClient):
             return finish(until_committed(call, self._run_blocking, self._turns, self._level, fence, deadline))
         except RuntimeError as error:
             if error.args == ("coroutine raised StopIteration",) and error.__cause__ is not None:
-                raise error.__cause__ from None  # the function's own exception, which Python wrapped (PEP 479)
+                try:
+                    raise error.__cause__ from None  # the function's own exception, which Python wrapped (PEP 479)
+                finally:
+                    error.__cause__ = error.__context__ = None  # each would otherwise keep the other alive
             raise
 
     def _run(self, steps: Steps[T], timeout: Duration | None) -> T:

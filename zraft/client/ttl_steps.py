@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterable, Mapping
+from copy import copy
 from typing import Any, TypeVar
 
 from zraft.client.core.requests import Request
@@ -44,7 +45,15 @@ def settle(requests: list[Request]) -> Steps[list[Any]]:
     try:
         return (yield from send([request._replace(cleans_up=True) for request in requests]))
     except ZraftError as error:  # the client is closed, or its thread does not respond
-        return [error] * len(requests)
+        return [copy(error)] * len(requests)  # without the traceback, whose frames would refer to this list
+
+
+def raise_first(outcomes: Iterable[object]) -> None:
+    """Raise the first error among the outcomes of `settle`, if there is one."""
+    for outcome in outcomes:
+        if isinstance(outcome, ZraftError):
+            # Several frames hold the original. That reference cycle would keep the caller's variables alive.
+            raise copy(outcome)
 
 
 def send(requests: list[Request]) -> Steps[list[Any]]:

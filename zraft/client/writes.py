@@ -14,7 +14,7 @@ from typing import Protocol
 from zraft.client import txn, writes_fallback
 from zraft.client.cluster_level import ClusterLevel, shows_below
 from zraft.client.core.requests import Request, query
-from zraft.client.ttl_steps import Steps, send, settle, ttls_of, with_leases
+from zraft.client.ttl_steps import Steps, raise_first, send, settle, ttls_of, with_leases
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
 from zraft.protocol.codec import Query
@@ -127,6 +127,5 @@ def _execute_with_grants(requests: list[Request], results: dict[int, TxnResult])
             errors.append(outcome)
         else:
             results[at] = outcome
-    if errors:
-        # Any other error comes first, or the fallback would repeat a write whose outcome is unknown.
-        raise next((error for error in errors if not shows_below(error, LEVEL_5)), errors[0])
+    # Any other error comes first, or the fallback would repeat a write whose outcome is unknown.
+    raise_first(sorted(errors, key=lambda error: shows_below(error, LEVEL_5)))

@@ -12,7 +12,7 @@ from typing import Any
 
 from zraft.client import leases, txn
 from zraft.client.core.requests import Request, command, rejection
-from zraft.client.ttl_steps import Steps, settle, ttls_of, with_leases
+from zraft.client.ttl_steps import Steps, raise_first, settle, ttls_of, with_leases
 from zraft.client.txn import Operation, Ttl, TxnResult
 from zraft.errors import OutcomeUnknown, ZraftError
 from zraft.protocol.codec import Op, ResultCode
@@ -55,7 +55,7 @@ def _attempt(
         for ttl in _ttls_in_use(each, outcome)
     }
     yield from _revoke([lease for lease in granted if lease not in used])
-    _raise_first(outcomes)
+    raise_first(outcomes)
     return outcomes
 
 
@@ -92,7 +92,7 @@ def _grant(name: str, ttls: Sequence[Ttl], options: tuple[bool, ...] = (True,)) 
         yield from _revoke(granted)
         if options and any(reason_of(outcome) is Reason.NO_AUTO_REVOKE for outcome in outcomes):
             return (yield from _grant(name, ttls, ()))
-        _raise_first(outcomes)
+        raise_first(outcomes)
     return granted
 
 
@@ -100,9 +100,3 @@ def _revoke(lease_ids: Sequence[int]) -> Steps[None]:
     """Revoke leases, ignoring errors: the caller needs the outcome of the write."""
     if lease_ids:
         yield from settle([leases.revoke(lease) for lease in lease_ids])
-
-
-def _raise_first(outcomes: Sequence[object]) -> None:
-    for outcome in outcomes:
-        if isinstance(outcome, ZraftError):
-            raise outcome
