@@ -408,7 +408,7 @@ def handling(numbers: Sequence[int], handle: Callable[[int], None]) -> Iterator[
         yield
     finally:
         for number, handler in old.items():
-            signal.signal(number, handler)
+            signal.signal(number, handler or signal.SIG_DFL)  # None stands for a native one, such as faulthandler's
 
 
 class Signalled(KeyboardInterrupt):

@@ -47,6 +47,11 @@ def finish(process):
     return process.communicate(timeout=30)[0], process.returncode
 
 
+def test_the_status_of_the_command_is_returned_with_faulthandler_enabled(monkeypatch):
+    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")
+    assert finish(start("exit 7")) == ("", 7)
+
+
 @pytest.mark.parametrize("name", sampled(["INT", "TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"], ["TERM"]))
 def test_a_signal_is_forwarded(name):
     script = f"ulimit -c 0; trap 'exit 9' {name}; kill -{name} $PPID; for _ in $(seq 200); do sleep 0.1; done"
