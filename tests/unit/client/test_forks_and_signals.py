@@ -367,6 +367,27 @@ def test_the_client_works_when_threads_are_patched_into_greenlets(node):
     assert run_program(PATCHED, node.endpoint) == "2 b'v' ['meanwhile']\n"
 
 
+HANGING_LOG = """
+import logging, sys, threading, zraft
+
+def hang(record):
+    entered.set()
+    threading.Event().wait()
+
+entered, log = threading.Event(), logging.getLogger("zraft.client")
+log.addFilter(hang)
+with zraft.Client(sys.argv[1], timeout=30) as client:
+    client._thread.act(lambda core: log.warning("a"))
+    print(entered.wait(30), client.get("missing"))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("patches", ["", PATCHED.partition("import zraft")[0]], ids=["threads", "greenlets"])
+def test_a_program_works_and_exits_while_its_log_filter_hangs(node, patches):
+    assert run_program(patches + HANGING_LOG, node.endpoint) == "True None\n"
+
+
 def test_calls_during_interpreter_shutdown_do_not_hang(node):
     """Calls from atexit handlers succeed. Later calls fail immediately, because no other thread can run."""
     program = """

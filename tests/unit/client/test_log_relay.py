@@ -10,7 +10,6 @@ import pytest
 from tests.leaks import no_leaks  # noqa: F401
 from tests.patience import PATIENT_SECONDS
 from tests.unit.client.forking import in_forked_child
-from tests.unit.client.test_forks_and_signals import PATCHED, run_program
 from zraft.client.io import log_relay
 from zraft.client.io.log_relay import LogRelay, log
 from zraft.recipes import Lock
@@ -138,24 +137,3 @@ def test_a_record_is_handled_in_place_if_no_thread_can_start(caplog):
     with LogRelay(start):
         log.warning("a")
         assert caplog.messages == ["a"]
-
-
-EXITS = """
-import logging, sys, threading, zraft
-
-def hang(record):
-    entered.set()
-    threading.Event().wait()
-
-entered, log = threading.Event(), logging.getLogger("zraft.client")
-log.addFilter(hang)
-with zraft.Client(sys.argv[1], timeout=30) as client:
-    client._thread.act(lambda core: log.warning("a"))
-    print(entered.wait(30), client.get("missing"))
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("patches", ["", PATCHED.partition("import zraft")[0]], ids=["threads", "greenlets"])
-def test_a_program_works_and_exits_while_its_filter_hangs(node, patches):
-    assert run_program(patches + EXITS, node.endpoint) == "True None\n"
