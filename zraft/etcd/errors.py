@@ -51,6 +51,15 @@ class EtcdError(ZraftError):
         self.message = message
 
 
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Free the frames of a call whose error has become its response.
+
+    If one of them holds the error, for example in a failed task, the request would stay until a garbage collection.
+    """
+    while error is not None:
+        error = error.with_traceback(None).__context__
+
+
 def invalid(message: str) -> EtcdError:
     return EtcdError(Code.INVALID_ARGUMENT, message)
 

@@ -81,7 +81,10 @@ class MemoryClient(AsyncClient):
             return step.convert(result)
         error = rejection(step, *result[:2])
         # The real client chooses this class in its core, which is bypassed here.
-        raise QuotaExceeded(str(error)) if reason_of(error) is Reason.QUOTA_EXCEEDED else error
+        try:
+            raise QuotaExceeded(str(error)) if reason_of(error) is Reason.QUOTA_EXCEEDED else error
+        finally:
+            del error  # the real client leaves no reference cycle either
 
     def _running(self, loop):
         """Stand in for the runner and the core that watches and direct calls use."""

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError, Message
 
 from zraft.etcd.api import MAX_REQUEST_BYTES, Method
 from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
-from zraft.etcd.errors import Code, EtcdError, message_too_large
+from zraft.etcd.errors import Code, EtcdError, drop_tracebacks, message_too_large
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
@@ -295,6 +295,7 @@ class RpcCall:
             response = await (self._stream() if handler is None else handler())
         except EtcdError as error:
             self._is_executing = False
+            drop_tracebacks(error)
             self.fail(error)
         except Exception:
             self._is_executing = False

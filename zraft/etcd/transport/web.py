@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_first, read_stream
-from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
+from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, drop_tracebacks, message_too_large
 from zraft.etcd.load import (
     ENCODINGS,
     RECEIVE_TIMEOUT_SECONDS,
@@ -84,6 +84,7 @@ class Web:
         try:
             return await self._dispatch(transport, request, allowed)
         except EtcdError as error:
+            drop_tracebacks(error)
             return _json(dump_error(error), HTTP_STATUS[error.code], allowed)
         except ConnectionError:
             return _text(400, "the client has disconnected")
@@ -240,6 +241,7 @@ class _Call:
         try:
             await self._respond(method, requests, lambda document: self._write(response, document + b"\n"))
         except EtcdError as error:
+            drop_tracebacks(error)
             self.code = error.code
             if not response.prepared:
                 response.set_status(HTTP_STATUS[error.code])
@@ -260,6 +262,7 @@ class _Call:
             try:
                 await self._respond(method, socket.requests(method.request, self.load), send)
             except EtcdError as error:
+                drop_tracebacks(error)
                 self.code = error.code
                 await send(dump_stream_error(error))
 
