@@ -141,7 +141,10 @@ def test_a_worker_in_a_thread_without_a_guard_gets_advice_and_does_not_multiply(
 @pytest.mark.parametrize("depth", [pytest.param(0, marks=pytest.mark.thorough), 2])
 def test_a_handler_runs_a_nested_worker_in_its_threads(run, depth):
     script = f"""
-import concurrent.futures, sys, zraft.recipes
+import concurrent.futures, sys, threading, zraft.recipes
+class Patched(threading.Thread):  # as with gevent and Sentry together
+    start = threading.Thread.start
+threading.Thread = Patched
 def part(job):
     print("ran")
 def main(job, depth={depth}):

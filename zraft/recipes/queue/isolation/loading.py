@@ -66,6 +66,7 @@ def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
     """Load the handler in a child, from the results of `describe_script` and `pickle_handler`."""
     global _is_child
     _is_child = True
+    _track_job_threads()  # before the import, in which libraries may keep a reference to `Thread.start`
 
     class Unpickler(pickle.Unpickler):
         def find_class(self, module: str, name: str) -> Any:
@@ -75,7 +76,7 @@ def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
 
     spawn.prepare(preparation)
     handler: Handler = Unpickler(io.BytesIO(pickled)).load()
-    _track_job_threads()
+    _job_threads.add(current_thread())
     return handler
 
 
@@ -88,7 +89,6 @@ def _track_job_threads() -> None:
             _job_threads.add(self)
         original(self)
 
-    _job_threads.add(current_thread())
     Thread.start = start  # type: ignore[method-assign]
 
 
