@@ -114,6 +114,12 @@ def test_the_node_stops_on_a_full_disk_that_cannot_overwrite(config, monkeypatch
     assert not is_listening(config)
 
 
+def test_a_first_start_on_a_full_disk_asks_for_space(config, monkeypatch):
+    monkeypatch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    with pytest.raises(zraft.ZraftError, match="free some disk space"):
+        share(config)
+
+
 def test_a_shorter_description_leaves_nothing_of_the_previous_one(config):
     share(config).stop()
     with zraft.start_node(config, shared=True, log_level="error") as first:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import selectors
@@ -88,6 +89,8 @@ class _SharedNode(EmbeddedNode):
             self._share.close()
             if isinstance(error, OSError):
                 advice = f"make it writable for user {os.geteuid()}, or change data_dir"
+                if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                    advice = "free some disk space"
                 raise ZraftError(
                     f"cannot use {error.filename or config.data_dir}: {error.strerror}: {advice}"
                 ) from error
