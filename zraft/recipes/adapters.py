@@ -8,7 +8,9 @@ the calling thread: that is what `sync_method` does.
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
+import traceback
 from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
@@ -121,6 +123,12 @@ def check_client(recipe: object, client: object, expected: type[Client] | type[A
         raise TypeError(f"{name} requires a zraft.Client, not {given}: use Async{name} with an AsyncClient")
     elif not hasattr(client, "txn"):  # not isinstance: lazy proxies and tracing wrappers of a Client work too
         raise TypeError(f"{name} requires a zraft.Client, not {given}")
+
+
+def is_importing() -> bool:
+    """Whether the caller runs as part of an import."""
+    frames = traceback.walk_stack(sys._getframe())
+    return any(frame.f_code.co_filename == "<frozen importlib._bootstrap>" for frame, _ in frames)
 
 
 def caller() -> object:

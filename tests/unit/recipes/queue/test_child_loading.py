@@ -138,6 +138,12 @@ def test_a_worker_in_a_thread_without_a_guard_gets_advice_and_does_not_multiply(
     assert 'if __name__ == "__main__":' in advice and result == "ran"
 
 
+def test_a_job_that_imports_an_unguarded_module_starts_no_worker(run):
+    module = f"import threading\nmain = print\n{WORK}(thread := threading.Thread(target=work)).start()"
+    script = "def main(job):\n    import unguarded\n    unguarded.thread.join(30)\n"
+    assert 'if __name__ == "__main__":' in run({"worker.py": script + GUARDED, "unguarded.py": module}, "worker.py")
+
+
 @pytest.mark.parametrize("depth", [pytest.param(0, marks=pytest.mark.thorough), 2])
 def test_a_handler_runs_a_nested_worker_in_its_threads(run, depth):
     script = f"""

@@ -20,6 +20,7 @@ from threading import Thread, current_thread, main_thread
 from typing import Any
 from weakref import WeakSet
 
+from zraft.recipes.adapters import is_importing
 from zraft.recipes.queue.records import describe
 from zraft.recipes.queue.runners import Handler
 
@@ -85,7 +86,7 @@ def _track_job_threads() -> None:
     original = Thread.start
 
     def start(self: Thread) -> None:
-        if current_thread() in _job_threads:
+        if current_thread() in _job_threads and not is_importing():  # a job may import the script by its name
             _job_threads.add(self)
         original(self)
 
