@@ -6,7 +6,6 @@ import asyncio
 import atexit
 import os
 import threading
-import traceback
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from functools import partial
@@ -19,14 +18,14 @@ from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
-from zraft.recipes.adapters import awaited, caller, check_client
+from zraft.recipes.adapters import awaited, caller, check_client, is_importing
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.replicated.machine.migration import check_upgrade
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import WRITE_BYTES
 from zraft.recipes.replicated.runtime.engine import Engine, Progress
 from zraft.recipes.replicated.runtime.workers import Tasks, Threads
-from zraft.recipes.starting import StartLock
+from zraft.recipes.starting import Attempts, StartLock
 
 RELOAD_SECONDS = 1.0
 """How long a blocking stale query waits for a replica that is reloading."""
@@ -161,6 +160,7 @@ class Replicated(_Replicated[T]):
         check_client(self, client, Client)
         super().__init__(client, name, cls, previous, checkpoint_every, chunk_bytes)
         self._fork_locks: dict[int, threading.Lock] = {}
+        self._fork_attempts = Attempts()
         self._closed = False
         self._start(recover)
         if recover:
@@ -172,7 +172,7 @@ class Replicated(_Replicated[T]):
 
     def _start(self, recover: bool) -> None:
         engine, threads = self._new_engine({model.version: model for model in self._models}), Threads()
-        if _is_importing():  # another thread would deadlock if a replayed command imports the same module
+        if is_importing():  # another thread would deadlock if a replayed command imports the same module
             finish(engine.open(recover, threads))
             threads.start(engine.follow())
         else:
@@ -208,11 +208,13 @@ class Replicated(_Replicated[T]):
     def _running(self) -> Engine:
         # A fork can copy the replica in the middle of a command, so the child loads its own.
         if self._pid != (pid := os.getpid()):
+            attempt = self._fork_attempts.plan()
             with self._fork_locks.setdefault(pid, threading.Lock()):
                 if self._closed:
                     raise Closed("this replicated object is closed")
                 if self._pid != pid:
-                    self._start(recover=False)
+                    with attempt:
+                        self._start(recover=False)
         return super()._running()
 
     @property
@@ -263,10 +265,6 @@ class Replicated(_Replicated[T]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _is_importing() -> bool:
-    return any(frame.f_code.co_filename == "<frozen importlib._bootstrap>" for frame, _ in traceback.walk_stack(None))
 
 
 _open_engines: WeakKeyDictionary[Engine, int] = WeakKeyDictionary()

@@ -10,6 +10,7 @@ from copy import copy
 from dataclasses import dataclass
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -271,6 +272,21 @@ def test_a_full_store_is_trimmed(item_bytes):
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_the_threads_of_a_forked_child_share_failed_loads(client, monkeypatch):
+    class Locks(dict):
+        def setdefault(self, *item):
+            all_waiting.wait(30)
+            return super().setdefault(*item)
+
+    all_waiting, load = threading.Barrier(5), Mock(side_effect=zraft.Unavailable("no quorum"))
+    with Replicated(client, "j", Journal) as journal, monkeypatch.context() as patch, ThreadPoolExecutor(5) as pool:
+        for name, value in {"_pid": 0, "_fork_locks": Locks(), "_start": load}.items():
+            patch.setattr(journal, name, value)
+        for loads in (1, 2):
+            calls = [pool.submit(lambda: journal.call.read()) for _ in range(5)]
+            assert [str(call.exception()) for call in calls] == ["no quorum"] * 5 and load.call_count == loads
+
+
 def test_a_forked_child_has_its_own_replica(client):
     with Replicated(client, "j", Journal) as journal:
         journal.call.add("parent")
