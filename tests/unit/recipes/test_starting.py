@@ -107,3 +107,18 @@ async def test_entering_calls_the_start_of_a_subclass(node):
 
     async with Seeded(node.client, "j", Journal) as journal:
         assert journal.stale.read() == ["seed"]
+
+
+@in_virtual_time
+async def test_a_canceled_start_continues_although_its_task_has_used_a_block_before(node):
+    async def restart():
+        async with journal:
+            await journal.call.add("a")
+        asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+        await journal.start()
+
+    journal = opened(node)
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(restart())
+    await asyncio.sleep(5)
+    assert journal.stale.read() == ["a"]

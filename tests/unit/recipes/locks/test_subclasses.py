@@ -183,3 +183,19 @@ async def test_the_inherited_exit_may_run_later_in_another_task(node):
         pass
     await semaphore.release_task
     assert list(await node.client.range("a/")) == list(kept)
+
+
+@pytest.mark.parametrize("suppresses", [False, True])
+@in_virtual_time
+async def test_an_asynchronous_exit_decides_whether_an_exception_propagates(node, suppresses):
+    class Deciding(AsyncLock):
+        async def __aexit__(self, kind, *_):
+            await self.release()
+            return suppresses and kind is KeyError
+
+    async def fail():
+        async with Deciding(node.client, "a"):
+            raise error
+
+    error = KeyError()
+    assert await asyncio.gather(fail(), return_exceptions=True) == [None if suppresses else error]
