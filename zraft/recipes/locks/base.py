@@ -24,7 +24,7 @@ from zraft.recipes.locks.acquisition import READER, UNLIMITED, WRITER, Acquisiti
 from zraft.recipes.locks.callers import Callers
 from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.locks.holders import Holder, read_line
-from zraft.recipes.locks.subclasses import wrap_own_exit
+from zraft.recipes.locks.subclasses import observe_own_exit
 from zraft.recipes.locks.tickets import Ticket, Tickets
 from zraft.recipes.naming import naming
 from zraft.recipes.waiting import Deadline
@@ -332,7 +332,7 @@ class BlockingLockBase(TimedLockBase):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        wrap_own_exit(cls, BlockingLockBase.__exit__)
+        observe_own_exit(cls, BlockingLockBase, "__enter__", "__exit__")
 
     def __enter__(self: Blocking) -> Blocking:
         seconds = self._with_seconds
@@ -356,7 +356,7 @@ class AsyncLockBase(TimedLockBase):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        wrap_own_exit(cls, AsyncLockBase.__aexit__)
+        observe_own_exit(cls, AsyncLockBase, "__aenter__", "__aexit__")
 
     async def __aenter__(self: Awaited) -> Awaited:
         seconds = self._with_seconds

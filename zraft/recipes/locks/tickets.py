@@ -113,7 +113,7 @@ class Block:
         self.owner = caller()
         self.generator = _current_generator()
         self.releases_in: Tickets | None = None  # set only meanwhile, because callbacks keep copies of `_ending`
-        self.is_exiting = self.has_exited = self.held_to_the_end = False  # only for `Tickets.own_exit`
+        self.has_exited = self.held_to_the_end = False  # only for `Tickets.own_exit`
 
     def has_acquired_again(self, ticket: Ticket) -> bool:
         is_own = ticket.owner in (self.owner, caller()) or ticket.generator == self.generator != 0
@@ -133,6 +133,7 @@ class Tickets:
         self._capacity = capacity
         self._queue: list[Ticket] = []
         self._blocks: list[Block] = []
+        self._own_entries: list[Block] = []  # one for each `own_enter` whose `own_exit` has not begun
         self._owners: WeakSet[object] = WeakSet()  # all threads and tasks that have ever had a ticket
         self._losses: dict[object, str | None] = {}  # why each one's last block lost its turn, or None if it did not
         self.was_handed_over = self.has_dropped_lost = self.has_warned = False  # only for the warning
@@ -184,7 +185,7 @@ class Tickets:
         except ValueError:
             return False
         if (block := ticket.block) is not None and block.has_exited:
-            self._remove_block(block)
+            _remove(self._blocks, block)
         if self._capacity < UNLIMITED:
             for other in self.admitted():
                 if not other.acquisition.key and other.pid == os.getpid():
@@ -215,7 +216,7 @@ class Tickets:
         if own := self._own():
             return own[0].acquisition.lost_reason
         if self._caller_is_in_block:  # it must also stop if another thread, such as that of `on_lost`, has released
-            block = next((each for each in self._blocks[::-1] if each.owner is caller()), None)
+            block = self._newest_block()
             if block is not None and block.ticket is not None and block.held_to_the_end:
                 return block.ticket.acquisition._real_loss
             return Loss.RELEASED.value
@@ -284,7 +285,8 @@ class Tickets:
 
     def leaving_block(self) -> AbstractContextManager[None]:
         """Wrap the release at the end of a block, so that it refers to the block's ticket."""
-        return self._releasing(self._take_block())  # not within `_releasing`, which is a generator itself
+        block = self._take(self._blocks)  # not within `_releasing`, which is a generator itself
+        return self._releasing(block or Block(next(iter(self.to_release()), None)))
 
     @contextmanager
     def _releasing(self, block: Block) -> Iterator[None]:
@@ -299,18 +301,28 @@ class Tickets:
             _ending.set(outer)
             self._finish(block)
 
+    def own_enter(self) -> AbstractContextManager[None]:
+        """Wrap the `__enter__` that belongs to `own_exit`. It need not open a block, as in a reentrant subclass."""
+        return self._entering(Block(None))
+
+    @contextmanager
+    def _entering(self, placeholder: Block) -> Iterator[None]:
+        earlier = self._newest_block()
+        yield
+        block = self._newest_block()
+        self._own_entries.append(placeholder if block is None or block is earlier else block)
+
     def own_exit(self) -> AbstractContextManager[None]:
         """Wrap a subclass's `__exit__`, so that its block ends even if the inherited method is never called.
 
         The block stays open meanwhile, so the override's calls refer to the same ticket as those in the block. If it
         still holds that afterwards, it stays until the release, because the inherited method may yet run elsewhere.
         """
-        block = self._block_to_end([each for each in self._blocks[::-1] if not each.is_exiting])
+        block = self._take(self._own_entries)
         return nullcontext() if block is None else self._exiting(block)
 
     @contextmanager
     def _exiting(self, block: Block) -> Iterator[None]:
-        block.is_exiting = True
         self._update_ticket(block)
         block.held_to_the_end = block.ticket in self._queue
         try:
@@ -318,7 +330,7 @@ class Tickets:
         finally:
             block.has_exited = True
             is_holding = block.ticket is not None and block.ticket.block is block and block.ticket in self._queue
-            if not is_holding and self._remove_block(block):
+            if not is_holding and _remove(self._blocks, block):
                 self._finish(block)
 
     def _update_ticket(self, block: Block) -> None:
@@ -331,12 +343,16 @@ class Tickets:
             if ticket.block is block:
                 ticket.block = None
 
-    def _take_block(self) -> Block:
+    def _newest_block(self) -> Block | None:
+        me = caller()
+        return next((block for block in self._blocks[::-1] if block.owner is me), None)
+
+    def _take(self, blocks: list[Block]) -> Block | None:
         """Remove and return the block that the caller is ending."""
-        while (block := self._block_to_end(self._blocks[::-1])) is not None:
-            if self._remove_block(block):
+        while (block := self._block_to_end(blocks[::-1])) is not None:
+            if _remove(blocks, block):
                 return block
-        return Block(next(iter(self.to_release()), None))
+        return None
 
     def _block_to_end(self, newest_first: list[Block]) -> Block | None:
         me, generator = caller(), _current_generator()
@@ -348,10 +364,11 @@ class Tickets:
             return None
         return max(reversed(newest_first), key=Block.closeness)
 
-    def _remove_block(self, block: Block) -> bool:
-        """Forget `block`. Returns False if that has already happened, as in another thread."""
-        try:
-            self._blocks.remove(block)
-        except ValueError:
-            return False
-        return True
+
+def _remove(blocks: list[Block], block: Block) -> bool:
+    """Remove `block`. Returns False if that has already happened, as in another thread."""
+    try:
+        blocks.remove(block)
+    except ValueError:
+        return False
+    return True

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import weakref
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 
 import pytest
 
@@ -42,12 +43,22 @@ class OwnSemaphore(Releases, Semaphore):
     pass
 
 
+@dataclass(init=False, eq=False, slots=True)
+class Recreated(Own):
+    pass
+
+
+class Enters(Own):
+    def __enter__(self):
+        return super().__enter__()
+
+
 def use(lock):
     with lock:
         return weakref.ref(lock.acquisition)
 
 
-@pytest.mark.parametrize("kind", [Own, Mixed, Derived, Chained])
+@pytest.mark.parametrize("kind", [Own, Mixed, Derived, Chained, Recreated, Enters])
 def test_a_normal_block_leaves_nothing_behind_and_reports_no_loss(client, on, kind):
     lock = kind(client, "a")
     used = [*(on(thread, use, lock) for thread in range(3)), use(lock)]
@@ -130,7 +141,28 @@ def test_the_inner_blocks_of_a_reentrant_subclass_end_at_once(client):
     with Reentrant(client, "a") as lock:
         with lock:
             raise KeyError
-        assert len(lock._tickets._blocks) == 1
+        blocks = len(lock._tickets._blocks)
+    assert blocks == 1
+
+
+def test_an_entry_that_opens_no_block_does_not_end_the_outer_one(client, on):
+    class Reentrant(Lock):
+        depth = 0
+
+        def __enter__(self):
+            self.depth += 1
+            return super().__enter__() if self.depth == 1 else self
+
+        def __exit__(self, *error):
+            self.depth -= 1
+            return None if self.depth else super().__exit__(*error)
+
+    with pytest.raises(InvalidRequest, match="nothing to release"), Reentrant(client, "a") as lock:
+        with lock:
+            on(0, lock.release)
+            on(0, lock.acquire)
+        is_lost = lock.lost
+    assert is_lost and len(keys(client)) == 1
 
 
 def test_an_exit_needs_no_block_and_no_initialized_lock(client):
