@@ -99,6 +99,12 @@ main = Model()
     assert run({"worker.py": script}, "-X", "tracemalloc", "worker.py") == "pickled\n1\n"
 
 
+IN_A_THREAD = f"""{WORK}
+if __name__ == "__main__":
+    import threading
+    (thread := threading.Thread(target=work)).start()
+    thread.join()
+"""
 UNGUARDED = """
 import _thread, os, threading
 from concurrent.futures import ThreadPoolExecutor
@@ -141,7 +147,7 @@ def test_a_worker_in_a_thread_without_a_guard_gets_advice_and_does_not_multiply(
 def test_a_job_that_imports_an_unguarded_module_starts_no_worker(run):
     module = f"import threading\nmain = print\n{WORK}(thread := threading.Thread(target=work)).start()"
     script = "def main(job):\n    import unguarded\n    unguarded.thread.join(30)\n"
-    assert 'if __name__ == "__main__":' in run({"worker.py": script + GUARDED, "unguarded.py": module}, "worker.py")
+    assert 'if __name__ == "__main__":' in run({"worker.py": script + IN_A_THREAD, "unguarded.py": module}, "worker.py")
 
 
 @pytest.mark.parametrize("depth", [pytest.param(0, marks=pytest.mark.thorough), 2])
@@ -160,5 +166,19 @@ def main(job, depth={depth}):
         parts = zraft.recipes.Queue(client, "parts")
         parts.put("")
         parts.work(part, isolate=True, until_empty=True)
+"""
+    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
+
+
+@pytest.mark.thorough
+def test_a_nested_worker_may_use_any_thread_if_the_outer_one_uses_the_main_thread(run):
+    script = """
+import concurrent.futures, sys, zraft.recipes
+pool = concurrent.futures.ThreadPoolExecutor(1)
+pool.submit(int)
+def main(job):
+    with zraft.Client(sys.argv[1], 30) as client:
+        pool.submit(zraft.recipes.Queue(client, "parts").work, print, isolate=True, until_empty=True).result()
+    print("ran")
 """
     assert run({"worker.py": script + GUARDED}, "worker.py") == "ran\n"

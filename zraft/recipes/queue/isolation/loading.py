@@ -3,6 +3,7 @@
 A script without a main guard calls `work` again in each child, and so would start processes without end. It may do so
 in a thread, long after the import, and even while a job runs. But a handler may run an isolated worker of its own. So
 in a child, only the *job threads* may: none during the import, then the main thread, and each that a job thread starts.
+If the worker has called `work` only in its main thread, all threads may after the import.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from zraft.recipes.queue.runners import Handler
 
 log = logging.getLogger("zraft.recipes.queue")
 
-_is_child = False
+_only_job_threads = _has_worker_thread = False
 _job_threads: WeakSet[Thread] = WeakSet()
 _first_target = cache(os.path.realpath)
 
@@ -38,7 +39,10 @@ def pinned(path: str) -> str:
 
 
 def pickle_handler(handler: Handler) -> bytes:
-    if _is_child and current_thread() not in _job_threads:
+    global _has_worker_thread
+    if current_thread() is not main_thread():
+        _has_worker_thread = True
+    if _only_job_threads and current_thread() not in _job_threads:
         advice = 'each child imports the script, so call work under `if __name__ == "__main__":`'
         if current_thread() is not main_thread():
             log.warning(advice)  # a thread pool would hide the exception
@@ -52,7 +56,7 @@ def pickle_handler(handler: Handler) -> bytes:
 
 def describe_script() -> dict[str, Any]:
     """Not `spawn.get_preparation_data`, which would fix the application's start method for `multiprocessing`."""
-    preparation: dict[str, Any] = {"sys_argv": sys.argv}
+    preparation: dict[str, Any] = {"sys_argv": sys.argv, "has_worker_thread": _has_worker_thread}
     script = vars(sys.modules["__main__"])
     # Python deletes `__file__` at the end of a script, although its threads run on.
     path = pinned(script.get("__file__") or getattr(script.get("__loader__"), "path", ""))
@@ -65,9 +69,10 @@ def describe_script() -> dict[str, Any]:
 
 def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
     """Load the handler in a child, from the results of `describe_script` and `pickle_handler`."""
-    global _is_child
-    _is_child = True
-    _track_job_threads()  # before the import, in which libraries may keep a reference to `Thread.start`
+    global _only_job_threads
+    _only_job_threads = True
+    if has_worker_thread := preparation.get("has_worker_thread", False):
+        _track_job_threads()  # before the import, in which libraries may keep a reference to `Thread.start`
 
     class Unpickler(pickle.Unpickler):
         def find_class(self, module: str, name: str) -> Any:
@@ -78,6 +83,7 @@ def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
     spawn.prepare(preparation)
     handler: Handler = Unpickler(io.BytesIO(pickled)).load()
     _job_threads.add(current_thread())
+    _only_job_threads = has_worker_thread
     return handler
 
 
