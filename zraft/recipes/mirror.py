@@ -113,7 +113,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._waiters: dict[Signal, int] = {}
         self._follower: object = None
         self._forks = 0
-        self._reloads: dict[int, Deadline | None] = {os.getpid(): None}
+        self._reload_by_pid: dict[int, Deadline | None] = {os.getpid(): None}
         """The process that has the updater, and until when its readers wait for a pending reload."""
         self._loaded = False
         self._closed = False
@@ -134,7 +134,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         # Computed by the reader, because the mirror's own thread or task is in the callback.
         if (callback := self._callback) is not None and callback.expired and not self._closed:
             return Unavailable(f"{self._title} is stale: on_change has not returned for {SILENCE_SECONDS:g} s")
-        if self._error is None and self._reloads.get(os.getpid()) is not None:
+        if self._error is None and self._reload_by_pid.get(os.getpid()) is not None:
             return Unavailable(f"{self._title} is stale: it has not been reloaded since the fork")
         return self._error
 
@@ -275,8 +275,8 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         if self._error is not None and not self._closed:
             self._error = None
             log.info("%s is being updated again", self._title)
-        if (pid := os.getpid()) in self._reloads:
-            self._reloads[pid] = None
+        if (pid := os.getpid()) in self._reload_by_pid:
+            self._reload_by_pid[pid] = None
         self._wake()
         if changes and self._loaded and self._on_change is not None:
             self._callback = callback = Deadline(SILENCE_SECONDS)
@@ -372,24 +372,31 @@ class Mirror(_Mirror):
     wait_for = sync_method(_Mirror._wait_for)
 
     def _start(self) -> None:
-        self._thread = threading.Thread(target=lambda: finish(self._follow()), name="zraft-mirror", daemon=True)
+        self._thread = threading.Thread(target=self._run_updater, name="zraft-mirror", daemon=True)
         self._thread.start()
+
+    def _run_updater(self) -> None:
+        thread = threading.current_thread()
+        finish(self._follow())
+        if thread not in threading.enumerate():
+            # `threading` has forgotten a greenlet that survived a fork, and would print a `KeyError` if it ended.
+            threading.Event().wait()
 
     def _start_in_child(self, reload: Deadline | None = None) -> None:
         """Reload after a fork, because the parent's thread may have held changes that it had not applied yet."""
         pid = os.getpid()
         # `setdefault` picks one of several threads. A lock could deadlock a reader in a signal handler.
-        if pid not in self._reloads and self._reloads.setdefault(pid, reload) is reload:
-            self._reloads = {pid: reload}  # a descendant may get the ID of an ancestor that has exited
+        if pid not in self._reload_by_pid and self._reload_by_pid.setdefault(pid, reload) is reload:
+            self._reload_by_pid = {pid: reload}  # a descendant may get the ID of an ancestor that has exited
             self._forks += 1
             self._watch = self._callback = None
             self._start()
 
     def _notice_fork(self) -> None:
-        if (pid := os.getpid()) not in self._reloads and not self._closed:
+        if (pid := os.getpid()) not in self._reload_by_pid and not self._closed:
             with suppress(RuntimeError):  # no thread can start, as at exit: reads still work, and `error` is set
                 self._start_in_child(Deadline(RELOAD_SECONDS))
-        while (reload := self._reloads.get(pid)) is not None and not reload.expired and not self._closed:
+        while (reload := self._reload_by_pid.get(pid)) is not None and not reload.expired and not self._closed:
             finish(self._client.waiting.sleep(RELOAD_POLL_SECONDS))
 
     def close(self) -> None:
@@ -399,7 +406,11 @@ class Mirror(_Mirror):
         """
         finish(self._close())
         # Without fork hooks, the parent's thread still appears to be running.
-        if os.getpid() in self._reloads and self._thread.is_alive() and self._thread is not threading.current_thread():
+        if (
+            os.getpid() in self._reload_by_pid
+            and self._thread.is_alive()
+            and self._thread is not threading.current_thread()
+        ):
             self._thread.join((self._callback or Deadline(SILENCE_SECONDS)).remaining)
             self._warn_if_callback_runs()
 
@@ -466,10 +477,10 @@ class AsyncMirror(_Mirror):
             Unavailable: The initial load timed out.
             Closed: The mirror was closed during the load, or an `on_change` from before `close` is still running.
         """
-        await self._starting.attempt(self._start)
+        await self._starting.attempt(self._start_follower)
         return self
 
-    async def _start(self) -> None:
+    async def _start_follower(self) -> None:
         if not self._tasks or self._tasks[0].done():
             self._closed = False
             await self._load()

@@ -141,3 +141,10 @@ def test_a_child_that_cannot_start_a_thread_reports_stale_values(client, become,
         assert (len(config), type(config.error)) == (0, zraft.Unavailable)
     client.close()
     eventually(lambda: not updaters())
+
+
+def test_an_updater_that_threading_has_forgotten_does_not_return_into_it(client, monkeypatch):
+    after_fork = Mock(current_thread=threading.current_thread, enumerate=list)
+    with Mirror(client, "c/"):
+        monkeypatch.setattr(mirror, "threading", after_fork)
+    after_fork.Event().wait.assert_called_once_with()

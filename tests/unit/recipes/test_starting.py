@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import weakref
 
 import pytest
 
@@ -122,3 +123,35 @@ async def test_a_canceled_start_continues_although_its_task_has_used_a_block_bef
         await asyncio.create_task(restart())
     await asyncio.sleep(5)
     assert journal.stale.read() == ["a"]
+
+
+@in_virtual_time
+async def test_canceling_a_block_ends_a_start_that_a_subclass_runs_in_another_task(node):
+    class Limited(AsyncReplicated):
+        async def start(self):
+            return await asyncio.create_task(super().start())
+
+    journal = Limited(node.client, "j", Journal)
+    assert (await begin(journal.__aenter__(), 0.0005)).cancel()
+    await asyncio.sleep(5)
+    with pytest.raises(zraft.InvalidRequest, match="not started"):
+        journal.stale.read()
+
+
+@pytest.mark.parametrize("make", [opened, mirrored])
+@in_virtual_time
+async def test_a_failed_start_frees_the_variables_of_its_caller(node, make):
+    async def request(data):
+        try:
+            await recipe.start()
+        except zraft.Unavailable:
+            return weakref.ref(data)
+
+    recipe, node.is_down = make(node), True
+    gc.disable()
+    try:
+        references = await asyncio.gather(*(request(set()) for _ in range(3)))
+        await asyncio.create_task(asyncio.sleep(0.1))  # the virtual loop keeps its finished tasks until the next one
+        assert [each() for each in references] == [None] * 3
+    finally:
+        gc.enable()

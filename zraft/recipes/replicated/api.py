@@ -7,7 +7,7 @@ import atexit
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from functools import partial
 from math import inf
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast
@@ -18,7 +18,7 @@ from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
-from zraft.recipes.adapters import awaited, caller, check_client, is_importing
+from zraft.recipes.adapters import awaited, check_client, is_importing
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.replicated.machine.migration import check_upgrade
 from zraft.recipes.replicated.machine.model import Model
@@ -279,6 +279,10 @@ def _store_checksums() -> None:
             finish(engine.store_checksum())
 
 
+_entering = ContextVar("zraft_entering", default=0)
+"""The id of the object whose `__aenter__` is calling `start`. It cannot be an argument, as subclasses override that."""
+
+
 class AsyncReplicated(_Replicated[T]):
     """`Replicated` for `AsyncClient`.
 
@@ -303,7 +307,6 @@ class AsyncReplicated(_Replicated[T]):
         self._tasks: Tasks | None = None
         self._lifecycle = StartLock()
         self._openings: list[asyncio.Task[None]] = []
-        self._entering: list[object] = []  # the tasks in `__aenter__`, which calls `start` for the sake of subclasses
 
     async def start(self) -> AsyncReplicated[T]:
         """Load the replica and start updating it, unless it is already started.
@@ -314,8 +317,8 @@ class AsyncReplicated(_Replicated[T]):
             Unavailable: A request timed out.
             Closed: The object was closed during the load.
         """
-        if self._tasks is not None or self._recover or caller() in self._entering:
-            await self._lifecycle.attempt(self._open)
+        if self._tasks is not None or self._recover or _entering.get() == id(self):
+            await self._lifecycle.attempt(self._open_engine)
         else:
             await self._open_in_background()
         if self._recover:
@@ -327,7 +330,7 @@ class AsyncReplicated(_Replicated[T]):
             self._recover = False  # a restart must not hide a later divergence
         return self
 
-    async def _open(self) -> None:
+    async def _open_engine(self) -> None:
         if self._tasks is None:
             context, tasks = copy_context(), Tasks()
             engine = self._new_engine({model.version: model.running_in(context) for model in self._models})
@@ -337,12 +340,15 @@ class AsyncReplicated(_Replicated[T]):
 
     async def _open_in_background(self) -> None:
         """Outlast the caller, because opening can take longer than the deadline of every request that needs it."""
-        self._openings.append(opening := asyncio.create_task(self._lifecycle.attempt(self._open)))
+        self._openings.append(opening := asyncio.create_task(self._lifecycle.attempt(self._open_engine)))
         opening.add_done_callback(self._forget)
         await asyncio.wait([opening])
         if opening.cancelled():
             raise Closed("this replicated object is closed")
-        opening.result()
+        try:
+            opening.result()
+        finally:
+            del opening  # its exception refers to this frame
 
     def _forget(self, opening: asyncio.Task[None]) -> None:
         self._openings.remove(opening)
@@ -378,11 +384,12 @@ class AsyncReplicated(_Replicated[T]):
                 await tasks.join()
 
     async def __aenter__(self) -> AsyncReplicated[T]:
-        self._entering.append(task := caller())
+        outer = _entering.get()
+        _entering.set(id(self))
         try:
             return await self.start()
         finally:
-            self._entering.remove(task)
+            _entering.set(outer)
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
