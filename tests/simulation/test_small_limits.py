@@ -45,6 +45,16 @@ def test_a_new_state_machine_has_the_same_result_cache_as_one_from_a_snapshot():
 
 
 @pytest.mark.slow
+def test_renewals_are_held_for_their_whole_delay():
+    for seed in range(40):
+        result = run(SimPlan(seed, faults_ms=1_500, profile="limits"), time.monotonic)
+        assert not result.invariant, f"{result.explanation}\nreplay: {result.plan.command()}"
+        if "MAX_RENEWAL_DELAY_MS" in result.counts:
+            return
+    pytest.fail("no seed held a renewal until it was due")
+
+
+@pytest.mark.slow
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
 def test_each_probed_limit_is_reached_and_progress_resumes():

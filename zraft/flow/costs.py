@@ -40,6 +40,7 @@ class Estimate:
     cost: int
     is_renewal: bool = False  # it only renews leases
     compacts_to: int | None = None  # the revision up to which it compacts the history, for the audit log
+    may_wait: bool = False  # it is a renewal, and not the empty one that stands in for a write which awaits its result
 
 
 def estimate(body: bytes) -> Estimate:
@@ -53,7 +54,8 @@ def estimate(body: bytes) -> Estimate:
         cost += COMMAND_UNITS * len(commands)
         ops = set(map(_op, commands))
         if ops == {Op.RENEW}:
-            return Estimate(cost + KEY_UNITS * sum(len(command[1]) for command in commands), is_renewal=True)
+            leases = [len(command[1]) for command in commands]
+            return Estimate(cost + KEY_UNITS * sum(leases), is_renewal=True, may_wait=all(leases))
         if Op.FORGET in ops:
             revisions = [each[1] for each in commands if each[:-1] == (Op.FORGET,) and type(each[1]) is int]
             compacts_to = max(revisions, default=None)

@@ -44,6 +44,7 @@ class WriteScheduler:
         queued = self.queued  # a reference to `self` would be a cycle, which a node never collects
         self._turns = FairQueue(limits.WRITE_QUANTUM, lambda token: queued[token].lane)
         self._sent: dict[int, _Command] = {}
+        self.delayed: set[int] = set()  # those of `_sent` that joined a `RenewalGroup`, and so are no sign of load
         self._in_flight = 0
         self._last_sample: tuple[int, ...] = ()
         self._lanes: dict[tuple[bytes, bool], _Lane] = {}
@@ -86,7 +87,9 @@ class WriteScheduler:
         if token in self._sent:
             command = self._sent.pop(token)
             self._in_flight -= command.occupied
-            if applied_ms is not None:
+            if token in self.delayed:
+                self.delayed.remove(token)
+            elif applied_ms is not None:
                 sample = command.occupied, command.in_flight, command.sent_ms, applied_ms
                 if sample != self._last_sample:  # the light commands of one group all give the same sample
                     self._last_sample = sample

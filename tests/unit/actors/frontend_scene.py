@@ -44,6 +44,8 @@ KEPT = (
     "Frontend.process_status",
     "Frontend.statuses._last_of_disks",
     "Frontend.writes.window",
+    # what the next renewal trims
+    "Frontend.renewals._recent",
 )
 
 

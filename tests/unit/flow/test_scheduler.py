@@ -69,7 +69,8 @@ def test_the_cost_is_the_sum_of_the_entry_its_bytes_its_commands_and_their_work(
         bodies.append(pack_command(1, 1, 0, commands[0][0], commands[0][1:]))
     for body in (header + each for each in bodies):
         cost = ENTRY_UNITS + len(body) // LOGGED_BYTES_PER_UNIT + len(commands) * COMMAND_UNITS + work
-        assert estimate(body) == Estimate(cost, name.startswith("renewal"))
+        is_renewal = name.startswith("renewal")
+        assert estimate(body) == Estimate(cost, is_renewal, may_wait=is_renewal)
         assert type(estimate(body).cost) is int
 
 

@@ -30,6 +30,7 @@ from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
 from zraft.flow import limits
 from zraft.flow.costs import estimate
+from zraft.flow.renewals import RenewalGroup
 from zraft.flow.scheduler import GroupCommit, WriteScheduler
 from zraft.messages import (
     AccessListUpdate,
@@ -70,7 +71,7 @@ SWEEP_INTERVAL_MS = 500
 # Every request uses these, and looking them up in their enumerations would cost a tenth of the frontend's time.
 _CLUSTER, _SNAPSHOT = RequestKind.CLUSTER, RequestKind.SNAPSHOT
 _OK, _PARTIAL = ResponseStatus.OK, ResponseStatus.PARTIAL
-_FORWARD = RequestKind.FORWARD
+_FORWARD, _COMMAND = RequestKind.FORWARD, RequestKind.COMMAND
 _ADMINISTRATIVE = {kind for kind in RequestKind if kind.audit}
 _WRITES = [kind for kind in GROUP_HANDLERS if kind.is_write]
 _READS = [kind for kind in GROUP_HANDLERS if kind.effect in (Effect.READ, Effect.NONE)]
@@ -114,6 +115,7 @@ class Frontend(Actor):
         self.pending = PendingRequests(context.incarnation)
         self.writes = WriteScheduler()
         self.write_group, self.read_group = GroupCommit(), GroupCommit()
+        self.renewals = RenewalGroup()
         self.sweep_at_ms = 0
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
         self.leader = ""  # as last announced by consensus
@@ -224,8 +226,12 @@ class Frontend(Actor):
             command = estimate(request.body)
             if command.compacts_to is not None and self.access is not None:
                 request.attempts = self.access.audit_request(request.connection, request.kind, request.body)
+            # A heavy renewal occupies the write window, so other commands could queue behind it.
+            may_wait = command.may_wait and self.writes.is_light_renewal(request.connection, command)
             if self.writes.add(request.connection, request.token, command, request.arrived_ms):
                 self.gather(request)
+                if may_wait and self.renewals.add(request.connection, request.arrived_ms):
+                    self.writes.delayed.add(request.token)
         elif request.kind in GROUP_HANDLERS:
             self.gather(request)
         else:
@@ -235,6 +241,9 @@ class Frontend(Actor):
         self.gathered[request.kind].append((request.token, request.body))
         if request.kind.is_write:
             request.body = b""  # it never runs again, and the log holds a copy
+            if self.renewals.count and self.renewals.count == len(self.gathered.get(_COMMAND, ())):
+                # Kinds leave in order of arrival. A later COMMAND must not overtake this WRITE by joining the renewals.
+                self.gathered[_COMMAND] = self.gathered.pop(_COMMAND)
 
     def resume(self, token: int) -> None:
         self.gather(self.pending.by_token[token])
@@ -292,6 +301,7 @@ class Frontend(Actor):
 
     def on_leader_changed(self, sender: str, message: LeaderChanged) -> None:
         self.forwarder.on_leader_changed(message)
+        self.renewals.on_leader_changed(message.leader == self.node.name, self.context.now_ms())
         self.leader, self.node.leaderless_cause = message.leader, message.cause
         self.report_leadership()
 
@@ -439,19 +449,25 @@ class Frontend(Actor):
 
     def send_gathered(self) -> None:
         """Send the gathered requests, unless they should wait for a larger group."""
-        held = self.held_kinds() if len(self.pending.by_token) > limits.MIN_IN_PROGRESS else ()
+        held = self.held_kinds() if self.renewals.count or len(self.pending.by_token) > limits.MIN_IN_PROGRESS else ()
         for kind in list(self.gathered):
             if kind not in held:
                 self.context.send(kind.receivers[0], GROUP_HANDLERS[kind](tuple(self.gathered.pop(kind))))
+                if kind.is_write:
+                    self.renewals.count = 0
 
     def held_kinds(self) -> list[RequestKind]:
         """Return the kinds whose gathered requests should wait, and set the timer for them."""
         now_ms, writes = self.context.now_ms(), self.writes.released
         reads = self.pending.limits[LimitClass.DATA].count - len(self.writes.queued) - writes
+        writes -= len(self.writes.delayed) - self.renewals.count  # no write waits for a group of renewals in progress
         held: list[RequestKind] = []
         for group, kinds, pending in ((self.write_group, _WRITES, writes), (self.read_group, _READS, reads)):
             waiting = sum(len(self.gathered.get(kind, ())) for kind in kinds)
-            if waiting and group.should_wait(waiting, pending - waiting, now_ms):
+            if kinds is _WRITES and self.renewals.count and self.renewals.should_wait(waiting, now_ms):
+                self.wakeup_ms = earliest(self.wakeup_ms, self.renewals.due_ms)
+                held += kinds
+            elif waiting and group.should_wait(waiting, pending - waiting, now_ms):
                 self.wakeup_ms = earliest(self.wakeup_ms, group.due_ms)
                 held += kinds
         return held

@@ -23,6 +23,7 @@ from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
 from zraft.flow.costs import Estimate
 from zraft.flow.parts import PartSender
+from zraft.flow.renewals import RenewalGroup
 from zraft.flow.scheduler import GroupCommit, WriteScheduler
 from zraft.flow.tunnel import Tunnel
 from zraft.flow.windows import ByteWindow, PeerWindow
@@ -184,6 +185,21 @@ def _groups(group: GroupCommit, waiting: int, in_progress: int, now_ms: int) -> 
         "FULL_GROUP": limits.FULL_GROUP <= waiting < in_progress,
         "MAX_GROUP_DELAY_MS": group.due_ms is not None and now_ms >= group.due_ms,
     }
+
+
+@_before(RenewalGroup, "add")
+def _urgent_renewals(group: RenewalGroup, connection: bytes, now_ms: int) -> Reached:
+    last_ms = group._recent.get(connection)
+    return {
+        "NEW_LEADER_MS": group._allowed_from_ms is not None and now_ms < group._allowed_from_ms,
+        "RECENT_RENEWAL_MS": last_ms is not None and now_ms < last_ms + limits.RECENT_RENEWAL_MS,
+    }
+
+
+@_before(RenewalGroup, "should_wait")
+def _held_renewals(group: RenewalGroup, waiting: int, now_ms: int) -> Reached:
+    is_due = group._allowed_from_ms is not None and now_ms >= group.due_ms > group._allowed_from_ms
+    return {"MIN_RENEWERS": group.count > 0, "MAX_RENEWAL_DELAY_MS": waiting == group.count and is_due}
 
 
 # --- the bus, the log and replication

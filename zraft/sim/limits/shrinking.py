@@ -75,6 +75,10 @@ RANGES = {
     "MAX_BUFFERED_WATCH_BYTES": (2_000, 12_000),
     "MAX_UNSENT_PER_CONNECTION": (4_001, 5_000),
     "MIN_UNSENT_BYTES": (10_000, 12_000),
+    "MAX_RENEWAL_DELAY_MS": (5, 50),
+    "NEW_LEADER_MS": (1, 300),
+    "MIN_RENEWERS": (0, 1),
+    "RECENT_RENEWAL_MS": (50, 400),
 }
 
 MODULE_RANGES: dict[str, tuple[Any, int, int]] = {

@@ -1,0 +1,123 @@
+"""The renewals of many clients share a log write, but urgent ones and other requests do not wait for that."""
+
+import pytest
+
+from tests.unit.actors.frontend_scene import COMMAND, OK, READ, UNKNOWN, WRITE, Scene
+from zraft.flow import limits
+from zraft.messages import LeaderChanged, Responses
+from zraft.protocol.codec import Op, pack_command
+
+
+def forwarded(sent):
+    return [token for _, message in sent for token, _ in message[0]]
+
+
+def renew(scene, client, leases=(7,)):
+    return forwarded(scene.ask((1, COMMAND, pack_command(1, 1, 0, Op.RENEW, (leases,))), client=b"%d" % client))
+
+
+def apply(scene, tokens):
+    scene.say("applier", Responses(tuple((token, OK, b"") for token in tokens)))
+
+
+def wake(scene):
+    scene.wake(scene.actor.wakeup_ms)
+    return forwarded(scene.context.taken())
+
+
+def fleet(leader="n1", age_ms=limits.NEW_LEADER_MS):
+    """Return a frontend on which just enough clients have renewed, none of which had to wait."""
+    scene = Scene()
+    if leader:
+        scene.say("consensus", LeaderChanged(leader, True))
+    scene.context.clock.now_ms += age_ms
+    for client in range(limits.MIN_RENEWERS):
+        (token,) = renew(scene, client)
+        apply(scene, [token])
+    return scene
+
+
+@pytest.mark.parametrize("writes_in_progress", [0, 8])
+def test_renewals_leave_together_within_50_ms(writes_in_progress):
+    scene = fleet()
+    scene.ask(*[(number, WRITE, b"") for number in range(writes_in_progress)])
+    clock = scene.context.clock
+    for client in (100, 200):
+        began_ms = clock.now_ms
+        assert not renew(scene, client)
+        clock.now_ms += 40
+        assert not renew(scene, client + 1)
+        assert len(wake(scene) or wake(scene)) == 2
+        assert clock.now_ms <= began_ms + 50
+
+
+def test_a_full_group_leaves_at_once():
+    scene = fleet()
+    sizes = [len(renew(scene, 100 + client)) for client in range(limits.FULL_GROUP)]
+    assert sizes[-1] == limits.FULL_GROUP
+
+
+def test_a_read_passes_and_a_write_takes_the_renewals_along_in_order():
+    scene = fleet()
+    assert not renew(scene, 100)
+    assert len(forwarded(scene.ask((2, READ, b"")))) == 1
+    tokens = forwarded(scene.ask((3, COMMAND, pack_command(1, 2, 0, Op.REVOKE, (7,))), client=b"100"))
+    assert [scene.actor.pending.by_token[token].id for token in tokens] == [1, 3]
+
+
+@pytest.mark.parametrize("kinds", [(WRITE, COMMAND), (COMMAND, WRITE)])
+def test_held_renewals_do_not_reorder_other_writes(kinds):
+    scene = fleet()
+    assert not renew(scene, 100)
+    tokens = forwarded(scene.ask((2, kinds[0], b""), (3, kinds[1], b"")))
+    ids = [scene.actor.pending.by_token[token].id for token in tokens]
+    assert len(ids) == 3 and ids.index(2) < ids.index(3)
+
+
+def test_a_group_in_progress_neither_holds_a_write_nor_counts_as_latency(monkeypatch):
+    scene, samples = fleet(), []
+    monkeypatch.setattr(scene.actor.writes.window, "on_applied", lambda *sample: samples.append(sample))
+    for client in range(100, 110):
+        assert not renew(scene, client)
+    tokens = wake(scene)
+    assert len(forwarded(scene.ask((1, WRITE, b"")))) == 1
+    apply(scene, tokens)
+    assert not samples
+
+
+@pytest.mark.parametrize("interval_ms", [0, 1000 // 3, 2000 // 3])
+def test_back_to_back_renewals_and_short_leases_do_not_wait(interval_ms):
+    scene = fleet()
+    scene.context.clock.now_ms += interval_ms
+    assert not renew(scene, 100)
+    assert len(renew(scene, 0)) == 2
+
+
+@pytest.mark.parametrize("leases", [(), (7,) * 2_000], ids=["placeholder", "heavy"])
+def test_a_renewal_that_could_hold_up_a_write_does_not_wait(leases):
+    assert renew(fleet(), 100, leases)
+
+
+def test_no_renewal_waits_once_the_cluster_is_quiet_again():
+    scene = fleet()
+    scene.context.clock.now_ms += limits.RECENT_RENEWAL_MS
+    assert renew(scene, 100)
+
+
+@pytest.mark.parametrize(("leader", "age_ms"), [("n1", 1_999), ("n2", 5_000), (None, 5_000)])
+def test_a_new_leader_a_follower_and_a_restarted_frontend_hold_nothing(leader, age_ms):
+    assert renew(fleet(leader, age_ms), 100)
+
+
+def test_a_leader_that_steps_down_releases_its_renewals():
+    scene = fleet()
+    assert not renew(scene, 100)
+    assert len(forwarded(scene.say("consensus", LeaderChanged("", False)))) == 1
+
+
+def test_a_restart_of_consensus_makes_the_client_retry_at_once():
+    scene = fleet()
+    assert not renew(scene, 100)
+    scene.restarted("consensus")
+    assert scene.answers(b"100") == [(1, UNKNOWN, b"")]
+    assert scene.actor.wakeup_ms is None
