@@ -83,7 +83,7 @@ class NodeParts(NamedTuple):
     """The status fields that no actor reports."""
     classes: ActorClasses = ActorClasses()
     history_bytes: int | None = None
-    """The memory limit of the change history. None selects the default of 32 MiB."""
+    """The memory limit of the change history. None selects the default."""
     auth: NodeAuth | None = None
     """The node's credentials and access list, or None if authentication is disabled."""
     zap: Any = None

@@ -72,7 +72,7 @@ class Applier(Actor):
 
     Args:
         policy: Decides when to take snapshots.
-        history_bytes: The memory limit of the change history. None selects the default of 32 MiB.
+        history_bytes: The memory limit of the change history. None selects the default.
     """
 
     name = "applier"

@@ -127,7 +127,7 @@ class _Reader:
             snapshot_keep=self._integer(("snapshot", "keep"), snapshot.get("keep", 5000), minimum=0),
             history_bytes=self._history_bytes(),
             quota_bytes=self._quota_bytes(),
-            repairs_per_day=self._number("repairs_per_day", 3, minimum=0),
+            repairs_per_day=self._number("repairs_per_day", Config.repairs_per_day, minimum=0),
             chaos=self._flag("chaos"),
             profile=self._number("profile", 0, minimum=0),
             threads=self._threads(),
@@ -371,7 +371,7 @@ class _Reader:
         return str(value).lower()
 
     def _log_level(self) -> str:
-        value = self._values.get("log_level", "info")
+        value = self._values.get("log_level", Config.log_level)
         if str(value).lower() not in LOG_LEVELS:  # the logs spell the levels in capitals
             self._reject(("log_level",), f"expected one of {', '.join(LOG_LEVELS)}, got {describe_value(value)}")
         return str(value).lower()
