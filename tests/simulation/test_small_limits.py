@@ -8,7 +8,7 @@ import pytest
 
 from zraft.flow import costs, limits
 from zraft.protocol import limits as replicated_limits
-from zraft.sim.limits.probes import PROBED
+from zraft.sim.limits.probes import PROBED, recording_limits
 from zraft.sim.limits.shrinking import MODULE_RANGES, WORKLOAD_SIZES, draw_limits, small_limits
 from zraft.sim.runner import SimPlan, run
 from zraft.statemachine.machine import StateMachine
@@ -45,11 +45,15 @@ def test_a_new_state_machine_has_the_same_result_cache_as_one_from_a_snapshot():
 
 
 @pytest.mark.slow
-def test_renewals_are_held_for_their_whole_delay():
-    for seed in range(40):
-        result = run(SimPlan(seed, faults_ms=1_500, profile="limits"), time.monotonic)
-        assert not result.invariant, f"{result.explanation}\nreplay: {result.plan.command()}"
-        if "MAX_RENEWAL_DELAY_MS" in result.counts:
+def test_leases_stay_correct_when_renewals_are_held_for_the_whole_delay(monkeypatch):
+    monkeypatch.setattr(limits, "MIN_RENEWERS", 0)
+    monkeypatch.setattr(limits, "RECENT_RENEWAL_MS", 1)
+    reached = set()
+    for seed in range(20):
+        with recording_limits(reached):
+            result = run(SimPlan(seed, nodes=3, faults_ms=5_000, profile="leases"), time.monotonic)
+        assert not result.invariant, result.explanation
+        if "MAX_RENEWAL_DELAY_MS" in reached:
             return
     pytest.fail("no seed held a renewal until it was due")
 
