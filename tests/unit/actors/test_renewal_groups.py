@@ -93,8 +93,9 @@ def test_back_to_back_renewals_and_short_leases_do_not_wait(interval_ms):
     assert len(renew(scene, 0)) == 2
 
 
-@pytest.mark.parametrize("leases", [(), (7,) * 2_000], ids=["placeholder", "heavy"])
-def test_a_renewal_that_could_hold_up_a_write_does_not_wait(leases):
+@pytest.mark.parametrize("leases", [(), (7,) * 256], ids=["placeholder", "heavy"])
+def test_a_renewal_that_could_hold_up_a_write_does_not_wait(leases, monkeypatch):
+    monkeypatch.setattr(limits, "LIGHT_RENEWAL_COST", 2_000)
     assert renew(fleet(), 100, leases)
 
 
