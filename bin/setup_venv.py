@@ -11,6 +11,7 @@ from binascii import crc32  # hashlib takes longer to import than all the rest
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 VENV = os.path.join(ROOT, ".venv")
 VENV_PYTHON = os.path.join(VENV, "bin", "python")
+VENV_CLI = os.path.join(VENV, "bin", "zraft-cli")
 MARKER = os.path.join(VENV, "zraft-set-up-finished")
 LOG = os.path.join(VENV, "zraft-set-up.log")
 LOCK = os.path.join(ROOT, ".venv.lock")
@@ -26,6 +27,20 @@ CHECK_SECTIONS = (b"tool:pytest", b"tool.ruff", b"tool.mypy", b"[tool.mypy")
 # An older wheel beats a build from source: the latest cryptography has no wheel for Intel Macs.
 PIP_OPTIONS = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--prefer-binary"]
 PYPI = "https://pypi.org/simple"
+
+_PIP_DOWNLOAD = " ".join(["download"] + PIP_OPTIONS + ["pip"])
+_APT_DOWNLOAD = "download python3-pip-whl && dpkg-deb --extract *.deb ."
+_PRIVATE_APT = 'apt-get -o Dir::State::Lists="$PWD" -o Dir::Cache="$PWD" -o Acquire::Retries=0'
+PIP_SOURCES = [
+    ("pip3", f"pip3 {_PIP_DOWNLOAD}"),
+    ("uv", f'uv tool run --python "$0" pip {_PIP_DOWNLOAD}'),
+    # The system's package lists may be missing or outdated, and only root can update those.
+    ("apt-get", f"apt-get {_APT_DOWNLOAD} || {{ {_PRIVATE_APT} update; {_PRIVATE_APT} {_APT_DOWNLOAD}; }}"),
+]
+"""Package tools, each with a shell command that puts pip's wheel below the working directory. $0 is the interpreter.
+
+Unlike a direct download, they use the machine's mirrors, proxies and certificates. None of them needs root.
+"""
 
 NO_NETWORK_SIGNS = (
     "NewConnectionError",
@@ -124,7 +139,8 @@ def ensure_venv(extra):
 def _is_finished(extra):
     """Return whether `.venv` has this extra, and is up to date."""
     fingerprint, installed = _read_marker()
-    is_current = os.path.exists(VENV_PYTHON) and fingerprint == _fingerprint()
+    # `uv sync` uninstalls zraft, but leaves the marker.
+    is_current = os.path.exists(VENV_PYTHON) and os.path.exists(VENV_CLI) and fingerprint == _fingerprint()
     return is_current and _combine(installed, extra) == installed and _has_requested_python()
 
 
@@ -169,22 +185,30 @@ def _fingerprint():
 
 
 def _set_up(extra):
+    from tempfile import TemporaryDirectory
+
     if not hasattr(os, "fork"):
         raise SetUpFailed("the scripts in bin/ need Linux or macOS; on Windows, `pip install .` installs zraft-cli")
-    with open(LOCK, "ab") as lock:
+    with open(LOCK, "ab") as lock, TemporaryDirectory(prefix="zraft-set-up-") as downloads:
         _take_lock(lock)
         if _is_finished(extra):
             return
-        # Choose first, so that a wrong choice leaves a working `.venv` alone.
+        # Choose and download first, so that a failure leaves a working `.venv` alone.
         python = None if _is_usable_venv() and _has_requested_python() else _choose_python()
+        needs_pip = python or not _has_pip()  # `uv venv` installs none
         _report(f"preparing {VENV} ({_reason(extra, python)}; takes up to a minute)")
+        pip_installer = _pip_installer(python or _describe(VENV_PYTHON), downloads, lock) if needs_pip else None
         # Updating only a smaller extra would leave another set-up to each program that needs more.
         fingerprint, installed = _read_marker()
         extra = _combine(extra, installed or extra)
         if os.path.exists(MARKER):
             os.remove(MARKER)
         if python:
-            _make_venv(python, lock)
+            _report(f"creating the virtualenv with {python.executable}")
+            _prepare("python -m venv", [python.executable, "-m", "venv", "--clear", "--without-pip", VENV], lock)
+        if needs_pip:
+            _report("installing pip in the virtualenv")
+            _prepare("pip's installer", pip_installer, lock)
         try:
             _install(extra, lock)
         except SetUpFailed:
@@ -203,14 +227,14 @@ def _reason(extra, new_python):
         return f"{PYTHON_VARIABLE} names another Python" if _is_usable_venv() else "its Python was removed or upgraded"
     if fingerprint != _fingerprint():
         return "the checkout has moved, or setup.cfg or pyproject.toml has changed"
+    if not os.path.exists(VENV_CLI):
+        return "zraft was uninstalled from it"
     return f"this command needs zraft[{extra}]"
 
 
 def _choose_python():
     """Return the description of the interpreter for a new `.venv`."""
-    python = _requested_python() or _probe(sys.executable)
-    if python is None:
-        raise SetUpFailed(f"{sys.executable} failed to start; set {PYTHON_VARIABLE} to the path of another Python")
+    python = _requested_python() or _describe(sys.executable)
     if tuple(python.version[:2]) < MIN_PYTHON:
         raise SetUpFailed(_too_old(python))
     faster = None if _is_optimized(python) or _is_explicit_choice() else _optimized_build(python.name)
@@ -218,11 +242,6 @@ def _choose_python():
         _report(
             f"using {faster.executable}, because python3 was built without optimizations; "
             f"set {PYTHON_VARIABLE}=python3 to override"
-        )
-    elif not python.has_ensurepip:
-        raise SetUpFailed(
-            f"{python.executable} cannot create virtualenvs because ensurepip is missing; on Debian or Ubuntu: "
-            f"apt install {python.name}-venv, then run this again"
         )
     return faster or python
 
@@ -234,6 +253,13 @@ def _requested_python():
     python = _probe(requested)
     if python is None:
         raise SetUpFailed(f"{PYTHON_VARIABLE}={requested} is not a working Python; give the path of one, or unset it")
+    return python
+
+
+def _describe(program):
+    python = _probe(program)
+    if python is None:
+        raise SetUpFailed(f"{program} failed to start; set {PYTHON_VARIABLE} to the path of another Python")
     return python
 
 
@@ -304,22 +330,59 @@ def _take_lock(lock):
 
 
 def _is_usable_venv():
-    """Return whether `.venv` has pip and a supported Python. An interrupted set-up may leave it incomplete."""
+    """Return whether `.venv` has a supported Python. After an upgrade, that version has no package directory there."""
+    return _succeeds_in_venv(
+        f"import os, site, sys; assert sys.version_info >= {MIN_PYTHON!r} and sys.prefix != sys.base_prefix; "
+        "assert any(map(os.path.isdir, site.getsitepackages([sys.prefix])))"
+    )
+
+
+def _has_pip():
+    """Return whether pip is completely installed. Its RECORD is written last, so an interrupted set-up leaves none."""
+    return _succeeds_in_venv("import pip, importlib.metadata as m; assert m.distribution('pip').read_text('RECORD')")
+
+
+def _succeeds_in_venv(code):
     import subprocess
 
-    check = f"import sys, pip; sys.exit(sys.version_info < {MIN_PYTHON!r} or sys.prefix == sys.base_prefix)"
     try:
-        return subprocess.call([VENV_PYTHON, "-c", check], stderr=subprocess.DEVNULL) == 0
+        return subprocess.call([VENV_PYTHON, "-I", "-c", code], stderr=subprocess.DEVNULL) == 0
     except OSError:
         return False
 
 
-def _make_venv(python, lock):
-    _report(f"creating the virtualenv with {python.executable}")
-    status, output = _run([python.executable, "-m", "venv", "--clear", VENV], lock, None)
+def _pip_installer(python, downloads, lock):
+    """Return a command that installs pip in `.venv` offline. Debian and Ubuntu package ensurepip separately."""
+    import shutil
+    from pathlib import Path
+
+    if python.has_ensurepip:
+        return [VENV_PYTHON, "-I", "-m", "ensurepip", "--default-pip"]
+    for tool, script in PIP_SOURCES:
+        if not shutil.which(tool):
+            continue
+        _report(f"{python.executable} has no ensurepip; downloading pip with {tool}")
+        directory = Path(downloads, tool)
+        directory.mkdir()
+        _, output = _run(["sh", "-c", f'cd "$1" || exit; {script}', python.executable, str(directory)], lock, None)
+        for wheel in directory.rglob("pip-*.whl"):
+            install = ["-I", f"{wheel}/pip", "--isolated", "install"]
+            status, output = _run([python.executable, *install, "--help"], lock, None)  # it may be for another Python
+            if status == 0:
+                return [VENV_PYTHON, *install, *PIP_OPTIONS, "--no-index", "--ignore-installed", str(wheel)]
+        _report(f"{tool} provided no working pip: {output[-1] if output else 'no output'}")
+    raise SetUpFailed(
+        f"{python.executable} cannot create virtualenvs because ensurepip is missing; on Debian or Ubuntu: "
+        f"apt install {python.name}-venv, then run this again"
+    )
+
+
+def _prepare(name, command, lock):
+    """Run one step of the virtualenv's creation."""
+    status, output = _run(command, lock, None)
     if status != 0:
         last = output[-1] if output else "no output"
-        raise SetUpFailed(f"python -m venv exited with status {status}: {last}; remove {VENV}, then run this again")
+        raise SetUpFailed(f"{name} exited with status {status}: {last}; remove {VENV}, then run this again")
 
 
 def _install(extra, lock):

@@ -7,6 +7,8 @@ import runpy
 import shutil
 import subprocess
 import sys
+import venv
+import zipfile
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -63,11 +65,15 @@ def commands(set_up, add_python, tmp_path, monkeypatch):
         if "venv" in command:
             link.unlink(missing_ok=True)
             link.symlink_to(command[0])
+        if "--editable" in command:
+            Path(set_up.VENV_CLI).touch()
         return 0, []
 
     monkeypatch.setattr(set_up, "MARKER", str(tmp_path / "marker"))
     monkeypatch.setattr(set_up, "LOCK", str(tmp_path / "lock"))
     monkeypatch.setattr(set_up, "VENV_PYTHON", str(link))
+    monkeypatch.setattr(set_up, "VENV_CLI", str(tmp_path / "zraft-cli"))
+    monkeypatch.setattr(set_up, "_has_pip", lambda: True)
     monkeypatch.setattr(set_up, "_run", record)
     monkeypatch.setattr(set_up, "_is_usable_venv", link.exists)
     monkeypatch.setattr(set_up, "_run_cli_here", lambda: None)
@@ -153,7 +159,7 @@ def test_the_set_up_is_repeated_after_its_python_has_changed(set_up, commands, a
     link.unlink()
     if change == "upgraded":
         link.symlink_to(add_python("system", (3, 13, 0)))
-        monkeypatch.setattr(set_up, "_is_usable_venv", lambda: False)  # pip stayed in the old version's directory
+        monkeypatch.setattr(set_up, "_is_usable_venv", lambda: False)
     for _ in range(2):
         set_up.run("zraft-cli")
     assert len(created_with(commands)) == 2 and installed(set_up, commands) == ["[etcd]", "[etcd]"]
@@ -168,6 +174,96 @@ def test_the_probe_describes_only_a_real_python(set_up, tmp_path, monkeypatch):
     assert (python.name, python.version) == (NAME + sys.abiflags, list(sys.version_info[:3]))
     assert python.prefix == os.path.realpath(sys.base_prefix) and os.path.samefile(python.executable, sys.executable)
     assert [set_up._probe(program) for program in ("true", "false", "echo", "./missing", "./json.py")] == [None] * 5
+
+
+def test_a_virtualenv_that_uv_has_emptied_is_repaired_with_its_extras(set_up, commands, capsys):
+    set_up.run("zraft-etcd")
+    os.remove(set_up.VENV_CLI)
+    for _ in range(2):
+        set_up.run("zraft-cli")
+    assert len(created_with(commands)) == 1 and installed(set_up, commands) == ["[etcd]", "[etcd]"]
+    assert "uninstalled" in capsys.readouterr().err
+
+
+@pytest.fixture
+def packages(set_up, tmp_path, monkeypatch):
+    """Create a real `.venv` without pip, as `uv venv` does, and return its package directory."""
+    for name in ("VENV", "VENV_PYTHON", "VENV_CLI", "MARKER", "LOCK"):
+        monkeypatch.setattr(set_up, name, str(tmp_path / os.path.relpath(getattr(set_up, name), set_up.ROOT)))
+    monkeypatch.setattr(set_up, "_install", lambda extra, lock: Path(set_up.VENV_CLI).touch())
+    venv.create(set_up.VENV, symlinks=True)
+    (directory,) = Path(set_up.VENV).glob("lib/*/site-packages")
+    return directory
+
+
+@pytest.fixture
+def add_tool(set_up, tmp_path, monkeypatch):
+    """Hide ensurepip and the machine's package tools. Return a function that puts a shell script on the PATH."""
+    (tools := tmp_path / "the tools").mkdir()
+    for name in ("sh", "cp"):
+        (tools / name).symlink_to(shutil.which(name))
+    monkeypatch.setenv("PATH", str(tools))
+    monkeypatch.setattr(set_up, "PROBE", set_up.PROBE.replace("import ensurepip", "raise ImportError"))
+    monkeypatch.setenv("WHEEL", str(tmp_path / "pip-1-py3-none-any.whl"))
+    with zipfile.ZipFile(os.environ["WHEEL"], "w") as wheel:
+        wheel.writestr("pip/__main__.py", "import os, sys\nif '--help' not in sys.argv: os.mkdir(sys.prefix + '/pip')")
+
+    def add(name, script):
+        (tools / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tools / name).chmod(0o755)
+
+    return add
+
+
+DOWNLOAD = 'cp "$WHEEL" .'
+WITHOUT_LISTS = 'case "$*" in *Lists=*update) : >lists;; *Lists=*download*) test -e lists;; *) exit 100;; esac'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("source", "tools"),
+    [
+        ("pip3", {"pip3": DOWNLOAD}),
+        ("uv", {"pip3": ": >pip-unusable.whl", "uv": DOWNLOAD}),
+        ("apt-get", {"uv": "exit 1", "apt-get": 'test "$1" = download', "dpkg-deb": DOWNLOAD}),
+        ("apt-get", {"apt-get": WITHOUT_LISTS, "dpkg-deb": DOWNLOAD}),
+    ],
+)
+def test_without_ensurepip_the_first_working_tool_provides_pip(set_up, packages, add_tool, capsys, source, tools):
+    shutil.rmtree(set_up.VENV)
+    for name, script in tools.items():
+        add_tool(name, script)
+    set_up.ensure_venv("plain")
+    assert Path(set_up.VENV, "pip").exists() and set_up._is_finished("plain")
+    assert re.findall(r"downloading pip with (.*)", capsys.readouterr().err)[-1] == source
+
+
+@pytest.mark.slow
+def test_a_virtualenv_without_pip_keeps_its_packages(set_up, packages, add_tool, capsys):
+    (packages / "own.py").touch()
+    add_tool("uv", "echo no network; exit 1")
+    with pytest.raises(SystemExit, match=facts("ensurepip ... apt install")):
+        set_up.ensure_venv("plain")
+    assert "no network" in capsys.readouterr().err
+    add_tool("uv", DOWNLOAD)
+    set_up.ensure_venv("plain")
+    assert (packages / "own.py").exists() and Path(set_up.VENV, "pip").exists()
+
+
+@pytest.mark.slow
+def test_a_virtualenv_of_another_python_version_is_not_usable(set_up, packages):
+    assert set_up._is_usable_venv()
+    packages.parent.rename(packages.parent.with_name("python3.9"))
+    assert not set_up._is_usable_venv()
+
+
+@pytest.mark.slow
+def test_a_partly_installed_pip_counts_as_missing(set_up, packages):
+    for name in ("pip/__init__.py", "pip-1.dist-info/METADATA", "pip-1.dist-info/RECORD"):
+        assert not set_up._has_pip()
+        (packages / name).parent.mkdir(exist_ok=True)
+        (packages / name).write_text("# some text")
+    assert set_up._has_pip()
 
 
 def test_each_program_installs_its_extra_once(set_up, commands):
