@@ -43,6 +43,9 @@ GRACE_SECONDS = 1.0
 
 FOREVER_SECONDS = threading.TIMEOUT_MAX / 2  # safely below the longest timeout that locks accept
 
+# On Windows before Python 3.14, Ctrl-C does not interrupt the wait for a lock, and takes effect only after it.
+SIGNAL_CHECK_SECONDS = 1.0
+
 Action = Callable[[ClientCore], object]
 
 _NEW, _RUNNING, _BLOCKED, _ENDED = range(4)
@@ -83,6 +86,13 @@ class PendingResponse:
         if _is_patched():
             with suppress(AssertionError):  # raised in the greenlet of the event loop, which cannot sleep
                 return self._wait_among_greenlets(seconds)
+        started = time.monotonic()
+        while seconds > SIGNAL_CHECK_SECONDS:
+            if self._arrived.acquire(True, SIGNAL_CHECK_SECONDS) or self.is_done:
+                return True
+            # The wait takes longer in a stopped process, and seems to take no time if a test has frozen the clock.
+            now = time.monotonic()
+            seconds, started = max(0.0, seconds - max(now - started, SIGNAL_CHECK_SECONDS)), now
         return self._arrived.acquire(True, seconds) or self.is_done
 
     def _wait_among_greenlets(self, seconds: float) -> bool:
