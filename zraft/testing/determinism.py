@@ -19,8 +19,8 @@ from zraft.testing import importing, replay
 from zraft.testing.opening import check_dump
 from zraft.testing.replay import Action, ReplayPlan, ReplayReport, TraceStep, shorten
 
-TIME_ZONES = ("UTC0", "EAST-13", "WEST+11", "HALF-5:30")
-"""One for each process."""
+TIME_ZONES = ("UTC0", "AAA-13", "BBB+11", "CCC-5:30")
+"""One for each process. Windows understands only names of three letters."""
 CLOCK_STEP_SECONDS = 400 * 86_400 + 7 * 3_600 + 11 * 60 + 13.5
 """Changes every component of a date and time."""
 
