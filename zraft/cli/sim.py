@@ -19,6 +19,7 @@ from zraft.sim.options import FAULTS
 from zraft.sim.profiles import PROFILES
 from zraft.sim.runner import SimPlan, SimResult, transcript_tail
 from zraft.sim.transcript import Trace
+from zraft.system.platforms import require_unix
 
 PROGRAM = "zraft-sim"
 SHOWN_LINES = 60
@@ -90,6 +91,7 @@ def cli(
     if scenario == "naive":
         _show_naive(seed or 0)
         return
+    require_unix("the simulation")  # its disks know only paths with forward slashes
     if (seed is None) == (seeds is None):
         raise click.UsageError("pass either --seed N or --seeds A:B")
     plan = SimPlan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "", scenario == "histories")

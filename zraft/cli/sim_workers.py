@@ -61,9 +61,6 @@ def run_within_limits(plan: SimPlan, trace: Trace | None = None) -> SimResult | 
 @contextmanager
 def _limits(minutes: float) -> Iterator[None]:
     """Raise LimitExceeded in the block when it has used too much. This polls, because macOS ignores RLIMIT_AS."""
-    if not IS_UNIX:
-        yield
-        return
     max_mib, max_seconds = min(int(MAX_MEMORY_MIB * minutes), usable_memory_bytes() // MIB), MAX_CPU_SECONDS * minutes
     start_mib, start_seconds = _peak_memory_mib(), time.process_time()
 
@@ -94,7 +91,7 @@ def run_in_workers(plans: Iterable[SimPlan]) -> Generator[SimResult | Aborted]:
 
     Each plan gets its own process, so a dead worker costs only its seed. `multiprocessing.Pool` would wait forever.
     """
-    context: Any = multiprocessing.get_context("fork" if IS_UNIX else "spawn")  # a fork saves the imports
+    context: Any = multiprocessing.get_context("fork")  # a fork saves the imports
     waiting, next_number = enumerate(plans), 0
     running: dict[Any, tuple[int, SimPlan, BaseProcess]] = {}  # by the pipe for its result
     finished: dict[int, SimResult | Aborted] = {}
@@ -126,12 +123,11 @@ def run_in_workers(plans: Iterable[SimPlan]) -> Generator[SimResult | Aborted]:
 @contextmanager
 def _interrupts_deferred() -> Iterator[None]:
     """Keep Ctrl-C from arriving before a new worker ignores it, and before the parent has recorded that worker."""
-    previous = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT]) if IS_UNIX else None
+    previous = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
         yield
     finally:
-        if previous is not None:
-            signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous)
 
 
 def _work(plan: SimPlan, reader: Connection, writer: Connection) -> None:
