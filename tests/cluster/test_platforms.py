@@ -123,6 +123,7 @@ def test_client_commands_work_on_windows(python, cluster, tmp_path):
         "bench put",
         "etcd",
         "web",
+        "sim --seed 1 --seconds 1",
         "main lock job -- true",
         "main elect job -- true",
         "main watch k -- true",
@@ -137,9 +138,36 @@ def test_what_cannot_work_on_windows_says_so_in_one_line(python, tmp_path, line)
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("seconds", ["5", pytest.param("60", marks=pytest.mark.repetition)])
-def test_the_simulator_works_on_windows(python, seconds):
-    assert python("windows", "-m", "zraft.cli.sim", "--seed", "1", "--seconds", seconds).stdout
+def test_only_paths_are_expanded_on_windows(python, cluster, tmp_path, monkeypatch):
+    def cli(*words, **options):
+        return python("windows", "-m", "zraft.cli.main", "-e", ",".join(cluster.endpoints), *words, **options)
+
+    monkeypatch.setenv("HOME", str(tmp_path))
+    cli("backup", "~/-1.backup")
+    shutil.copy(tmp_path / "-1.backup", tmp_path / "-2.backup")
+    cli("set", "~/$HOME", "*.backup")
+    with cluster.client() as client:
+        assert client.get("~/$HOME") == b"*.backup"
+    assert b"most recent" in cli("inspect", "$HOME/*.backup").stdout
+    assert b"-1.backup" in cli("inspect", "-1.*").stdout
+    assert b"several files" in cli("export", "--backup", "*.backup", status=2).stderr
+    assert bytes(tmp_path / "b.key") in cli("--credentials", "~/b.key", "get", "k", status=2).stderr
+
+
+FAILED_WRITE = """
+import errno, sys
+from zraft.cli.shared.program import Command
+
+def write():
+    raise OSError(errno.EINVAL, "Invalid argument", *sys.argv[1:])
+
+Command("program", callback=write)([])
+"""
+
+
+def test_a_closed_pipe_ends_a_command_silently_on_windows(python):
+    assert python("windows", "-c", FAILED_WRITE, status=1).stderr == b""
+    assert b"a?b: Invalid argument" in python("windows", "-c", FAILED_WRITE, "a?b", status=2).stderr
 
 
 def test_the_scripts_in_bin_refer_windows_users_to_pip(python, tmp_path):

@@ -127,7 +127,7 @@ def main(*arguments: Any, **settings: Any) -> Any:
     # freeing every class one by one at exit, would take a fifth of its CPU time.
     gc.set_threshold(100_000)
     atexit.register(gc.freeze)
-    return cli.main(*arguments, **{"prog_name": PROGRAM, **settings})
+    return cli.main(*arguments, **{"prog_name": PROGRAM, "windows_expand_args": False, **settings})
 
 
 if __name__ == "__main__":

@@ -70,7 +70,11 @@ sys.addaudithook(audit)
 if os.environ["SIMULATED_PLATFORM"] == "windows":
     import shutil
     import tempfile
+    import types
 
+    import click.core
+
+    click.core.os = types.SimpleNamespace(**{**vars(os), "name": "nt"})  # makes it expand the arguments
     hide(UNIX_ONLY)
     sys.modules.update(dict.fromkeys(UNIX_MODULES))
     selectors.DefaultSelector = selectors.SelectSelector

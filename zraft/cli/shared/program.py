@@ -25,6 +25,9 @@ from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
 from zraft.system import systemd
 from zraft.system.platforms import IS_UNIX
 
+if not IS_UNIX:
+    from zraft.cli.shared import windows
+
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 # Discard the output if the calling script closed stdout or stderr.
@@ -119,6 +122,9 @@ def _one_line_errors() -> Iterator[None]:
     except OSError as error:
         if error.errno == errno.EPIPE:  # the reader closed the pipe; click exits silently
             raise
+        if not IS_UNIX and windows.is_broken_pipe(error):
+            _discard_unwritable_output()
+            raise click.exceptions.Exit(ExitStatus.FAILED) from error
         _discard_unwritable_output()
         raise Failure(f"{error.filename or 'cannot write the output'}: {error.strerror}", ExitStatus.USAGE) from error
     except click.Abort:
@@ -171,6 +177,15 @@ class NotUnderstood(click.UsageError):
 class _OneLineErrors(click.Command):
     """Reports every error in one line, with the matching exit status."""
 
+    def make_parser(self, ctx: click.Context) -> Any:
+        parser = self._parser(ctx)
+        if not IS_UNIX:
+            windows.expand_paths(parser)
+        return parser
+
+    def _parser(self, ctx: click.Context) -> Any:
+        return super().make_parser(ctx)
+
     def make_context(self, *arguments: Any, **named: Any) -> click.Context:
         with _one_line_errors():
             return super().make_context(*arguments, **named)
@@ -220,9 +235,9 @@ def _as_typed(option: str, args: Sequence[str]) -> str:
 class Command(_OneLineErrors):
     """A command that treats negative numbers as values, not as options."""
 
-    def make_parser(self, ctx: click.Context) -> Any:
+    def _parser(self, ctx: click.Context) -> Any:
         """Wrap click's parser so that it does not mistake negative numbers for options."""
-        parser: Any = super().make_parser(ctx)
+        parser = super()._parser(ctx)
         parse = parser.parse_args
 
         def parse_args(args: list[str]) -> tuple[Any, ...]:
