@@ -30,36 +30,59 @@ FOUNDING_US = 60_000_000
 other cluster has come back by mistake."""
 
 
-def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
-    """Whether the node should process a message. The arguments are those of `Raft.step`.
+def screen(node: RaftState, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
+    """Act on what a message reveals about identities, and return whether the node should process it.
 
-    Requests are accepted from any sender, which may have been added by an entry that this node lacks (dissertation
-    4.1). Responses are accepted only from members whose store id matches the active configuration.
+    The arguments are those of `Raft.step`. Every message passes here, so the usual one skips the calls.
     """
     if sender == node.id or (node.is_wiped and not meant_for):
         return False
-    if meant_for == VACANT and not node.fresh:
-        if not is_bootstrap_election(node, message):
-            return False
-    elif meant_for and node.store_id and meant_for != node.store_id:
-        # A response only echoes the store id of a request, which a misconfigured node may have sent under this name.
-        if type(message) not in PEER_RESPONSES:
-            on_other_store(node, sender, meant_for)
+    if meant_for != node.store_id and not screen_addressee(node, sender, message, meant_for):
         return False
     membership = node.membership
-    if type(message) in PEER_RESPONSES:
-        if not (sender in membership.members and (membership.is_store(sender, store_id) or membership.is_provisional)):
-            return False  # new-disk-is-a-new-node
-    elif store_id and (node.unknown_stores or store_id != membership.stores.get(sender)):
-        record_store_id(node, sender, store_id)
-    if node.fresh and node.id in membership.voters:
-        is_addressed = meant_for == node.store_id != 0
-        if (sender in membership.voters or is_addressed) and shows_data(message):
-            wait_as_wiped(node, sender)
-            return False
-        if sender not in membership.voters:
-            return False
+    is_known = sender in membership.members and store_id == membership.stores.get(sender) and not node.unknown_stores
+    if not (is_known or screen_sender(node, sender, message, store_id)):
+        return False
+    if node.fresh and not screen_on_empty_disk(node, sender, message, meant_for):
+        return False
     return type(message) is not RequestVote or not notify_if_removed(node, sender, message)
+
+
+def screen_addressee(node: RaftState, sender: str, message: Any, meant_for: int) -> bool:
+    """Screen a message that does not name this node's store id."""
+    if meant_for == VACANT and not node.fresh:
+        return is_bootstrap_election(node, message)
+    if not (meant_for and node.store_id):
+        return True
+    # A response only echoes the store id of a request, which a misconfigured node may have sent under this name.
+    if type(message) not in PEER_RESPONSES:
+        on_other_store(node, sender, meant_for)
+    return False
+
+
+def screen_sender(node: RaftState, sender: str, message: Any, store_id: int) -> bool:
+    """Accept a response only from a member whose store id matches the active configuration (new-disk-is-a-new-node).
+
+    Accept a request from any sender, which may have been added by an entry that this node lacks (dissertation 4.1).
+    """
+    membership = node.membership
+    if type(message) in PEER_RESPONSES:
+        return sender in membership.members and (membership.is_store(sender, store_id) or membership.is_provisional)
+    if store_id:
+        record_store_id(node, sender, store_id)
+    return True
+
+
+def screen_on_empty_disk(node: RaftState, sender: str, message: Any, meant_for: int) -> bool:
+    """Let an initial voter without data hear only the other voters, and notice if its disk has been wiped."""
+    voters = node.membership.voters
+    if node.id not in voters:
+        return True
+    is_addressed = meant_for == node.store_id != 0
+    if (sender in voters or is_addressed) and shows_data(message):
+        wait_as_wiped(node, sender)
+        return False
+    return sender in voters
 
 
 def is_bootstrap_election(node: RaftState, message: Any) -> bool:

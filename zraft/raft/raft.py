@@ -295,7 +295,7 @@ class Raft(RaftState):
             return
         if not self.may_bootstrap and bootstrap.could_bootstrap(self, message, meant_for):
             return
-        if not identity.admits(self, sender, message, store_id, meant_for):
+        if not identity.screen(self, sender, message, store_id, meant_for):
             if self.is_wiped and not self.membership.members:
                 self.become_follower(self.current_term, self.leader_id, "its data directory is empty")
             return
