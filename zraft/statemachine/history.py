@@ -130,6 +130,7 @@ class Fragment(NamedTuple):
 
 WatchResult = ChangeBatch | Fragment
 
+_REVISION, _VERSION = 2, 4  # positions in a `Change`
 _ALL = WatchDetails()
 _EVICTED = Run(0, 0, (), (), (), 0, 0)
 _last = attrgetter("last")
@@ -407,23 +408,10 @@ class History:
                     return self._bulk_changes(run, start, end, details, oldest)
                 keys = ()  # skipped without a scan
             elif single_key is None or single_key in keys:
-                # A revision that another node began to send in fragments is smaller here, if it came from a snapshot.
-                offset = details.offset if details and run.last == revision + 1 else None
                 self.scanned += len(keys)
-                for at, number in islice(enumerate(run.revisions), offset, None):
-                    key = keys[at]
-                    if number <= revision or key < start or (end is not None and key >= end):
-                        continue
-                    change, size_bytes = change_of(run, at, number, details, oldest)
-                    if change is None:
-                        continue
-                    if details and details.previous and not run.replaced and number > oldest and change[4] != 1:
-                        changes = [each for each in changes if each[2] < number]
-                        return (ChangeBatch if changes else Withheld)(changes, number - 1)
-                    left_bytes -= size_bytes
-                    if left_bytes < 0 and changes and changes[0][2] != number:
-                        return ChangeBatch([each for each in changes if each[2] < number], number - 1)
-                    changes.append(change)
+                left_bytes, batch = _scan_run(run, revision, start, end, details, oldest, changes, left_bytes)
+                if batch is not None:
+                    return batch
             left -= len(keys) or 1  # a run can be empty, like the one that raises the feature level
             if left <= 0:
                 return ChangeBatch(changes, run.last)
@@ -593,6 +581,48 @@ def _summarize(runs: Iterable[Run], bulk: Mapping[int, BulkIndex], deletions: De
             deleted.clear()
     deletions.add_keys(deleted)
     return deletions
+
+
+def _scan_run(
+    run: Run,
+    after: int,
+    start: bytes,
+    end: bytes | None,
+    details: WatchDetails | None,
+    oldest: int,
+    changes: list[Any],
+    left_bytes: int,
+) -> tuple[int, ChangeBatch | None]:
+    """Append the matching changes of one run to `changes`, for `History.since`.
+
+    Return the bytes that are left, and the finished batch if it must end before this run does.
+    """
+    keys, first, last = run.keys, run.first, run.last
+    # A revision that another node began to send in fragments is smaller here, if it came from a snapshot.
+    offset = details.offset if details and last == after + 1 else None
+    for at in range(offset or 0, len(keys)):
+        key = keys[at]
+        if key < start or (end is not None and key >= end):
+            continue
+        revision = first + at if last > first else first
+        if revision <= after:
+            continue
+        change, size_bytes = change_of(run, at, revision, details, oldest)
+        if change is None:
+            continue
+        if details and details.previous and not run.replaced and revision > oldest and change[_VERSION] != 1:
+            return 0, _batch_before(revision, changes)
+        left_bytes -= size_bytes
+        if left_bytes < 0 and changes and changes[0][_REVISION] != revision:
+            return 0, _batch_before(revision, changes)
+        changes.append(change)
+    return left_bytes, None
+
+
+def _batch_before(revision: int, changes: list[Any]) -> ChangeBatch:
+    """End a batch before a revision that it cannot hold. If nothing precedes that, the watch cannot continue."""
+    earlier = [change for change in changes if change[_REVISION] < revision]
+    return (ChangeBatch if earlier else Withheld)(earlier, revision - 1)
 
 
 def change_of(
