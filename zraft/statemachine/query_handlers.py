@@ -85,7 +85,9 @@ def _execute(
             return (yield from measure_usage(store, step, permissions, *arguments))
         if query == Query.QUOTAS:
             return list_quotas(store, permissions)
-        return (yield from _leases(store, step, now_ms, permissions, *arguments))
+        if query == Query.LEASES:
+            return (yield from _leases(store, step, now_ms, permissions, *arguments))
+        raise CodecError(f"query {query} has no handler")
     except CodecError as error:
         return encode_result(ResultCode.BAD_COMMAND, str(error))
     except Rejected as rejection:
