@@ -8,12 +8,13 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.compatibility.released import releases_since, unpack_released_code
+from tests.compatibility.released import WITHOUT_ARCHIVES, releases_since, unpack_released_code
 
 
 def archives_since(first: str, name: str) -> dict[str, Path]:
-    """Return the path of an archive for each release from `first` on."""
-    return {version: Path(__file__).parent / "data" / f"{name}-{version}.tar.gz" for version in releases_since(first)}
+    """Return the path of an archive for each release from `first` on that has its own."""
+    versions = [version for version in releases_since(first) if version not in WITHOUT_ARCHIVES]
+    return {version: Path(__file__).parent / "data" / f"{name}-{version}.tar.gz" for version in versions}
 
 
 def extract(archive: Path, folder: Path) -> Path:

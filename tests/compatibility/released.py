@@ -38,6 +38,8 @@ RELEASES = {
 and reports 0.8.0.dev0.
 """
 NUMBERED = {version: commit for version, commit in RELEASES.items() if version != commit}
+WITHOUT_ARCHIVES = {"0.8.1"}
+"""The releases that store nothing new, so that the data archives of their predecessors cover them."""
 
 CURRENT_CODE = Path(__file__).parents[2]
 

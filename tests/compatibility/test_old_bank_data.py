@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import shutil
 from pathlib import Path
-from typing import Any, NamedTuple
 
 import pytest
 
-from tests.compatibility import bank, warehouse
+from tests.compatibility import bank, opened_archive
 from tests.compatibility.archives import extract
 from tests.compatibility.bank_data import ARCHIVES, COUNTS, QUEUES, SECONDS, list_items, wait_for_safety_stop
+from tests.compatibility.opened_archive import only_the_directory
 from tests.compatibility.released import CURRENT_CODE, Cluster
 from tests.unit.cli.programs import run_cli
 from zraft import Client
@@ -20,39 +20,13 @@ from zraft.recipes import Queue
 
 pytestmark = pytest.mark.every_release
 
-only_the_directory = pytest.mark.parametrize("opened", ["data directory"], indirect=True)
-
-
-class Opened(NamedTuple):
-    cluster: Cluster
-    client: Client
-    found: dict[str, Any]
-    """What was read before any test wrote."""
+expected, opened = opened_archive.expected, opened_archive.opened
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
 def folder(tmp_path_factory, request):
     """The directory that contains the extracted archive. Tests only read it."""
     return extract(ARCHIVES[request.param], tmp_path_factory.mktemp("bank"))
-
-
-@pytest.fixture(scope="module")
-def expected(folder):
-    return json.loads((folder / "expected.json").read_text())
-
-
-@pytest.fixture(scope="module", params=["data directory", "backup"])
-def opened(folder, request):
-    """A current node with that data, and a current client."""
-    with Cluster(CURRENT_CODE, 1) as cluster:
-        if request.param == "backup":
-            succeed("-c", cluster.nodes["n1"].config_path, "restore", folder / "backup")
-        else:
-            shutil.copytree(folder / "n1", cluster.folder / "n1")
-        cluster.start()
-        with cluster.client(15.0) as client:
-            yield Opened(cluster, client, warehouse.contents(client))
-        assert cluster.complaints() == []
 
 
 def succeed(*arguments: object) -> str:

@@ -2,55 +2,26 @@
 
 from __future__ import annotations
 
-import json
-import shutil
 from concurrent.futures import ThreadPoolExecutor, wait
-from typing import Any, NamedTuple
 
 import pytest
 
-from tests.compatibility import warehouse
+from tests.compatibility import opened_archive
 from tests.compatibility.archives import extract
 from tests.compatibility.bank_data import list_items
 from tests.compatibility.mailroom import TIMEOUT_SECONDS
 from tests.compatibility.mailroom_data import ARCHIVES, IDLE_WORKERS, QUEUES
-from tests.compatibility.released import CURRENT_CODE, Cluster, cli
-from zraft import Client
 from zraft.recipes import Queue, QueueCounts
 
 pytestmark = pytest.mark.every_release
 
-
-class Opened(NamedTuple):
-    cluster: Cluster
-    client: Client
-    found: dict[str, Any]
-    """What was read before any test wrote."""
+expected, opened = opened_archive.expected, opened_archive.opened
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
 def folder(tmp_path_factory, request):
     """The directory that contains the extracted archive. Tests only read it."""
     return extract(ARCHIVES[request.param], tmp_path_factory.mktemp("mailroom"))
-
-
-@pytest.fixture(scope="module")
-def expected(folder):
-    return json.loads((folder / "expected.json").read_text())
-
-
-@pytest.fixture(scope="module", params=["data directory", "backup"])
-def opened(folder, request):
-    """A current node with that data, and a current client."""
-    with Cluster(CURRENT_CODE, 1) as cluster:
-        if request.param == "backup":
-            cli(CURRENT_CODE, "-c", cluster.nodes["n1"].config_path, "restore", folder / "backup")
-        else:
-            shutil.copytree(folder / "n1", cluster.folder / "n1")
-        cluster.start()
-        with cluster.client(15.0) as client:
-            yield Opened(cluster, client, warehouse.contents(client))
-        assert cluster.complaints() == []
 
 
 def test_keys_and_leases_are_unchanged(opened, expected):

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import json
-import shutil
-from typing import Any, NamedTuple
-
 import pytest
 
-from tests.compatibility import printshop, warehouse
+from tests.compatibility import opened_archive, printshop
 from tests.compatibility.archives import extract
+from tests.compatibility.opened_archive import only_the_directory
 from tests.compatibility.printshop import TIMEOUT_SECONDS
 from tests.compatibility.printshop_data import ARCHIVES, QUEUES, list_jobs
-from tests.compatibility.released import CURRENT_CODE, Cluster, cli
+from tests.compatibility.released import CURRENT_CODE, cli
 from zraft import Client, Compacted
 from zraft.recipes import Queue, QueueCounts
 
 pytestmark = pytest.mark.every_release
 
-only_the_directory = pytest.mark.parametrize("opened", ["data directory"], indirect=True)
+expected, opened = opened_archive.expected, opened_archive.opened
+
 
 NEXT_ATTEMPTS = {
     "requeued": 1,
@@ -34,36 +32,10 @@ NEXT_ATTEMPTS = {
 }
 
 
-class Opened(NamedTuple):
-    cluster: Cluster
-    client: Client
-    found: dict[str, Any]
-    """What was read before any test wrote."""
-
-
 @pytest.fixture(scope="module", params=ARCHIVES)
 def folder(tmp_path_factory, request):
     """The directory that contains the extracted archive. Tests only read it."""
     return extract(ARCHIVES[request.param], tmp_path_factory.mktemp("printshop"))
-
-
-@pytest.fixture(scope="module")
-def expected(folder):
-    return json.loads((folder / "expected.json").read_text())
-
-
-@pytest.fixture(scope="module", params=["data directory", "backup"])
-def opened(folder, request):
-    """A current node with that data, and a current client."""
-    with Cluster(CURRENT_CODE, 1) as cluster:
-        if request.param == "backup":
-            cli(CURRENT_CODE, "-c", cluster.nodes["n1"].config_path, "restore", folder / "backup")
-        else:
-            shutil.copytree(folder / "n1", cluster.folder / "n1")
-        cluster.start()
-        with cluster.client(15.0) as client:
-            yield Opened(cluster, client, warehouse.contents(client))
-        assert cluster.complaints() == []
 
 
 def test_keys_and_leases_are_unchanged(opened, expected):
