@@ -170,6 +170,7 @@ def commands_in(group, path=()):
             yield " ".join((*path, name))
 
 
+@pytest.mark.essential
 def test_the_tables_have_every_online_command():
     commands = {command for command in commands_in(main.cli) if command.split()[0] not in ALIASES}
     assert {row[0] for row in (*COMMANDS, *MEMBERSHIP)} == commands - OFFLINE

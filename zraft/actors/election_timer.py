@@ -1,4 +1,4 @@
-"""The clock of a node. The Raft core gets the time only from here, so the simulator can control it."""
+"""Sends the ticks that drive Raft's election timeouts and heartbeats, and measures the node's wait for the CPU."""
 
 from __future__ import annotations
 

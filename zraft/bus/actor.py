@@ -47,14 +47,14 @@ class Context(Protocol):
         """Call this between the steps of long work, so that the actor does not count as stalled. It is cheap."""
 
     def now_ms(self) -> int:
-        """Return the monotonic time in milliseconds. The Raft core uses the time of Ticks instead."""
+        """Return the monotonic time in milliseconds. In the simulator, it is virtual."""
 
 
 class Actor:
     """The base class of actors. It dispatches messages by type through `handlers`.
 
     A factory creates each incarnation from a Context. After `on_start`, the actor handles batches of messages
-    (`handle`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
+    (`handlers`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
     combined message per destination. An exception ends the incarnation, and the supervisor starts the next one.
     """
 
@@ -66,6 +66,7 @@ class Actor:
         self.handlers: dict[type, Callable[[str, Any], None]] = {StatusRequest: self._on_status_request}
 
     def handle(self, kind: type[M], handler: Callable[[str, M], None]) -> None:
+        """Register the handler for one type of message. It is called with the sender and the message."""
         self.handlers[kind] = handler
 
     def on_start(self) -> None:

@@ -200,7 +200,6 @@ class RaftState:
     def arm_election(self) -> None:
         """Begin a new randomized election timeout (paper 5.2)."""
         min_ms, max_ms = self.settings.election_timeout_ms
-        # `randint` would consume other random bits, which would change the course of every recorded simulator seed.
         self.election_deadline_ms = self.now_ms + min_ms + int(self.rng.random() * (max_ms - min_ms + 1))
 
     def is_sticky(self) -> bool:
