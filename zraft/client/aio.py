@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from zraft.client import leases as client_leases
 from zraft.client.administration import AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.base import BaseClient
@@ -23,7 +24,7 @@ from zraft.client.core.streams import Subscription
 from zraft.client.durations import Duration
 from zraft.client.io.event_loop import EventLoopRunner, Waiters
 from zraft.client.io.sockets import Sockets
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, checked_ttl, lease_id, planned
+from zraft.client.leases import HeldLease, LeaseId, checked_ttl, lease_id, planned
 from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
@@ -284,8 +285,8 @@ class AsyncClient(BaseClient):
         """Await `function` and commit its writes atomically, retrying if the keys that it read have changed.
 
         Args:
-            function: An async function that reads and writes through its `AsyncTransaction` argument. It may run
-                several times, so it should have no other side effects.
+            function: An async function that reads up to 128 keys and writes through its `AsyncTransaction` argument. It
+                may run several times, so it should have no other side effects. If it raises, nothing is written.
             fence: A lock, election or job that must still be held when the write is applied.
             timeout: The limit for all attempts together. Defaults to the client's timeout.
 
@@ -466,7 +467,7 @@ class AsyncLease(HeldLease):
 
     async def __aexit__(self, *_: object) -> None:
         with suppress(ZraftError):  # the lease expires soon anyway
-            await self.revoke(timeout=REVOKE_SECONDS)
+            await self.revoke(timeout=client_leases.REVOKE_SECONDS)
 
 
 class AsyncWatch(BaseWatch):

@@ -13,6 +13,7 @@ from functools import partial
 from os import PathLike
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from zraft.client import leases as client_leases
 from zraft.client.administration import AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.base import BaseClient
@@ -22,7 +23,7 @@ from zraft.client.core.position import Selection
 from zraft.client.core.streams import Subscription
 from zraft.client.durations import Duration
 from zraft.client.io.thread import ChangeSignal, ClientThread, run_in_thread
-from zraft.client.leases import REVOKE_SECONDS, HeldLease, LeaseId, checked_ttl, lease_id, planned
+from zraft.client.leases import HeldLease, LeaseId, checked_ttl, lease_id, planned
 from zraft.client.methods import describe, rename_methods, renamed
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
 from zraft.client.operations import At, Operations, Step, Steps
@@ -467,7 +468,7 @@ class Lease(HeldLease):
 
     def __exit__(self, *_: object) -> None:
         with suppress(ZraftError):  # the lease expires soon anyway
-            self.revoke(timeout=REVOKE_SECONDS)
+            self.revoke(timeout=client_leases.REVOKE_SECONDS)
 
 
 class Watch(BaseWatch):

@@ -12,7 +12,7 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
 from zraft import txn
-from zraft.client.leases import REVOKE_SECONDS
+from zraft.client import leases
 from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
@@ -144,7 +144,7 @@ class Locks:
         except ZraftError:
             # The caller never learns this lease. If its key was written after all, that would block the lock.
             with suppress(ZraftError):
-                await self._ask(self._client.revoke_lease, lease, timeout=REVOKE_SECONDS)
+                await self._ask(self._client.revoke_lease, lease, timeout=leases.REVOKE_SECONDS)
             raise
 
     async def _write_key(self, name: bytes, lease: int, value: bytes) -> _Contender:

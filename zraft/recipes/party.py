@@ -11,10 +11,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from zraft.client import leases
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
 from zraft.client.io.thread import run_in_thread
-from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.requests import Data, checked_value
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
@@ -102,7 +102,7 @@ class _Party(LockBase):
             has_joined = await self._acquire_again(acquisition)
         finally:
             if not has_joined:
-                await acquisition._release(REVOKE_SECONDS)
+                await acquisition._release(leases.REVOKE_SECONDS)
 
     async def _acquire_again(self, acquisition: Acquisition) -> bool:
         """Retry until the member is back or has left. No caller could handle an error, and its cause may pass."""
@@ -117,7 +117,7 @@ class _Party(LockBase):
                     log.error("cannot rejoin party %s: %s; retrying", self._title, error)
                     logged = type(error)
             with suppress(ZraftError):  # the failed attempt may have granted a lease
-                await acquisition._withdraw(REVOKE_SECONDS)
+                await acquisition._withdraw(leases.REVOKE_SECONDS)
             await self._client.waiting.sleep(pause_seconds)
             pause_seconds = min(2 * pause_seconds, MAX_REJOIN_PAUSE_SECONDS)
 

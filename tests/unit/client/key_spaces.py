@@ -36,6 +36,7 @@ MODULES = (
 )
 
 PLAIN_ONLY = {
+    "recipes/test_real_limits.py::*": "it is slow, and a namespace has the same limits",
     "recipes/test_pickling.py::*": "the patched constructor would add the prefix to an unpickled client twice",
     "*/queue/test_child_*.py::*": "its handlers have clients in other processes",
     "*/replicated/test_checkpoints.py::*": "it is slow, and the same code runs in virtual time",

@@ -6,8 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.patience import takes
 from tests.unit.eventually import eventually
 from zraft.ports import gatekeeper
+from zraft.ports.gatekeeper import QUIET_SWEEP_SECONDS
 from zraft.ports.guard import Guard
 
 
@@ -37,9 +39,11 @@ def test_a_process_that_may_have_received_much_is_swept(quiet):
     eventually(lambda: quiet.sweeps)
 
 
+@pytest.mark.slow
 def test_a_quiet_process_is_still_swept_for_the_limits_that_depend_on_time(quiet, monkeypatch):
-    monkeypatch.setattr(gatekeeper, "QUIET_SWEEP_SECONDS", 0.01)
-    eventually(lambda: quiet.sweeps)
+    with takes(0.5):
+        monkeypatch.setattr(gatekeeper, "QUIET_SWEEP_SECONDS", QUIET_SWEEP_SECONDS)
+        eventually(lambda: quiet.sweeps >= 2)
 
 
 def test_events_that_one_turn_leaves_behind_do_not_wait_for_a_sweep(scene, quiet, monkeypatch):

@@ -5,6 +5,7 @@ from contextlib import aclosing
 
 import pytest
 
+from tests.patience import takes
 from tests.unit.cli.fake_client import report
 from zraft.web import sampler
 
@@ -65,3 +66,13 @@ async def test_a_load_balancer_may_switch_to_another_node(monkeypatch):
         assert [(node["id"], node["role"]) for node in view["nodes"]] == [("n1", "leader"), ("n2", "follower")]
         assert view["verdict"] == "healthy"
         assert shared.nodes[1].interval is None, "the counters of two nodes were compared"
+
+
+@pytest.mark.slow
+async def test_nodes_are_polled_once_a_second():
+    client = FakeClient()
+    with takes(1):
+        async with aclosing(sampler.Sampler(client, ["n1"])) as polling:
+            while client.polls < 2:
+                await polling.view()
+                await asyncio.sleep(0.01)

@@ -10,10 +10,11 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, TypeVar
 
+from zraft.client import leases
 from zraft.client.adapters import contenders_of
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
-from zraft.client.leases import REVOKE_SECONDS, checked_ttl
+from zraft.client.leases import checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison
@@ -185,7 +186,7 @@ class LockBase:
         ticket = Ticket(acquisition)
         for superseded in self._tickets.superseded_by(ticket):
             self._tickets.has_dropped_lost = superseded.pid == ticket.pid
-            await self._end(superseded, REVOKE_SECONDS)
+            await self._end(superseded, leases.REVOKE_SECONDS)
         if deadline.remaining == inf:
             self._check_reentry(ticket)
         is_acquired = False
@@ -204,7 +205,7 @@ class LockBase:
             return is_acquired
         finally:
             if not is_acquired:
-                await self._end(ticket, REVOKE_SECONDS)
+                await self._end(ticket, leases.REVOKE_SECONDS)
 
     def _deadline(self, timeout: Duration | None, blocking: bool) -> Deadline:
         if not blocking:

@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from zraft.client import leases as client_leases
 from zraft.client import txn
 from zraft.client.adapters import AnyLease, abandon_after, abandon_when_dropped, guard_soon, resume, revoke, unguard
 from zraft.client.cluster_level import shows_below
-from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.values import KeyValue
 from zraft.errors import LeaseNotFound, ZraftError
 from zraft.protocol.key_layout import claim_of
@@ -119,7 +119,7 @@ class Claimer:
         return (await self._client.txn(_exists(claim), operations)).succeeded
 
     async def revoke(self, leases: Iterable[AnyLease]) -> None:
-        deadline = Deadline(REVOKE_SECONDS)
+        deadline = Deadline(client_leases.REVOKE_SECONDS)
         for lease in leases:
             with suppress(ZraftError):  # it is no longer renewed, so it will expire
                 await revoke(lease, deadline.remaining)

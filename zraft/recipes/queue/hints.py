@@ -15,8 +15,9 @@ from zraft.client.long_poll import long_poll
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import MAX_QUEUE_NAMES, Query
 from zraft.protocol.wire.clients import WATCH_MS
+from zraft.recipes import waiting
 from zraft.recipes.adapters import RecipeClient
-from zraft.recipes.waiting import MIN_REQUEST_SECONDS, Deadline
+from zraft.recipes.waiting import Deadline
 
 _COUNT, _WAIT = "count available jobs", "wait for jobs"
 
@@ -43,7 +44,8 @@ async def wait_for_items(client: RecipeClient, queue: bytes, deadline: Deadline)
         return checked_query(_WAIT, Query.AVAILABLE, name, wait_ms, False)
 
     async def send(request: Request) -> int:
-        count: int = await long_poll(client.root, request, ends_at + MIN_REQUEST_SECONDS, deadline.interruptible)
+        expires_at = ends_at + waiting.MIN_REQUEST_SECONDS
+        count: int = await long_poll(client.root, request, expires_at, deadline.interruptible)
         return count
 
     read = _count(_WAIT, name)
