@@ -64,7 +64,7 @@ def run(store: Zraft | Etcd, connections: int, cell: Cell) -> Loaded:
     if isinstance(store, Etcd):
         return store.run(cell.operation, cell, connections=connections)
     arguments = json.dumps([store.cluster.endpoints, connections, cell])
-    return run_generator([store.python, HERE / "fleet_load.py", arguments], cell)
+    return run_generator([store.python, HERE / "coordination_load.py", arguments], cell)
 
 
 @click.command(cls=Benchmark, help=__doc__)

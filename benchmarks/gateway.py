@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import machine
 from checkouts import OtherZraft, against_option, baselines, program_in
 from peers.etcd import Etcd
 from peers.gateway import Gateway, TlsGateway
@@ -42,12 +41,11 @@ class OtherGateway(Gateway):
 
 
 def sample(store: Etcd, cell: Cell) -> dict[str, Any]:
-    gateway = [store.processes[0].pid] if isinstance(store, Gateway) else []
-    before = machine.cpu_seconds(gateway)
     result = measure(store, cell)
     if result["errors"] or not result["ops_per_s"]:
         raise click.ClickException(f"{store.name}: requests failed or timed out; {store.last_log_line()}")
-    gateway_us = (machine.cpu_seconds(gateway) - before) * 1e6 / result["total"]
+    gateway_seconds = result["server_cpu_s"][store.processes[0].pid] if isinstance(store, Gateway) else 0.0
+    gateway_us = gateway_seconds * 1e6 / result["total"]
     return {**result, "gateway_us": gateway_us, "nodes_us": result["nodes_cpu_s_per_1000"] * 1000 - gateway_us}
 
 

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from urllib.parse import urlsplit
 
-from workload import KEYS, VALUE_BYTES, Cell, Loaded, run_generator
+from workload import KEYS, VALUE_BYTES, Cell, Loaded, mark, run_generator
 
 from zraft import AsyncClient, Client
 from zraft.bench.load import key_of
@@ -25,6 +25,7 @@ class Recorder:
     """Collects the latencies of the operations that complete between the warm-up and the end of a cell."""
 
     def __init__(self, cell: Cell) -> None:
+        mark()
         self._start = time.perf_counter() + cell.warm_up_seconds
         self._end = self._start + cell.duration_seconds
         self._cpu_seconds = time.process_time()
@@ -45,6 +46,7 @@ class Recorder:
             self.record(began)
 
     def result(self) -> Loaded:
+        mark()
         cpu_seconds, count = time.process_time() - self._cpu_seconds, len(self._measured)
         ordered = sorted(self._measured) or [0.0]
         p50, p99 = (ordered[int((len(ordered) - 1) * share)] for share in (0.5, 0.99))

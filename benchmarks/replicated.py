@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import multiprocessing
 import random
+from contextlib import redirect_stdout
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from typing import Any
@@ -82,7 +83,8 @@ def run_replica(endpoints: list[str], parent: Connection) -> None:
                 function, *arguments = await asyncio.to_thread(parent.recv)
                 parent.send(await function(store, *arguments))
 
-    asyncio.run(serve())
+    with redirect_stdout(None):  # a replica is already connected, so nobody reads its marks
+        asyncio.run(serve())
 
 
 class Replicas(Zraft):

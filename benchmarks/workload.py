@@ -1,11 +1,17 @@
-"""The workload shared by all stores, and the measurement of one table cell."""
+"""The workload shared by all stores, and the measurement of one table cell.
+
+Connecting a thousand clients costs more CPU time than the load itself, so it must not count. Every generator, in any
+language, therefore prints `MARK` once its clients are connected, and again before it disconnects them. `run_generator`
+reads the servers' CPU time at these marks, and the generator reports its own for the same interval.
+"""
 
 from __future__ import annotations
 
 import json
-import os
 import resource
 import subprocess
+import tempfile
+import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -19,6 +25,7 @@ KEYS = 10_000
 KEY_BYTES = 16
 VALUE_BYTES = 256
 TIMEOUT_SECONDS = 600.0  # filling a million keys takes some minutes
+MARK = "mark\n"
 
 
 class Cell(NamedTuple):
@@ -28,12 +35,14 @@ class Cell(NamedTuple):
     in_flight: int
     warm_up_seconds: float
     duration_seconds: float
+    server_pids: Sequence[int] = ()
+    """The processes whose CPU time counts. `measure` sets them."""
 
 
 class Loaded(NamedTuple):
     """The result of a load generator. Latencies are in microseconds, and `p999_us` is None if not reported.
 
-    `total` and `client_cpu_s` include the warm-up. `client_cpu_s` is None if the generator runs inside a node.
+    `total` and the CPU times include the warm-up. A generator that runs inside a node need not report CPU times.
     """
 
     ops_per_s: float
@@ -44,6 +53,8 @@ class Loaded(NamedTuple):
     errors: int
     total: int
     client_cpu_s: float | None
+    server_cpu_s: dict[int, float] | None = None
+    """By process id."""
 
 
 class Store(Protocol):
@@ -65,35 +76,47 @@ def measure(peer: Store, cell: Cell, load: Callable[[Cell], Loaded] | None = Non
     pids = peer.pids()
     nodes, busy, began = machine.cpu_seconds(pids), cpu.of_machine(), time.monotonic()
     generator = _cpu_of_children()
-    loaded = (load or peer.load)(cell)
+    loaded = (load or peer.load)(cell._replace(server_pids=pids))
     nodes, wall_seconds = machine.cpu_seconds(pids) - nodes, time.monotonic() - began
     busy = cpu.of_machine() - busy
     thousands = max(loaded.total, 1) / 1000
     client = loaded.client_cpu_s or 0.0
-    generator = max(client, _cpu_of_children() - generator)  # `client` may exclude the generator's startup
+    generator = max(client, _cpu_of_children() - generator)  # `client` excludes the generator's startup
+    during_load = nodes if loaded.server_cpu_s is None else sum(loaded.server_cpu_s.values())
     return {
         "peer": peer.name,
         "operation": cell.operation,
         "in_flight": cell.in_flight,
         **loaded._asdict(),
-        "nodes_cpu_s_per_1000": nodes / thousands,
+        "nodes_cpu_s_per_1000": during_load / thousands,
         "client_cpu_s_per_1000": None if loaded.client_cpu_s is None else client / thousands,
         "others_cores": max(0.0, busy - nodes - generator) / wall_seconds,
     }
 
 
-def run_generator(command: Sequence[str | Path], cell: Cell, **environment: str) -> Loaded:
-    """Run a load generator from loadgen/, which prints the fields of `Loaded` as JSON. Raises RuntimeError."""
-    before = _cpu_of_children()
-    done = subprocess.run(
-        [str(word) for word in command],
-        capture_output=True,
-        text=True,
-        timeout=cell.warm_up_seconds + cell.duration_seconds + TIMEOUT_SECONDS,
-        env={**os.environ, **environment},
-    )
-    used = _cpu_of_children() - before
-    if done.returncode:
-        raise RuntimeError(f"{command[0]} exited with status {done.returncode}: {done.stderr.strip()[-300:]}")
-    # A generator may report its own CPU time, to exclude its startup.
-    return Loaded(**{"client_cpu_s": used, **json.loads(done.stdout.splitlines()[-1])})
+def mark() -> None:
+    """In a generator, announce the start or the end of the load."""
+    print(MARK, end="", flush=True)  # one write, because several processes may share the pipe
+
+
+def run_generator(command: Sequence[str | Path], cell: Cell) -> Loaded:
+    """Run a load generator, which prints its marks and then the fields of `Loaded` as JSON. Raises RuntimeError."""
+    readings, line = [], ""
+    with tempfile.TemporaryFile("w+") as errors:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True) as process:
+            assert process.stdout is not None
+            timeout = threading.Timer(cell.warm_up_seconds + cell.duration_seconds + TIMEOUT_SECONDS, process.kill)
+            try:
+                timeout.start()
+                for line in process.stdout:
+                    if line == MARK:
+                        readings.append({pid: machine.cpu_seconds([pid]) for pid in cell.server_pids})
+                process.wait()
+            finally:
+                timeout.cancel()
+                process.kill()
+        if process.returncode:
+            errors.seek(0)
+            raise RuntimeError(f"{command[0]} exited with status {process.returncode}: {errors.read().strip()[-300:]}")
+    first, *_, last = readings  # each process of the generator prints two marks
+    return Loaded(**json.loads(line))._replace(server_cpu_s={pid: last[pid] - first[pid] for pid in first})

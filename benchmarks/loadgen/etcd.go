@@ -1,5 +1,5 @@
 // Loads etcd over gRPC, with one goroutine for each operation in flight: each sends its next request after a response.
-// The last line of output is JSON with the fields of `Loaded` in benchmarks/workload.py.
+// benchmarks/workload.py describes the output.
 package main
 
 import (
@@ -14,6 +14,7 @@ import (
 	"os"
 	"sort"
 	"sync"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
@@ -28,6 +29,7 @@ type options struct {
 	cacert, cert          string
 	connections           int
 	inFlight, keys, value int
+	ttl                   int64
 	warmUp, duration      time.Duration
 }
 
@@ -52,17 +54,29 @@ func (found *seen) record(started time.Time, err error) {
 	}
 }
 
+// This process's CPU time at each mark.
+var marks []time.Duration
+
+// Announces the start or the end of the load.
+func mark() {
+	var usage syscall.Rusage
+	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	marks = append(marks, time.Duration(usage.Utime.Nano()+usage.Stime.Nano()))
+	fmt.Println("mark")
+}
+
 func readOptions() options {
 	var o options
 	var warmUp, duration float64
 	flag.StringVar(&o.endpoint, "endpoint", "", "host:port")
-	flag.StringVar(&o.op, "op", "put", "put, get, txn (compare and put), lock, watch, newest (read the 10 newest keys), or fill (put every key once)")
+	flag.StringVar(&o.op, "op", "put", "put, get, txn (compare and put), lock, watch, idle, newest (read the 10 newest keys), or fill (put every key once)")
 	flag.StringVar(&o.cacert, "cacert", "", "PEM file of the CA; enables mutual TLS")
 	flag.StringVar(&o.cert, "cert", "", "PEM file with the client certificate and its private key")
 	flag.IntVar(&o.connections, "connections", 1, "connections, which share the operations in flight")
 	flag.IntVar(&o.inFlight, "inflight", 64, "operations at a time")
 	flag.IntVar(&o.keys, "keys", 10000, "size of the key space")
 	flag.IntVar(&o.value, "value", 256, "bytes of a value")
+	flag.Int64Var(&o.ttl, "ttl", 10, "seconds for which the lease of an idle client lasts")
 	flag.Float64Var(&warmUp, "warmup", 1, "seconds")
 	flag.Float64Var(&duration, "duration", 5, "measured seconds")
 	flag.Parse()
@@ -150,6 +164,10 @@ func worker(number int, client pb.KVClient, o options, begin time.Time) seen {
 
 func main() {
 	o := readOptions()
+	if o.op == "idle" {
+		idle(o)
+		return
+	}
 	if o.op == "lock" || o.op == "watch" {
 		report([]seen{coordinate(o)}, o)
 		return
@@ -160,6 +178,7 @@ func main() {
 	}
 	results := make([]seen, o.inFlight)
 	var running sync.WaitGroup
+	mark()
 	begin := time.Now()
 	for number := range results {
 		running.Add(1)
@@ -169,6 +188,7 @@ func main() {
 		}(number)
 	}
 	running.Wait()
+	mark()
 	report(results, o)
 }
 
@@ -193,6 +213,6 @@ func report(results []seen, o options) {
 	}
 	json.NewEncoder(os.Stdout).Encode(map[string]interface{}{
 		"ops_per_s": rate, "p50_us": quantile(.5), "p99_us": quantile(.99), "p999_us": quantile(.999),
-		"max_us": quantile(1), "errors": errors, "total": total,
+		"max_us": quantile(1), "errors": errors, "total": total, "client_cpu_s": (marks[1] - marks[0]).Seconds(),
 	})
 }

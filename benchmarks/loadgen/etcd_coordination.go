@@ -46,6 +46,7 @@ func handOver(ctx context.Context, clients []*clientv3.Client, o options) seen {
 		holder   *concurrency.Mutex
 		released time.Time
 	)
+	mark()
 	found := newSeen(o, time.Now())
 	for _, lock := range locks {
 		running.Add(1)
@@ -64,6 +65,7 @@ func handOver(ctx context.Context, clients []*clientv3.Client, o options) seen {
 		}(lock)
 	}
 	running.Wait()
+	mark()
 	return found
 }
 
@@ -90,10 +92,12 @@ func fanOut(ctx context.Context, clients []*clientv3.Client, o options) seen {
 		}
 	}
 	publish() // every watch is established before the clock starts
+	mark()
 	found := newSeen(o, time.Now())
 	for started := time.Now(); started.Before(found.end); started = time.Now() {
 		publish()
 		found.record(started, nil)
 	}
+	mark()
 	return found
 }

@@ -3,7 +3,7 @@
  *     zraft ENDPOINT put|get CONNECTIONS KEYS VALUE_BYTES WARM_UP_S DURATION_S
  *
  * The keys and values match etcd.go, and the frames follow docs/internals/protocol.md. Any unexpected result is fatal.
- * The output is JSON with the fields of `Loaded` in benchmarks/workload.py.
+ * benchmarks/workload.py describes the output.
  */
 #include <err.h>
 #include <stdbool.h>
@@ -245,13 +245,20 @@ static int ascending(const void *left, const void *right) {
 
 static double quantile(double share) { return results.latencies_us[(size_t)(share * (results.measured - 1))]; }
 
-static void report(void) {
+/* Announce the start or the end of the load, and return this process's CPU seconds. */
+static double mark(void) {
+    puts("mark");
+    fflush(stdout);
+    return (double)clock() / CLOCKS_PER_SEC;
+}
+
+static void report(double cpu_seconds) {
     if (!results.measured) errx(1, "no request completed during the measurement");
     qsort(results.latencies_us, results.measured, sizeof(double), ascending);
     printf("{\"ops_per_s\": %f, \"p50_us\": %f, \"p99_us\": %f, \"p999_us\": %f, \"max_us\": %f, "
-           "\"errors\": 0, \"total\": %zu}\n",
+           "\"errors\": 0, \"total\": %zu, \"client_cpu_s\": %f}\n",
            results.measured / (load.until - load.from), quantile(.5), quantile(.99), quantile(.999), quantile(1),
-           results.total);
+           results.total, cpu_seconds);
 }
 
 int main(int argc, char **argv) {
@@ -272,9 +279,10 @@ int main(int argc, char **argv) {
     for (int i = 0; i < count; i++) open_connection(&connections[i], context, argv[1]);
     run(connections, count, open_session); /* also for gets: the clock starts once all are connected */
 
+    double cpu_before = mark();
     load.from = now() + atof(argv[6]);
     load.until = load.from + atof(argv[7]);
     run(connections, count, send_operation);
-    report();
+    report(mark() - cpu_before);
     return 0;
 }

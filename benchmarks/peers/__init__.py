@@ -9,6 +9,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
@@ -128,6 +129,16 @@ def free_ports(count: int) -> list[int]:
     finally:
         for each in sockets:
             each.close()
+
+
+def metric(address: str, name: str) -> float:
+    """Return the sum of a Prometheus metric over its labels. Raises RuntimeError if the server lacks it."""
+    with urllib.request.urlopen(f"http://{address.partition('://')[2]}/metrics", timeout=30) as response:
+        lines = response.read().decode().splitlines()
+    values = [float(line.split()[-1]) for line in lines if line.startswith((name + " ", name + "{"))]
+    if not values:
+        raise RuntimeError(f"{address} has no metric {name}")
+    return sum(values)
 
 
 def eventually(what: str, condition: Callable[[], Found]) -> Found:

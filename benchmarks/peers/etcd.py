@@ -13,7 +13,7 @@ from typing import Any
 from machine import data_directory
 from workload import VALUE_BYTES, Cell, Loaded, run_generator
 
-from peers import HERE, Peer, build, eventually, free_ports, need
+from peers import HERE, Peer, build, eventually, free_ports, metric, need
 
 GOPATH = os.environ.get("GOPATH", "/usr/share/gocode")  # where Debian puts Go libraries
 
@@ -80,6 +80,9 @@ class Etcd(Peer):
     def leader_pid(self) -> int:
         self.leader = eventually("etcd has a leader", self._find_leader)
         return self.processes[self._clients.index(self.leader)].pid
+
+    def log_syncs(self) -> float:
+        return sum(metric(client, "etcd_disk_wal_fsync_duration_seconds_count") for client in self._clients)
 
     def writer(self, timeout_seconds: float) -> Callable[[], object]:
         """Return a function that writes one key through a follower."""

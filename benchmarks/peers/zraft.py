@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from workload import VALUE_BYTES
 
 import zraft
-from peers import Peer
+from peers import Peer, metric
 from zraft.bench.run import LEAD_SECONDS, Clients, Workload
 from zraft.testing import Cluster
 
@@ -48,6 +48,9 @@ class Zraft(Peer):
         pid = self.cluster.leader().pid
         assert pid is not None
         return pid
+
+    def log_syncs(self) -> float:
+        return sum(metric(node.config["http"], "zraft_fsync_duration_seconds_count") for node in self.cluster.running)
 
     def writer(self, timeout_seconds: float) -> Callable[[], object]:
         """Return a function that writes one key through a client of the whole cluster."""

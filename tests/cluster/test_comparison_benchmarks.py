@@ -24,6 +24,7 @@ from tests.cluster.benchmark_scripts import BENCHMARKS, run_benchmark
             "| a put reaches 1,000 watches on 10 clients | zraft |",
         ),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
+        ("idle_fleet.py", "--clients 3 --ramp-up 0 --seconds 1", "| 3 | zraft |"),
         ("footprint.py", "--keys 100", "| 100 | zraft |"),
     ],
 )
@@ -56,6 +57,52 @@ def test_a_table_shows_what_makes_its_figures_unreliable():
         "Warning: etcd: other processes were busy in 1 of 2 rounds.",
         "Warning: /dev/shm is in memory, where fsync costs nothing; set ZRAFT_BENCHMARKS_DIR.",
     ]
+
+
+# A file stands for the server's CPU clock: connecting costs 100 s, the load 3 s, and disconnecting 47 s.
+# Each reading appends a space, so that the generator can wait for it.
+ACCOUNTING = """
+import os, sys, types
+import machine, workload
+
+GENERATOR = '''
+import json, pathlib, sys, time, python_load, workload
+clock = pathlib.Path(sys.argv[1])
+
+def wait_for_reading():
+    while not clock.read_text().endswith(" "):
+        time.sleep(0.01)
+
+clock.write_text("100")
+recorder = python_load.Recorder(workload.Cell("put", 1, 0, 1))
+wait_for_reading()
+clock.write_text("103")
+result = recorder.result()._replace(total=1000)
+wait_for_reading()
+clock.write_text("150")
+print(json.dumps(result._asdict()))
+'''
+
+def cpu_seconds(pids):
+    with open(sys.argv[1], "r+") as clock:
+        seconds = float(clock.read())
+        clock.write(" ")
+    return seconds
+
+def load(cell):
+    return workload.run_generator([sys.executable, "-c", GENERATOR, sys.argv[1]], cell)
+
+machine.cpu_seconds, workload.TIMEOUT_SECONDS = cpu_seconds, 50
+store = types.SimpleNamespace(name="store", pids=lambda: [os.getpid()], load=load)
+print(workload.measure(store, workload.Cell("put", 1, 0, 1))["nodes_cpu_s_per_1000"])
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
+def test_server_cpu_excludes_connecting_and_disconnecting(tmp_path):
+    clock = tmp_path / "clock"
+    clock.write_text("0")
+    assert float(subprocess.check_output([sys.executable, "-c", ACCOUNTING, clock], cwd=BENCHMARKS)) == 3
 
 
 REPEAT = """

@@ -15,6 +15,7 @@ from zraft import AsyncClient, AsyncWatch
 from zraft.recipes import AsyncCounter, AsyncLock, AsyncQueue
 
 TIMEOUT_SECONDS = 60
+CONNECTIONS_PER_SECOND = 100
 SETTLE_SECONDS = 1.0  # for the workers to become idle
 
 
@@ -104,13 +105,18 @@ async def cancel(tasks: list[asyncio.Task[None]]) -> None:
 LOADS = {"lock": hand_over, "watch": fan_out, "queue": idle_workers, "counter": count}
 
 
+async def connect(client: AsyncClient, number: int) -> None:
+    """Connect at a fixed pace, so that the clients' periodic requests are spread alike in every measurement."""
+    await asyncio.sleep(number / CONNECTIONS_PER_SECOND)
+    await client.revision()
+
+
 async def run(endpoints: list[str], connections: int, cell: Cell) -> Loaded:
     async with AsyncExitStack() as stack:
         writer, *clients = [
             await stack.enter_async_context(AsyncClient(endpoints, TIMEOUT_SECONDS)) for _ in range(1 + connections)
         ]
-        for client in (writer, *clients):
-            await client.revision()  # connects before the clock starts
+        await asyncio.gather(*(connect(client, number) for number, client in enumerate((writer, *clients))))
         seconds = cell.warm_up_seconds + cell.duration_seconds + TIMEOUT_SECONDS
         return await asyncio.wait_for(LOADS[cell.operation](writer, clients, cell), seconds)
 
