@@ -314,6 +314,23 @@ async def test_after_dropped_revisions_the_shared_feed_continues_at_the_newest(c
     assert len(set(skips)) == 1
 
 
+@with_api
+async def test_a_write_during_the_search_for_changed_members_is_not_skipped(client, api, monkeypatch):
+    stream, shared = await sharing(api), api._feeds.shared
+    search, written = shared._release_changed, []
+
+    async def write_and_search(group, revision):
+        # Through the gateway, which then knows a newer revision than the search covers.
+        written.append((await call(api, "kv/put", key=KEYS[1])).header.revision)
+        await search(group, revision)
+
+    monkeypatch.setattr(shared, "_release_changed", write_and_search)
+    shared._enter(State.SKIPPING)
+    await until(lambda: shared.state is not State.SKIPPING)
+    last = await client.set(KEYS[1], "")
+    assert await stream.revisions_until(last) == [written[0], last]
+
+
 @pytest.mark.parametrize("state", [State.LIVE, State.SKIPPING])
 @with_api
 async def test_a_revocation_that_is_reported_only_once_ends_all_watches(client, api, state):
