@@ -1,7 +1,7 @@
 """The leader measures how long each member takes to answer a heartbeat."""
 
-from tests.unit.actors.consensus_scene import Scene
-from zraft.messages import Heartbeat, HeartbeatResponse, Read
+from tests.unit.actors.consensus_scene import Scene, ask
+from zraft.messages import Heartbeat, HeartbeatResponse, QuotaNotice, Read, StallNotice
 from zraft.raft import Settings
 
 
@@ -46,3 +46,23 @@ def test_a_deposed_leader_stops_measuring():
     for _ in range(2 * Settings().election_timeout_ms[1] // 12):
         scene.tick()
     assert scene.raft.leader is None and not scene.actor.phase.round_trips.waiting
+
+
+def test_a_removed_member_is_forgotten_even_if_it_answers_late():
+    scene = Scene().lead()
+    for _ in range(20):
+        answer = heartbeat(scene)
+        scene.peers_say(("n2", answer), ("n3", answer))
+    scene.peers_say(("n3", StallNotice("monitor")), ("n3", QuotaNotice(1 << 30)))
+    phase = scene.actor.phase
+    tables = phase.reachability.heard_ms, phase.stalls.notices, phase.quotas.announced
+    assert all("n3" in table for table in (measured(scene), *tables))
+    late = heartbeat(scene)
+    ask(scene, {"op": "remove", "id": "n3"})
+    for _ in range(5):
+        scene.tick(1)
+        scene.commit_all()
+    scene.peers_say(("n3", late))
+    assert "n3" not in repr(scene.actor.status())
+    assert not any("n3" in table for table in tables)
+    assert measured(scene)["n2"][0] == 20

@@ -49,8 +49,8 @@ class Quotas(Annotator):
         self.recorded_in: Membership | None = None  # a configuration that is known to have this node's quota
         self._configured_bytes = 0  # the `quota_bytes` that a reload has removed
         self._has_warned = False
-        self._announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
-        self._next_notice_ms: dict[str, int] = {}
+        self.announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
+        self.next_notice_ms: dict[str, int] = {}
 
     def configure(self, own: Quota, volume: Volume) -> None:
         """Adopt a new quota or volume. A change reaches the configuration in the same way as after a restart."""
@@ -104,22 +104,22 @@ class Quotas(Annotator):
 
     def is_notice_due(self, peer: str, now_ms: int) -> bool:
         """Return True at most once in `REPEAT_MS` for each peer."""
-        is_due = now_ms >= self._next_notice_ms.get(peer, 0)
+        is_due = now_ms >= self.next_notice_ms.get(peer, 0)
         if is_due:
-            self._next_notice_ms[peer] = now_ms + REPEAT_MS
+            self.next_notice_ms[peer] = now_ms + REPEAT_MS
         return is_due
 
     def on_notice(self, peer: str, notice: QuotaNotice, now_ms: int) -> None:
-        self._announced[peer] = notice.quota_bytes, now_ms + EXPIRY_MS
+        self.announced[peer] = notice.quota_bytes, now_ms + EXPIRY_MS
 
     def on_config(self, old: Membership, new: Membership) -> None:
         """Drop the notices that a new configuration supersedes. A peer that disagrees repeats its notice."""
         for peer, _ in old.quotas.items() ^ new.quotas.items():
-            self._announced.pop(peer, None)
+            self.announced.pop(peer, None)
 
     def is_outdated(self, membership: Membership, now_ms: int) -> bool:
         """Whether a voter's quota has changed. That of a learner is recorded when it is promoted."""
-        if membership is self.recorded_in and not self._announced:
+        if membership is self.recorded_in and not self.announced:
             return False
         latest = self.annotate(membership, now_ms).quotas
         return any(latest.get(voter) != membership.quotas.get(voter) for voter in membership.voters)
@@ -128,7 +128,7 @@ class Quotas(Annotator):
         """Return `membership` with the latest known quota of each member."""
         if membership.level < LEVEL_3:
             return membership
-        announced = {peer: quota for peer, (quota, expiry_ms) in self._announced.items() if now_ms < expiry_ms}
+        announced = {peer: quota for peer, (quota, expiry_ms) in self.announced.items() if now_ms < expiry_ms}
         known = {**membership.quotas, **announced, self._node: self.own_in(membership)}
         return membership._replace(quotas={node: known[node] for node in membership.members if known.get(node)})
 

@@ -135,6 +135,7 @@ class Running:
         self.stalls = Stalls(context)
         self.restore_guard = RestoreGuard(context, self.addresses)
         self.catch_up = CatchUp()
+        self.pruned_config: tuple[int, Membership] | None = None  # as of the last `forget_removed_members`
 
     def handlers(self) -> Handlers:
         raft = self.raft
@@ -401,6 +402,24 @@ class Running:
         self.catch_up.on_tick(raft)
         self.announcer.on_tick(raft)
         self.round_trips.begin(raft, self.cache)
+        if raft.configs[-1] is not self.pruned_config and raft.config_index <= raft.commit_index:
+            self.pruned_config = raft.configs[-1]
+            self.forget_removed_members()
+
+    def forget_removed_members(self) -> None:
+        """Drop their state, which would stay in the metrics, and would apply to a new member of the same name."""
+        members = self.raft.membership.members
+        for by_peer in (
+            self.round_trips.times,
+            self.reachability.heard_ms,
+            self.stalls.notices,
+            self.quotas.announced,
+            self.quotas.next_notice_ms,
+            self.addresses.moves,
+            self.announcer.probed,
+        ):
+            for peer in by_peer.keys() - members.keys():
+                del by_peer[peer]
 
     def send_output(self, output: Output) -> None:
         """Dispatch the Raft core's output. Replication goes before the log write, because it takes longer."""

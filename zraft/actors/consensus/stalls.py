@@ -17,7 +17,7 @@ class Stalls:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._notices: dict[str, tuple[list[str], int]] = {}  # peer -> (its stalled actors, expiry time)
+        self.notices: dict[str, tuple[list[str], int]] = {}  # peer -> (its stalled actors, expiry time)
 
     def on_stalled(self, raft: Raft, message: Stalled) -> None:
         raft.on_stalled([name for name in message.actors if name in NEEDED_TO_LEAD])
@@ -29,8 +29,8 @@ class Stalls:
         if peer in raft.peers:
             # the names are printed to terminals
             actors = [name for name in notice.actors.split() if name.isidentifier()]
-            self._notices[peer] = (actors, self._context.now_ms() + NOTICE_EXPIRY_MS)
+            self.notices[peer] = (actors, self._context.now_ms() + NOTICE_EXPIRY_MS)
 
     def report(self) -> dict[str, list[str]]:
         now_ms = self._context.now_ms()
-        return {peer: actors for peer, (actors, expiry_ms) in self._notices.items() if actors and now_ms < expiry_ms}
+        return {peer: actors for peer, (actors, expiry_ms) in self.notices.items() if actors and now_ms < expiry_ms}
