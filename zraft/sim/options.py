@@ -144,6 +144,7 @@ class Options(NamedTuple):
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations
     read_ratios: tuple[float, ...] = READ_RATIOS  # each client draws one: the share of reads among its operations
+    stale_reads: float = 0.0  # share of operations that a stale read accompanies
     client_timeout_ms: tuple[int, int] = (1_000, 6_000)
     keys: int = 4
     faults_ms: int = 60_000  # how long faults are injected
@@ -218,6 +219,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         bootstrap_level=rng_for("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5]),
         finalizes_upgrade=rng_for("upgrade").random() < 0.4,
         watchers=rng_for("watchers").choice([0, 0, 1, 2]),
+        stale_reads=rng_for("stale reads").choice([0.0, 0.0, 0.2]),
         forwarded_clients=rng_for("forwarding").choice([0, 0, 1, 2]) if nodes > 1 else 0,
         accounts=rng_for("accounts").choice([0, 0, 2, 4]),
         lease_holders=rng_for("leases").choice([0, 0, 0, 2]),

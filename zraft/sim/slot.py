@@ -50,7 +50,7 @@ class SimContext(Incarnation):
     """The Context of one incarnation of a simulated actor.
 
     `seed` identifies its process, and `now_ms` is the machine's clock. `watch_reads` is called for each read message
-    that the actor sends.
+    that the actor sends, except for stale reads, which bypass consensus.
     """
 
     def __init__(
@@ -72,7 +72,8 @@ class SimContext(Incarnation):
 
     def _push(self, to: str, envelope: Envelope) -> None:
         message: Any = envelope.message
-        if type(message) in READS:
+        is_stale_read = type(message) is ReadAt and self._slot.name == "frontend"
+        if type(message) in READS and not is_stale_read:
             self._watch_reads(message)
         self._slot.send(to, envelope)
 

@@ -30,6 +30,7 @@ from zraft.sim.violation import Violation
 from zraft.sim.workloads import accounts
 from zraft.sim.workloads.accounts import ACCOUNTS
 from zraft.sim.workloads.leases import SimLease
+from zraft.sim.workloads.stale_reads import StaleReader
 
 ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
 COUNTER_SHARE = 0.15  # the fraction of the others that use the counter, at feature level 4
@@ -151,6 +152,7 @@ class SimClient:
         self._run_at(self._ready_us[0])
         self.watch = SimWatch(shared, name, self._core, self._wake) if watches else None
         self._lease = SimLease(shared, name, self._core) if holds_leases else None
+        self._stale_reader = StaleReader(shared, name, self._core)
 
     def _schedule_next(self) -> None:
         pause_us = int(self._options.think_ms * 2000 * self._rng.random())
@@ -178,6 +180,7 @@ class SimClient:
             self.watch.move(shared)
         if self._lease is not None:
             self._lease.move(shared)
+        self._stale_reader.move(shared)
         self._next_run_us = NEVER_US
         self._run_at(self._scheduler.now_us)
 
@@ -266,6 +269,8 @@ class SimClient:
         self.open_operations[self._written] = pending
         call = self._core.submit(request, deadline, partial(self._on_done, self._written, burst))
         pending.calls.append(call)
+        if self._options.stale_reads and rng.random() < self._options.stale_reads:
+            self._stale_reader.read(deadline)
 
     def _draw_for_accounts(self, reads: bool, dice: float) -> tuple[str, tuple[str | None, ...], Request]:
         """Return the name, arguments and request of a random operation on the accounts."""
