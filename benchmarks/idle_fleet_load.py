@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from zraft import AsyncClient, AsyncLease
 
+TIMEOUT_SECONDS = 30
 SERVICES = f"services/{os.getpid()}/"
 CONFIG = f"config/{os.getpid()}"
 
@@ -28,7 +29,7 @@ class Service(NamedTuple):
 
 async def start(endpoints: list[str], key: str, ttl: int, delay: float) -> Service:
     await asyncio.sleep(delay)
-    client = AsyncClient(endpoints)
+    client = AsyncClient(endpoints, TIMEOUT_SECONDS)
     lease = await client.lease(ttl)
     await client.set(key, "address", lease=lease)
     watch = await client.watch(CONFIG)
