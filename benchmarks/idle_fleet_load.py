@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from zraft import AsyncClient, AsyncLease
 
-TIMEOUT_SECONDS = 30
+TIMEOUT_SECONDS = 30  # starting a thousand clients saturates two cores
 SERVICES = f"services/{os.getpid()}/"
 CONFIG = f"config/{os.getpid()}"
 
