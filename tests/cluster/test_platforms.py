@@ -151,7 +151,8 @@ def test_only_paths_are_expanded_on_windows(python, cluster, tmp_path, monkeypat
     assert b"most recent" in cli("inspect", "$HOME/*.backup").stdout
     assert b"-1.backup" in cli("inspect", "-1.*").stdout
     assert b"several files" in cli("export", "--backup", "*.backup", status=2).stderr
-    assert bytes(tmp_path / "b.key") in cli("--credentials", "~/b.key", "get", "k", status=2).stderr
+    for path in ("~/b.key", "$HOME/b.key"):
+        assert bytes(tmp_path / "b.key") in cli("--credentials", path, "get", "k", status=2).stderr
 
 
 FAILED_WRITE = """

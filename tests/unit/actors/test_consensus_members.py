@@ -279,3 +279,14 @@ def test_a_change_is_refused_if_it_needs_a_voter_that_has_been_silent_for_an_ele
         scene.commit_all()
     ask(scene, {"op": "remove", "id": "n2"})
     assert mentions(refusal(scene), "no quorum ... no response from n3")
+
+
+def test_a_learner_is_not_forgotten_like_a_removed_member():
+    scene = Scene().lead()
+    ask(scene, {**ADD, "learner": True})
+    scene.tick()
+    scene.say("transport", FOUND)
+    scene.peers_say(("n4", QuotaNotice(1 << 30)))
+    scene.commit_all()
+    scene.tick()
+    assert "n4" in scene.actor.phase.quotas.announced

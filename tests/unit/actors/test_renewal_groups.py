@@ -57,6 +57,14 @@ def test_a_full_group_leaves_at_once():
     assert sizes[-1] == limits.FULL_GROUP
 
 
+def test_reads_do_not_end_the_wait():
+    scene = fleet()
+    for client in (100, 101):
+        assert not renew(scene, client)
+        assert len(forwarded(scene.ask((client, READ, b"")))) == 1
+    assert len(wake(scene)) == 2
+
+
 def test_a_read_passes_and_a_write_takes_the_renewals_along_in_order():
     scene = fleet()
     assert not renew(scene, 100)
