@@ -26,13 +26,13 @@ def observe_own_exit(cls: type[Any], base: type[Any], enter_name: str, exit_name
         _wrap(cls, exit_name, Tickets.own_exit)
 
 
-def _wrap(cls: type[Any], name: str, observe: Callable[[Tickets], AbstractContextManager[None]]) -> None:
+def _wrap(cls: type[Any], name: str, observe: Callable[[Tickets], AbstractContextManager[object]]) -> None:
     own = vars(cls).get(name)
 
     def method(lock: Any) -> Any:
         return getattr(super(cls, lock), name) if own is None else own.__get__(lock)
 
-    def observing(lock: Any) -> AbstractContextManager[None]:
+    def observing(lock: Any) -> AbstractContextManager[object]:
         # Only once for a chain of overrides, and not for a test double that has skipped `__init__`.
         return observe(lock._tickets) if type(lock) is cls and "_tickets" in vars(lock) else nullcontext()
 

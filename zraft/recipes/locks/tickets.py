@@ -27,7 +27,7 @@ import inspect
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
 from weakref import WeakSet, ref
 
@@ -133,6 +133,7 @@ class Tickets:
         self._capacity = capacity
         self._queue: list[Ticket] = []
         self._blocks: list[Block] = []
+        self._entering: list[object] = []  # the threads and tasks within `own_enter`
         self._own_entries: list[Block] = []  # one for each `own_enter` whose `own_exit` has not begun
         self._owners: WeakSet[object] = WeakSet()  # all threads and tasks that have ever had a ticket
         self._losses: dict[object, str | None] = {}  # why each one's last block lost its turn, or None if it did not
@@ -301,37 +302,40 @@ class Tickets:
             _ending.set(outer)
             self._finish(block)
 
-    def own_enter(self) -> AbstractContextManager[None]:
+    def own_enter(self) -> AbstractContextManager[object]:
         """Wrap the `__enter__` that belongs to `own_exit`. It need not open a block, as in a reentrant subclass."""
-        return self._entering(Block(None))
+        placeholder, earlier = Block(None), self._newest_block()
 
-    @contextmanager
-    def _entering(self, placeholder: Block) -> Iterator[None]:
-        earlier = self._newest_block()
-        yield
-        block = self._newest_block()
-        self._own_entries.append(placeholder if block is None or block is earlier else block)
+        def entered(error_type: object, *_: object) -> None:
+            self._entering.remove(placeholder.owner)
+            if error_type is None:
+                block = self._newest_block()
+                self._own_entries.append(placeholder if block is None or block is earlier else block)
 
-    def own_exit(self) -> AbstractContextManager[None]:
+        self._entering.append(placeholder.owner)
+        stack = ExitStack()  # `contextmanager` assigns to the override's exception, which may be a frozen dataclass
+        stack.push(entered)
+        return stack
+
+    def own_exit(self) -> AbstractContextManager[object]:
         """Wrap a subclass's `__exit__`, so that its block ends even if the inherited method is never called.
 
         The block stays open meanwhile, so the override's calls refer to the same ticket as those in the block. If it
         still holds that afterwards, it stays until the release, because the inherited method may yet run elsewhere.
         """
-        block = self._take(self._own_entries)
-        return nullcontext() if block is None else self._exiting(block)
+        stack = ExitStack()
+        # An `__enter__` that calls it to clean up has no entry yet, and must not take that of another holder.
+        if caller() not in self._entering and (block := self._take(self._own_entries)) is not None:
+            self._update_ticket(block)
+            block.held_to_the_end = block.ticket in self._queue
+            stack.callback(self._exited, block)
+        return stack
 
-    @contextmanager
-    def _exiting(self, block: Block) -> Iterator[None]:
-        self._update_ticket(block)
-        block.held_to_the_end = block.ticket in self._queue
-        try:
-            yield
-        finally:
-            block.has_exited = True
-            is_holding = block.ticket is not None and block.ticket.block is block and block.ticket in self._queue
-            if not is_holding and _remove(self._blocks, block):
-                self._finish(block)
+    def _exited(self, block: Block) -> None:
+        block.has_exited = True
+        is_holding = block.ticket is not None and block.ticket.block is block and block.ticket in self._queue
+        if not is_holding and _remove(self._blocks, block):
+            self._finish(block)
 
     def _update_ticket(self, block: Block) -> None:
         if block.ticket not in self._queue and (ticket := next(filter(block.has_acquired_again, self.holding()), None)):

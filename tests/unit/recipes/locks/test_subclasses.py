@@ -231,3 +231,37 @@ async def test_an_asynchronous_exit_decides_whether_an_exception_propagates(node
 
     error = KeyError()
     assert await asyncio.gather(fail(), return_exceptions=True) == [None if suppresses else error]
+
+
+def test_an_enter_that_cleans_up_with_exit_ends_no_other_block(client, on):
+    class Slot(Semaphore):
+        def __enter__(self, fails=False):
+            super().__enter__()
+            if fails:
+                self.__exit__(None, None, None)
+                raise OSError
+            return self.key
+
+        def __exit__(self, *error):
+            with suppress(InvalidRequest):
+                super().__exit__(*error)
+
+    with (slot := Slot(client, "a", 3)):
+        with pytest.raises(OSError):
+            on(0, slot.__enter__, True)
+        kept = on(1, slot.__enter__)
+        slot.release()
+    assert keys(client) == {kept}
+
+
+@pytest.mark.parametrize("method", ["__enter__", "__exit__"])
+def test_an_override_can_raise_a_frozen_exception(client, method):
+    @dataclass(frozen=True)
+    class Busy(Exception):
+        pass
+
+    def fail(*_):
+        raise Busy
+
+    with pytest.raises(Busy), type("Failing", (Own,), {method: fail})(client, "a"):
+        pass
