@@ -49,9 +49,10 @@ class Summary(NamedTuple):
 
 
 @click.command("inspect", cls=SessionCommand, short_help="Verify a backup or a data directory.")
-@click.argument("paths", type=INPUT, nargs=-1, required=True, metavar="PATH...")
+@click.argument("file", type=INPUT, metavar="PATH")
+@click.argument("others", type=INPUT, nargs=-1, metavar="[PATH]...")
 @click.pass_obj
-def inspect_command(session: CliSession, paths: tuple[Path, ...]) -> None:
+def inspect_command(session: CliSession, file: Path, others: tuple[Path, ...]) -> None:
     """Verify a backup, or the data directory of a stopped node, and print a summary. Nothing is modified.
 
     Given several paths, also name the one with the most recent data. Use `export --backup FILE` to print the keys of
@@ -60,9 +61,9 @@ def inspect_command(session: CliSession, paths: tuple[Path, ...]) -> None:
     Exit status: 0 intact; 1 invalid, or the node cannot start from it without a repair; 5 damaged, but the node can
     start from it.
     """
-    summaries = [_directory(path) if str(path) != "-" and path.is_dir() else _backup(path) for path in paths]
+    summaries = [_directory(path) if str(path) != "-" and path.is_dir() else _backup(path) for path in (file, *others)]
     text = "\n\n".join("\n".join(summary.lines) for summary in summaries)
-    if len(paths) > 1:
+    if others:
         best = _best(summaries)
         data = {"inputs": [summary.fields for summary in summaries], "best": best.name}
         session.print(data, f"{text}\n\nmost recent: {best.name}")

@@ -22,9 +22,15 @@ def expand_paths(parser: Any) -> None:
 
     def parse_args(args: list[str]) -> tuple[Any, ...]:
         values, rest, order = parse(args)
-        for parameter in dict.fromkeys(order):  # a repeated option is listed each time
-            if isinstance(parameter.type, click.Path) or parameter.metavar == "FILE":
-                values[parameter.name] = _expanded(values[parameter.name], parameter)
+        paths = {each for each in order if isinstance(each.type, click.Path) or each.metavar == "FILE"}
+        arguments = [each for each in order if each in paths and isinstance(each, click.Argument)]
+        if [each.nargs for each in arguments] == [1, -1] and isinstance(values[arguments[0].name], str):
+            first, more = (each.name for each in arguments)  # in `PATH [PATH]...`, the first may match several too
+            patterns = [values[first], *(values[more] if isinstance(values[more], tuple) else ())]
+            values[first], *values[more] = (path for pattern in patterns for path in _matches(pattern))
+            paths.difference_update(arguments)
+        for parameter in paths:
+            values[parameter.name] = _expanded(values[parameter.name], parameter)
         return values, rest, order
 
     parser.parse_args = parse_args
