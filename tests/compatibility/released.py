@@ -31,6 +31,7 @@ RELEASES = {
     "0.7.0": "7162ca8c",
     "f9221043": "f9221043",
     "0.8.0": "04501976d455",
+    "0.8.1": "90fe93e01b97",
 }
 """The commit of each release. Its programs, data and nodes must work with every later version.
 
