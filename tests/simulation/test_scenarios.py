@@ -19,6 +19,7 @@ from zraft.raft.log import RaftLog
 from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.raft import Raft
+from zraft.raft.writing import WriteQueue
 from zraft.sim.mutants import mutated
 
 ROOT = Path(__file__).parents[2]
@@ -67,7 +68,7 @@ MUTANTS = {
 
 # For scenarios without a mutant: a patch that must change the transcript.
 PATCHES: dict[str, tuple[Any, str, Any]] = {
-    "candidate_waits_for_its_disk": (RaftState, "hard_state_durable", property(lambda self: True)),
+    "candidate_waits_for_its_disk": (WriteQueue, "hard_state_durable", property(lambda self: True)),
     "figure_7": (RaftLog, "first_index_of_run", lambda self, index: index),
     "figure_8_committed": (Leader, "commit", lambda self: None),
     "full_disk": (Raft, "on_disk_full", lambda self, full: None),

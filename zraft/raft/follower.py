@@ -50,7 +50,7 @@ def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> N
     if last_new <= log.durable_index:
         node.send(leader, response)
     else:
-        node.send_when_durable(leader, response)
+        node.writing.send_when_durable(leader, response)
 
 
 def append(node: RaftState, prev: int, entries: Sequence[Entry]) -> None:
@@ -109,8 +109,8 @@ def learn_commit(node: RaftState, leader_commit: int) -> None:
     That waits until the leader's term is durable. Otherwise this node could restart in an earlier term, with applied
     entries that the leader of that term rightly lacks (committed-entries-stay).
     """
-    if leader_commit > node.commit_index and node.hard_state_durable:
-        node.commit_index = min(leader_commit, node.log.last_index)
+    if leader_commit > node.commit_index and node.writing.hard_state_durable:
+        node.commit_to(leader_commit)
 
 
 def on_heartbeat(node: RaftState, leader: str, message: Heartbeat) -> None:
@@ -130,7 +130,7 @@ def on_install_snapshot(node: RaftState, leader: str, message: InstallSnapshot) 
     index = message.last_included_index
     node.leader_commit = max(node.leader_commit, index)
     check_history(node, index, message.last_included_term)
-    if not node.hard_state_durable:
+    if not node.writing.hard_state_durable:
         return  # as in `learn_commit`; the leader retries
     if index > node.commit_index and node.log.has(index, message.last_included_term):
         learn_commit(node, index)

@@ -179,7 +179,7 @@ def record_store_id(node: RaftState, peer: str, store_id: int) -> None:
     unknown = 0 if store_id == node.membership.stores.get(peer) else store_id
     if unknown == node.unknown_stores.get(peer, 0):
         return
-    node.drop_responses_to(peer)
+    node.writing.drop_responses_to(peer, node.output)
     if unknown:
         node.unknown_stores[peer] = unknown
     else:

@@ -33,7 +33,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 
 from zraft.errors import DataLost, impossible
-from zraft.messages import Entry
+from zraft.messages import Entry, LogPosition
 
 ENTRY_OVERHEAD_BYTES = 100  # memory used by an Entry in addition to its data
 MAX_APPLY_BYTES = 128 * 1024  # per run delivered to the state machine; bounds how long it is busy
@@ -268,6 +268,22 @@ class RaftLog:
         self.tail_first += count
 
     # --- durability
+
+    def take_unsent(self, sequence: int) -> tuple[LogPosition | None, list[tuple[int, tuple[Entry, ...]]]]:
+        """Return the `reset` and the `runs` of the write `sequence`, and record them as submitted."""
+        reset = LogPosition(self.base_index, self.term(self.base_index)) if self.reset_unsent else None
+        self.reset_unsent = False
+        runs = []
+        first = self.unsent_index
+        while first <= self.last_index:
+            entries = self.slice(first, self.last_index)
+            if entries[-1].term != entries[0].term:  # the log format stores one term per run
+                entries = self.slice(first, self.last_index_of_term(entries[0].term))
+            runs.append((first, entries))
+            first += len(entries)
+        if runs:
+            self.sent(sequence, self.last_index)
+        return reset, runs
 
     def sent(self, sequence: int, last: int) -> None:
         """Record that write `sequence` has submitted the entries up to `last` to the disk."""

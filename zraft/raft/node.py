@@ -1,17 +1,18 @@
-"""The state common to all Raft roles (paper, figure 2), and its persistence."""
+"""The state common to all Raft roles (paper, figure 2)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from random import Random
 
-from zraft.errors import DataDamaged, NodeMustStop
-from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, LogPosition, PeerMessage, SpeedNotice, TermAndVote
+from zraft.errors import DataDamaged, NodeMustStop, impossible
+from zraft.messages import EntryKind, PeerMessage, SpeedNotice, TermAndVote
 from zraft.protocol.levels import LEVEL_1
 from zraft.raft.applying import ApplyQueue
-from zraft.raft.interface import Annotator, Durable, Output, RaftRole, Settings, Write
+from zraft.raft.interface import Annotator, Durable, Output, RaftRole, Settings
 from zraft.raft.membership import Membership
 from zraft.raft.slowness import Slowness
+from zraft.raft.writing import WriteQueue
 
 UNLIMITED_BYTES = 1 << 62
 MAX_SNAPSHOT_WAIT_MS = 3_000
@@ -36,7 +37,7 @@ class RaftState:
         self.rng = rng
         self.annotator = annotator or Annotator()
         self.now_ms = 0  # The time of the last tick, or 0 before the first.
-        self.unix_us = 0  # The wall clock at the last tick. Only cluster bootstrap uses it.
+        self.unix_us = 0  # The wall clock at the last tick. It dates a cluster's bootstrap.
         self.output = Output()  # Accumulates until the caller takes it.
 
         # Persistent state. A change is durable before any message that depends on it is sent (durable-before-said).
@@ -54,6 +55,7 @@ class RaftState:
         self.leader_id: str | None = None  # The leader of current_term, if this node knows it.
         self.commit_index = max(durable.applied or 0, self.snapshot.index)  # The highest index known to be committed.
         self.leader_commit = 0  # The highest commit index that a leader has mentioned. Only readiness uses it.
+        self.writing = WriteQueue(self.log, settings.disk_stall_ms)
         self.applying = ApplyQueue(self.log, durable.applied)
         self.election_deadline_ms = 0  # When this node campaigns, unless it leads or hears from a leader before.
         self.last_leader_contact_ms: int | None = None
@@ -73,16 +75,6 @@ class RaftState:
         self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
         self.is_wiped = False  # Whether it started empty as an initial member of a cluster that has data.
         self.removed_at = 0  # The index of the entry that removed this node according to a peer, or 0.
-
-        # Writes. durable_sequence <= sequence; they are equal if no write is in progress.
-        self.sequence = 0  # The number of the last write that was handed to the disk.
-        self.durable_sequence = 0  # The number of the last write that is durable.
-        self.hard_state_sequence = 0  # The number of the last write with a term and a vote.
-        self.hard_state_changed = False  # Whether the term or the vote changed since that write.
-        self.oldest_write_ms: int | None = None  # When the disk last made progress, or None if it is idle.
-        self.disk_full = False
-        self.log_writer_known = True  # False while the log writer restarts; writes are held back until then.
-        self._responses: list[tuple[str, PeerMessage]] = []  # Sent once all pending changes are durable.
 
         self.check_snapshot()
         if self.snapshot.index:
@@ -190,12 +182,20 @@ class RaftState:
         later = [(at, members) for at, members in self.configs if at > index]
         self.configs = [(index, Membership.decode(self.snapshot.config)), *later]
 
-    # --- term, vote and time
+    # --- term, vote, commit index and time
 
     def set_hard_state(self, term: int, voted_for: str | None) -> None:
-        self.current_term, self.voted_for = term, voted_for
-        self.hard_state_changed = True
-        self.fresh = False
+        """The only way to change the term or the vote. A term never decreases, and has at most one vote."""
+        if term < self.current_term or (term == self.current_term and self.voted_for is not None):
+            raise impossible("a term or vote is taken back", term=term, current=self.current_term, vote=self.voted_for)
+        self.current_term, self.voted_for, self.fresh = term, voted_for, False
+        self.writing.save(TermAndVote(term, voted_for))
+
+    def commit_to(self, index: int) -> None:
+        """The only way to change the commit index. It never decreases, and stays within the log."""
+        if index > self.log.last_index:
+            raise impossible("a commit beyond the log", index=index, last_index=self.log.last_index)
+        self.commit_index = max(self.commit_index, index)
 
     def arm_election(self) -> None:
         """Begin a new randomized election timeout (paper 5.2)."""
@@ -220,65 +220,16 @@ class RaftState:
 
     # --- messages and the disk
 
-    @property
-    def hard_state_durable(self) -> bool:
-        return not self.hard_state_changed and self.hard_state_sequence <= self.durable_sequence
-
     def send(self, peer: str, message: PeerMessage) -> None:
         """Send a message as soon as the current term and vote are durable (durable-before-said)."""
-        if self.hard_state_durable:
+        if self.writing.hard_state_durable:
             self.output.messages.append((peer, message))
         else:
-            self._responses.append((peer, message))
+            self.writing.send_when_durable(peer, message)
 
     def notify(self, peer: str, notice: PeerMessage) -> None:
         """Send a message that has no term, and so need not wait for the disk."""
         self.output.messages.append((peer, notice))
-
-    def send_when_durable(self, peer: str, message: PeerMessage) -> None:
-        """Send a message once all pending changes, including entries, are durable (durable-before-said)."""
-        self._responses.append((peer, message))
-
-    def drop_responses_to(self, peer: str) -> None:
-        for messages in (self.output.messages, self._responses):
-            messages[:] = [
-                (to, each) for to, each in messages if to != peer or type(each) not in ADDRESSED_TO_REQUESTER
-            ]
-
-    def take_write(self) -> Write | None:
-        """Return the next write, if any: the term and vote, new entries, and the responses that depend on them."""
-        if not self.log_writer_known:
-            return None
-        log = self.log
-        if log.unsent_index > log.last_index and not (self._responses or self.hard_state_changed or log.reset_unsent):
-            return None
-        runs: list[tuple[int, tuple[Entry, ...]]] = []
-        first = log.unsent_index
-        while first <= log.last_index:
-            entries = log.slice(first, log.last_index)
-            if entries[-1].term != entries[0].term:  # the log format stores one term per run
-                entries = log.slice(first, log.last_index_of_term(entries[0].term))
-            runs.append((first, entries))
-            first += len(entries)
-        reset = LogPosition(log.base_index, log.term(log.base_index)) if log.reset_unsent else None
-        if not runs and not self.hard_state_changed and reset is None and self.durable_sequence == self.sequence:
-            self.output.messages += self._responses  # no write is pending
-            self._responses = []
-            return None
-        self.sequence += 1
-        hard_state = None
-        if self.hard_state_changed:
-            hard_state = TermAndVote(self.current_term, self.voted_for)
-            self.hard_state_sequence = self.sequence
-            self.hard_state_changed = False
-        if runs:
-            log.sent(self.sequence, log.last_index)
-        log.reset_unsent = False
-        if self.oldest_write_ms is None:
-            self.oldest_write_ms = self.now_ms
-        responses, self._responses = self._responses, []
-        is_awaited = self.role is not RaftRole.FOLLOWER or hard_state is not None or reset is not None
-        return Write(self.sequence, hard_state, runs, responses, reset, self.membership.level, is_awaited)
 
     def limit_log(self, interval_bytes: int, retained_bytes: int) -> None:
         self.interval_bytes, self.retained_bytes = interval_bytes, retained_bytes
@@ -297,9 +248,3 @@ class RaftState:
         if self._blocking_snapshot != index:
             self._blocking_snapshot, self._blocked_ms = index, self.now_ms
         return self.now_ms - self._blocked_ms < MAX_SNAPSHOT_WAIT_MS
-
-    def disk_stalled(self) -> bool:
-        """Whether the disk is full, or has completed no write for too long (no-leader-without-disk)."""
-        if self.disk_full:
-            return True
-        return self.oldest_write_ms is not None and self.now_ms - self.oldest_write_ms > self.settings.disk_stall_ms

@@ -32,12 +32,12 @@ def on_snapshot_saved(node: RaftState, saved: SavedSnapshot) -> None:
     if is_known:
         return
     if node.log.has(saved.index, saved.term):
-        node.commit_index = max(node.commit_index, saved.index)
+        node.commit_to(saved.index)
         node.adopt_snapshot()
     elif saved.index > node.commit_index:
         node.note(f"installing a snapshot of the first {saved.index} entries")
         node.adopt_snapshot()
-        node.commit_index = saved.index
+        node.commit_to(saved.index)
         restore(node, saved.index)
 
 

@@ -1,7 +1,7 @@
 """The read-only view of a `Raft`, for code that reports on consensus and must not influence it.
 
 The view has no inputs, no output and no assignable attributes, so mypy rejects a reporter that steps the node or sends
-a message. It is shallow: `leader`, `log` and `slowness` are the node's own objects, which a reporter must only read.
+a message. It is shallow: members such as `log` are the node's own objects, which a reporter must only read.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog
 from zraft.raft.membership import Membership
 from zraft.raft.slowness import Slowness
+from zraft.raft.writing import WriteQueue
 
 
 class RaftView(Protocol):
@@ -34,7 +35,7 @@ class RaftView(Protocol):
     def current_term(self) -> int: ...
 
     @property
-    def hard_state_durable(self) -> bool: ...
+    def writing(self) -> WriteQueue: ...
 
     @property
     def leader_id(self) -> str | None: ...

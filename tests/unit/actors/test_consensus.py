@@ -259,7 +259,7 @@ def test_a_leader_with_a_full_disk_steps_down(scene):
     assert scene.raft.role is RaftRole.FOLLOWER
     assert scene.responses() == [(1, UNKNOWN, b"")]
     scene.say("log_writer", DiskFullChanged(False))
-    assert not scene.raft.disk_full
+    assert not scene.raft.writing.is_full
 
 
 def test_the_cluster_id_is_saved_once_it_is_committed():

@@ -92,7 +92,7 @@ def test_entries_read_for_a_lagging_peer_fit_its_decoding_limits():
 
 def test_a_leader_steps_down_if_its_log_writer_does_not_recover():
     raft = leader(RaftLog([(1, 1)], 10, ENTRIES[7:]))
-    write = raft.sequence
+    write = raft.writing.sequence
     raft.on_appended(write)
     raft.on_log_writer_lost()  # with no write in progress
     for now_ms in range(1_000, 4_000, 40):

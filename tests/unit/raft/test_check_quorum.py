@@ -43,4 +43,4 @@ def test_a_pause_during_a_write_is_not_a_disk_stall(cluster):
     cluster.propose(cluster["n1"], b"x")
     cluster.now_ms += 60_000
     cluster.tick(cluster["n1"])
-    assert not cluster["n1"].raft.disk_stalled() and cluster["n1"].raft.role is RaftRole.LEADER
+    assert cluster["n1"].raft.is_fit_to_lead() and cluster["n1"].raft.role is RaftRole.LEADER

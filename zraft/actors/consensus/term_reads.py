@@ -50,6 +50,6 @@ class Conditions:
 
 def state_term(raft: RaftView, cluster_id: int, store_id: int) -> bytes:
     """Encode this node's term for a client. The result is empty unless the node has a durable term."""
-    if raft.fresh or not cluster_id or not raft.hard_state_durable:
+    if raft.fresh or not cluster_id or not raft.writing.hard_state_durable:
         return b""
     return pack_term_report(TermReport(cluster_id, store_id, raft.current_term))

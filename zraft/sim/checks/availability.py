@@ -110,7 +110,7 @@ class Availability:
     def after_consensus(self, machine: SimMachine, raft: Raft) -> None:
         health, (leader, term) = self._health[machine.name], self._leader
         health.latest_term = raft.current_term
-        if raft.oldest_write_ms is None:
+        if raft.writing.waiting_since_ms is None:
             health.writes_us = None
         elif health.writes_us is None:
             health.writes_us = self._shared.scheduler.now_us

@@ -23,6 +23,7 @@ from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 from zraft.raft.raft import Raft
 from zraft.raft.read_index import ReadIndex
+from zraft.raft.writing import WriteQueue
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.sessions import Results, Session, Sessions
@@ -161,10 +162,14 @@ def _aba_ack(original: Any, self: RaftLog, first: int) -> None:
 
 
 @mutant("ack-before-durable", "durable-before-said")
-@instead_of(RaftState, "send_when_durable")
-def _ack_before_durable(original: Any, self: RaftState, peer: str, message: Any) -> None:
+@instead_of(follower, "on_append_entries")
+def _ack_before_durable(original: Any, node: RaftState, leader: str, message: Any) -> None:
     """Acknowledges entries that are not on disk yet."""
-    self.send(peer, message)
+    held = node.writing._held
+    count = len(held)
+    original(node, leader, message)
+    if len(held) > count:
+        node.send(*held.pop())
 
 
 @mutant("vote-before-durable", "durable-before-said")
@@ -233,7 +238,7 @@ def _no_stickiness(original: Any, self: RaftState) -> bool:
 @mutant("leads-on-stalled-disk", "no-leader-without-disk")
 def _leads_on_stalled_disk(patch: Any) -> None:
     """Remains leader while the disk is stalled or full."""
-    patch(RaftState, "disk_stalled", lambda self: False)
+    patch(WriteQueue, "is_stalled", lambda self, now_ms: False)
     patch(Raft, "on_disk_full", lambda self, full: None)
 
 
@@ -242,7 +247,7 @@ def _leads_on_stalled_disk(patch: Any) -> None:
 def _no_pre_vote(original: Any, self: Raft) -> None:
     """Starts an election without a pre-vote."""
     self.arm_election()
-    if self.id in self.membership.voters and not self.disk_stalled():
+    if self.id in self.membership.voters and not self.writing.is_stalled(self.now_ms):
         self.become_candidate(transfer=False)
 
 
