@@ -14,9 +14,8 @@ an earlier restore can neither win the votes of restored nodes nor replicate to 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
 
-from zraft.messages import VACANT, EntryKind, RequestVote, VoteResponse
+from zraft.messages import VACANT, EntryKind, RaftMessage, RequestVote, VoteResponse
 from zraft.protocol.levels import LEVEL_3
 from zraft.raft import reconfiguration
 from zraft.raft.leader import Leader
@@ -88,7 +87,7 @@ def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
     return initial._replace(cluster_id=cluster_id, stores=stores, level=level, epoch=epoch, base_revision=base)
 
 
-def could_bootstrap(node: RaftState, message: Any, meant_for: int) -> bool:
+def could_bootstrap(node: RaftState, message: RaftMessage, meant_for: int) -> bool:
     """Whether a message belongs to an election among restored nodes, whose winner would bootstrap a cluster.
 
     A node that ignores these still requests votes, which applies for its seat, and votes in a cluster that admitted it.
@@ -97,14 +96,15 @@ def could_bootstrap(node: RaftState, message: Any, meant_for: int) -> bool:
     return (kind is VoteResponse or kind is RequestVote and meant_for == VACANT) and node.membership.is_provisional
 
 
-def on_arrival(leader: Leader, peer: str, message: Any, store_id: int) -> None:
+def on_arrival(leader: Leader, peer: str, message: RaftMessage, store_id: int) -> None:
     """Handle a message from a node whose seat is vacant. Its vote, or its request for votes, applies for the seat."""
-    node, kind = leader.node, type(message)
-    if kind is RequestVote and not message.last_log_index:
+    node = leader.node
+    applies = isinstance(message, RequestVote) or (isinstance(message, VoteResponse) and message.granted)
+    if isinstance(message, RequestVote) and not message.last_log_index:
         if peer not in node.noted_peers:
             node.noted_peers.add(peer)
             node.note(f"{peer} has an empty data directory: stop it, and restore the same backup there")
-    elif (kind is RequestVote or kind is VoteResponse and message.granted) and not leader.transferee:
+    elif applies and not leader.transferee:
         known_store, _ = leader.arrivals.get(peer, (0, 0))
         if store_id != known_store:
             # A leader that has outlived its quorum must not get a new one from the nodes of a later restore. So it

@@ -6,8 +6,6 @@ must not count as the same member (new-disk-is-a-new-node, wiped-disk-does-not-v
 
 from __future__ import annotations
 
-from typing import Any
-
 from zraft.errors import DataLost, SafetyStop
 from zraft.messages import (
     PEER_RESPONSES,
@@ -15,6 +13,7 @@ from zraft.messages import (
     AppendEntries,
     Heartbeat,
     InstallSnapshot,
+    RaftMessage,
     Removed,
     RequestVote,
     TimeoutNow,
@@ -30,7 +29,7 @@ FOUNDING_US = 60_000_000
 other cluster has come back by mistake."""
 
 
-def screen(node: RaftState, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
+def screen(node: RaftState, sender: str, message: RaftMessage, store_id: int, meant_for: int) -> bool:
     """Act on what a message reveals about identities, and return whether the node should process it.
 
     The arguments are those of `Raft.step`. Every message passes here, so the usual one skips the calls.
@@ -48,7 +47,7 @@ def screen(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
     return type(message) is not RequestVote or not notify_if_removed(node, sender, message)
 
 
-def screen_addressee(node: RaftState, sender: str, message: Any, meant_for: int) -> bool:
+def screen_addressee(node: RaftState, sender: str, message: RaftMessage, meant_for: int) -> bool:
     """Screen a message that does not name this node's store id."""
     if meant_for == VACANT and not node.fresh:
         return is_bootstrap_election(node, message)
@@ -60,7 +59,7 @@ def screen_addressee(node: RaftState, sender: str, message: Any, meant_for: int)
     return False
 
 
-def screen_sender(node: RaftState, sender: str, message: Any, store_id: int) -> bool:
+def screen_sender(node: RaftState, sender: str, message: RaftMessage, store_id: int) -> bool:
     """Accept a response only from a member whose store id matches the active configuration (new-disk-is-a-new-node).
 
     Accept a request from any sender, which may have been added by an entry that this node lacks (dissertation 4.1).
@@ -73,7 +72,7 @@ def screen_sender(node: RaftState, sender: str, message: Any, store_id: int) -> 
     return True
 
 
-def screen_on_empty_disk(node: RaftState, sender: str, message: Any, meant_for: int) -> bool:
+def screen_on_empty_disk(node: RaftState, sender: str, message: RaftMessage, meant_for: int) -> bool:
     """Let an initial voter without data hear only the other voters, and notice if its disk has been wiped."""
     voters = node.membership.voters
     if node.id not in voters:
@@ -85,7 +84,7 @@ def screen_on_empty_disk(node: RaftState, sender: str, message: Any, meant_for: 
     return sender in voters
 
 
-def is_bootstrap_election(node: RaftState, message: Any) -> bool:
+def is_bootstrap_election(node: RaftState, message: RaftMessage) -> bool:
     """Whether this is a vote request between two restored nodes that both hold only the backup.
 
     It is the only message accepted without the receiver's store id (restores-do-not-mix).
@@ -132,10 +131,11 @@ def on_claimed(node: RaftState, sender: str) -> None:
         wait_as_wiped(node, sender)
 
 
-def shows_data(message: Any) -> bool:
+def shows_data(message: RaftMessage) -> bool:
     """Whether a message can only come from a cluster that has completed its first election."""
-    kind = type(message)
-    return kind in FROM_LEADERS or kind in (TimeoutNow, Removed) or kind is RequestVote and message.last_log_index > 0
+    if isinstance(message, RequestVote):
+        return message.last_log_index > 0
+    return isinstance(message, (*FROM_LEADERS, TimeoutNow, Removed))
 
 
 def wait_as_wiped(node: RaftState, sender: str) -> None:

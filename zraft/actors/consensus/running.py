@@ -57,13 +57,13 @@ from zraft.messages import (
     PeerMessage,
     Propose,
     QuotaNotice,
+    RaftMessage,
     Read,
     ReadAt,
     ReadInTerm,
     Reconfigure,
     Recover,
     Recovered,
-    RepairApproved,
     RepairRequest,
     RestoreSnapshot,
     SnapshotFailed,
@@ -76,7 +76,6 @@ from zraft.messages import (
     TermRequest,
     Tick,
     TransferLeadership,
-    TunnelPacket,
     VolumeMeasured,
     Watch,
     WriteSnapshot,
@@ -95,8 +94,6 @@ VOLUME_SAMPLES = 5  # the volume is measured with every fifth CpuSample, because
 APPLY_INTERVAL_MS = 25
 """No client waits for a follower's applier, so it gets entries in batches: after one, it gets none for this long."""
 
-_NOTICES = {StallNotice, MoveNotice, CommitNotice, QuotaNotice, SpeedNotice, RepairRequest, RepairApproved}
-_NOTICES |= {TunnelPacket}  # ignored: it reaches consensus only in a malformed frame
 _kind = itemgetter(Entry._fields.index("kind"))
 
 
@@ -223,10 +220,10 @@ class Running:
                     self.undecodable += 1
                     log.warning("dropped a message from %s: %s", peer, error)
                     continue
-                if type(decoded) in _NOTICES:
-                    self.on_notice(peer, store_id, decoded)
-                else:
+                if isinstance(decoded, RaftMessage):
                     raft.step(peer, decoded, store_id, meant_for)
+                else:
+                    self.on_notice(peer, store_id, decoded)
             if raft.membership is not self.quotas.recorded_in:
                 self.quotas.announce(raft, peer)
 
