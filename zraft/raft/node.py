@@ -65,8 +65,6 @@ class RaftState:
         self.configs: list[tuple[int, Membership]] = [(0, membership)]
         self.levels: dict[str, int] = {}  # The highest feature level that each peer has announced.
         self.slowness = Slowness()
-        self.is_ready_to_serve = True  # Whether this node has caught up, and is fit to lead.
-        self.reported_unready_in_term = 0  # The term whose leader was last told that it is not, or 0.
         self.interval_bytes = UNLIMITED_BYTES  # How much the log may grow between two snapshots, and during one.
         self.retained_bytes = UNLIMITED_BYTES  # How much of the log may be retained for followers.
         self._blocking_snapshot = self._blocked_ms = 0  # The last snapshot that held up new entries, and since when.

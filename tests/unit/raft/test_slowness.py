@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import elected_cluster
+from zraft.actors.consensus.speed_reports import SpeedReports
 from zraft.messages import SpeedNotice
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft.slowness import DECLINE_SAMPLES, IDLE_SAMPLES, RETRY_SAMPLES, SNAPSHOT_SAMPLES, WINDOW, Slowness
@@ -122,7 +123,7 @@ def test_a_follower_with_a_fast_disk_but_no_cpu_time_does_not_count():
 def test_only_a_leader_that_understands_reports_gets_them(level, reports):
     follower = elected_cluster(3)["n2"].raft
     follower.levels["n1"] = level
-    follower.on_cpu_sample(0, 0)
+    SpeedReports().send(follower)
     assert follower.take_output().messages == reports * [("n1", SpeedNotice(0, 0, False))]
 
 

@@ -23,6 +23,7 @@ from zraft.actors.consensus.reachability import Reachability
 from zraft.actors.consensus.recovery import durable_from, log_from, saved_from, unpack_runs
 from zraft.actors.consensus.restore_guard import NOT_ADMITTED, RestoreGuard
 from zraft.actors.consensus.round_trips import RoundTrips
+from zraft.actors.consensus.speed_reports import SpeedReports
 from zraft.actors.consensus.stalls import Stalls
 from zraft.actors.consensus.status import report_of
 from zraft.actors.consensus.term_reads import Conditions, state_term
@@ -132,6 +133,7 @@ class Running:
         self.stalls = Stalls(context)
         self.restore_guard = RestoreGuard(context, self.addresses)
         self.catch_up = CatchUp()
+        self.speed_reports = SpeedReports()
         self.pruned_config: tuple[int, Membership] | None = None  # as of the last `forget_removed_members`
 
     def handlers(self) -> Handlers:
@@ -262,6 +264,7 @@ class Running:
 
     def on_cpu_sample(self, sender: str, message: CpuSample) -> None:
         self.raft.on_cpu_sample(message.wait_ms, message.busy_percent)
+        self.speed_reports.send(self.raft)
         self.cpu_samples += 1
         if self.cpu_samples % VOLUME_SAMPLES == 1 and self.context.has_credit("snapshot_writer"):
             self.context.send("snapshot_writer", MeasureVolume())
@@ -367,7 +370,7 @@ class Running:
         if tick is not None:
             self.advance_clock(tick.now_ms)
         if tick is not None or raft.leader_id != self.announcer.leader_id:
-            raft.on_readiness(self.catch_up.is_caught_up)
+            self.speed_reports.on_readiness(raft, self.catch_up.is_caught_up)
         may_apply = raft.leader is not None or self.context.now_ms() >= self.apply_ms
         output = raft.take_output(may_apply)
         if output is not NOTHING:
