@@ -27,7 +27,7 @@ SCOPE = {
     "flow/scheduler.py flow/windows.py flow/costs.py flow/fair_queue.py": """
         flow/test_scheduler.py flow/test_peer_window.py actors/test_group_commit.py actors/test_frontend_overload.py
         actors/test_frontend_authorization.py actors/test_long_reads.py client/test_core_backpressure.py""",
-    "flow/renewals.py": "actors/test_renewal_groups.py",
+    "flow/batching.py": "actors/test_group_commit.py actors/test_renewal_groups.py",
     "flow/admission.py actors/frontend/deferred.py actors/frontend/pending.py actors/frontend/responses.py": """
         actors/test_frontend_memory.py actors/test_frontend.py actors/test_frontend_overload.py""",
     # forwarding

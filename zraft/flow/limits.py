@@ -57,7 +57,7 @@ MAX_FIRST_COST = 10_000
 """The most that an idle lane pays before its first command goes. Many ranges are small, so one scan must not wait until
 every other connection has had the share of a large one."""
 MIN_IN_PROGRESS, FULL_GROUP, MAX_GROUP_DELAY_MS = 4, 128, 2  # see `GroupCommit`
-MAX_RENEWAL_DELAY_MS, NEW_LEADER_MS = 50, 2_000  # see `renewals`; a client pings after twice this delay
+MAX_RENEWAL_DELAY_MS, NEW_LEADER_MS = 50, 2_000  # see `RenewalGroup`; a client pings after twice this delay
 MIN_RENEWERS, RECENT_RENEWAL_MS = 16, 750  # a lease with a TTL of up to 2 s is renewed more often than this
 
 # ---- the bus and the log: a leader responds BUSY, and a follower discards what it receives -----------------------

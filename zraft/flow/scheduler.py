@@ -1,4 +1,4 @@
-"""Decides when each request leaves the frontend, so that connections share the write path fairly and efficiently.
+"""Decides when each command gets its turn, so that connections share the write path fairly.
 
 Commands pass straight through until the `WriteWindow` is full. Then they wait in a `FairQueue`, where a connection has
 one lane for lease renewals and one for all other commands. Each lane keeps its order. A lane with very little
@@ -44,15 +44,22 @@ class WriteScheduler:
         queued = self.queued  # a reference to `self` would be a cycle, which a node never collects
         self._turns = FairQueue(limits.WRITE_QUANTUM, lambda token: queued[token].lane)
         self._sent: dict[int, _Command] = {}
-        self.delayed: set[int] = set()  # those of `_sent` that joined a `RenewalGroup`, and so are no sign of load
+        self._held: set[int] = set()  # a subset of `_sent`
         self._in_flight = 0
         self._last_sample: tuple[int, ...] = ()
         self._lanes: dict[tuple[bytes, bool], _Lane] = {}
 
+    def __len__(self) -> int:
+        return len(self.queued) + len(self._sent)
+
     @property
-    def released(self) -> int:
-        """The number of commands that have left the queue or bypassed it, and have no response yet."""
-        return len(self._sent)
+    def load(self) -> int:
+        """The number of unanswered commands that have left the queue or bypassed it, except held renewals."""
+        return len(self._sent) - len(self._held)
+
+    def on_held(self, token: int) -> None:
+        """Record that a command was delayed on purpose, so that it counts neither as load nor as latency."""
+        self._held.add(token)
 
     def add(self, connection: bytes, token: int, estimate: Estimate, now_ms: int) -> bool:
         """Return True if a command may be sent now. Otherwise queue it for `take_due`."""
@@ -87,8 +94,8 @@ class WriteScheduler:
         if token in self._sent:
             command = self._sent.pop(token)
             self._in_flight -= command.occupied
-            if token in self.delayed:
-                self.delayed.remove(token)
+            if token in self._held:
+                self._held.remove(token)
             elif applied_ms is not None:
                 sample = command.occupied, command.in_flight, command.sent_ms, applied_ms
                 if sample != self._last_sample:  # the light commands of one group all give the same sample
@@ -126,23 +133,3 @@ class WriteScheduler:
         self._in_flight += occupied
         command.occupied, command.in_flight, command.sent_ms = occupied, self._in_flight, now_ms
         self._sent[token] = command
-
-
-class GroupCommit:
-    """Lets a group of requests form, so that many connections share one log write or ReadIndex round.
-
-    A round costs as much CPU time as dozens of requests. So while many requests are in progress, new ones wait until
-    they are as many, which happens sooner as responses arrive. A lightly loaded node never waits. Reads and writes form
-    separate groups, so that writes that wait for a slow disk do not delay reads.
-
-    `due_ms` is the time at which the waiting requests must be forwarded, or None if none are waiting.
-    """
-
-    def __init__(self) -> None:
-        self.due_ms: int | None = None
-
-    def should_wait(self, waiting: int, in_progress: int, now_ms: int) -> bool:
-        due_ms = now_ms + limits.MAX_GROUP_DELAY_MS if self.due_ms is None else self.due_ms
-        is_small = in_progress >= limits.MIN_IN_PROGRESS and waiting < min(in_progress, limits.FULL_GROUP)
-        self.due_ms = due_ms if is_small and now_ms < due_ms else None
-        return self.due_ms is not None

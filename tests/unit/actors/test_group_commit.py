@@ -5,8 +5,8 @@ from itertools import product
 import pytest
 
 from tests.unit.actors.frontend_scene import OK, READ, WATCH, WRITE, B, Scene
+from zraft.flow.batching import GroupCommit
 from zraft.flow.limits import FULL_GROUP, MAX_GROUP_DELAY_MS, MIN_IN_PROGRESS
-from zraft.flow.scheduler import GroupCommit
 from zraft.messages import Responses
 
 
@@ -76,7 +76,7 @@ def test_a_group_waits_only_while_all_three_conditions_hold():
     counts = (0, MIN_IN_PROGRESS - 1, MIN_IN_PROGRESS, MIN_IN_PROGRESS + 1, FULL_GROUP - 1, FULL_GROUP, FULL_GROUP + 1)
     for waiting, in_progress, late_ms in product(counts, counts, (-1, 0, 1)):
         group = GroupCommit()
-        assert group.should_wait(1, FULL_GROUP, 1003)
+        assert group.hold(1, FULL_GROUP, 1003)
         expected = in_progress >= MIN_IN_PROGRESS and waiting < in_progress and waiting < FULL_GROUP and late_ms < 0
-        assert group.should_wait(waiting, in_progress, 1003 + MAX_GROUP_DELAY_MS + late_ms) == expected
+        assert group.hold(waiting, in_progress, 1003 + MAX_GROUP_DELAY_MS + late_ms) == group.due_ms
         assert group.due_ms == (1003 + MAX_GROUP_DELAY_MS if expected else None)

@@ -158,7 +158,7 @@ def test_the_scheduler_agrees_with_a_reference_model(seed):
             model.commands = {
                 key: each for key, each in model.commands.items() if each.sent_ms is None or each.sent_ms >= now_ms - 1
             }
-        assert (len(writes.queued), writes.released) == (len(model.queued()), len(model.commands) - len(model.queued()))
+        assert (len(writes.queued), writes.load) == (len(model.queued()), len(model.commands) - len(model.queued()))
     assert samples == expected
 
 

@@ -66,7 +66,7 @@ class ProfiledFrontend(_Profiled, Frontend):
         self.stages.add(self.stopwatch.take())
 
     def write_tokens(self) -> list[int]:
-        return [token for kind, group in self.gathered.items() if kind.is_write for token, _ in group]
+        return [token for kind, group in self.batcher.waiting.items() if kind.is_write for token, _ in group]
 
     def status(self) -> FrontendStatus:
         return {**super().status(), "profile": {"every": self.stopwatch.every, **self.stages.report()}}

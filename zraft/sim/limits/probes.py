@@ -21,10 +21,10 @@ from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.streams import Subscription
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
+from zraft.flow.batching import GroupCommit, RenewalGroup
 from zraft.flow.costs import Estimate
 from zraft.flow.parts import PartSender
-from zraft.flow.renewals import RenewalGroup
-from zraft.flow.scheduler import GroupCommit, WriteScheduler
+from zraft.flow.scheduler import WriteScheduler
 from zraft.flow.tunnel import Tunnel
 from zraft.flow.windows import ByteWindow, PeerWindow
 from zraft.messages import SnapshotRead
@@ -178,7 +178,7 @@ def _writes(writes: WriteScheduler, connection: bytes, token: int, estimate: Est
     }
 
 
-@_before(GroupCommit, "should_wait")
+@_before(GroupCommit, "hold")
 def _groups(group: GroupCommit, waiting: int, in_progress: int, now_ms: int) -> Reached:
     return {
         "MIN_IN_PROGRESS": in_progress >= limits.MIN_IN_PROGRESS,
