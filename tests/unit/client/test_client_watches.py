@@ -9,7 +9,6 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts
-from zraft.client.core import streams
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchReader, select
 from zraft.local.cluster import eventually
@@ -226,7 +225,7 @@ async def test_two_readers_of_an_async_watch_do_not_get_the_same_change(node):
 
 
 def test_a_watch_whose_buffer_was_full_continues_from_the_history(client, monkeypatch):
-    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    monkeypatch.setattr("zraft.flow.limits.MAX_BUFFERED_WATCH_BYTES", 1)
     watch = client.watch("a")
     revisions = [client.set("a", "")]
     eventually("the buffer is full", lambda: watch._reader.subscription.has_ended, 10)
@@ -236,7 +235,7 @@ def test_a_watch_whose_buffer_was_full_continues_from_the_history(client, monkey
 
 
 async def test_an_async_watch_whose_buffer_was_full_continues_from_the_history(node, monkeypatch):
-    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    monkeypatch.setattr("zraft.flow.limits.MAX_BUFFERED_WATCH_BYTES", 1)
     async with zraft.AsyncClient([node.endpoint]) as client:
         watch = await client.watch("a")
         revisions = [await client.set("a", "") for _ in range(4)]
@@ -246,7 +245,7 @@ async def test_an_async_watch_whose_buffer_was_full_continues_from_the_history(n
 
 
 def test_a_watch_whose_buffer_was_full_reports_progress_on_request(node, client, monkeypatch):
-    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    monkeypatch.setattr("zraft.flow.limits.MAX_BUFFERED_WATCH_BYTES", 1)
     watch = client.watch("a", since=client.set("a", "") - 1)
     eventually("the buffer is full", lambda: watch._reader.subscription.has_ended, 10)
     assert watch.next_batch(0).changes
@@ -257,7 +256,7 @@ def test_a_watch_whose_buffer_was_full_reports_progress_on_request(node, client,
 
 
 async def test_an_async_watch_whose_buffer_was_full_reports_progress_on_request(node, monkeypatch):
-    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 1)
+    monkeypatch.setattr("zraft.flow.limits.MAX_BUFFERED_WATCH_BYTES", 1)
     async with zraft.AsyncClient([node.endpoint]) as client:
         watch = await client.watch("a", since=await client.set("a", "") - 1)
         assert (await watch.next_batch(10)).changes

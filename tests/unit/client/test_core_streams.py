@@ -6,7 +6,6 @@ Safety rule: every-change-once.
 import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, B, Script, ok
-from zraft.client.core import streams
 from zraft.client.core.streams import POLLS_AFTER_REJECTION, POLLS_BEFORE_STREAMING
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import MAX_BATCH_BYTES, WatchReader, select
@@ -172,7 +171,7 @@ def test_each_watch_of_a_failed_stream_gets_its_own_error_after_its_changes(scri
 
 
 def test_a_watch_that_is_not_read_stops_at_its_limit_and_does_not_hold_up_the_others(script, monkeypatch):
-    monkeypatch.setattr(streams, "MAX_BUFFERED_WATCH_BYTES", 2_500)
+    monkeypatch.setattr("zraft.flow.limits.MAX_BUFFERED_WATCH_BYTES", 2_500)
     slow, fast = watch(script, 0), watch(script, 0)
     for revision in range(1, 6):
         script.response(script.next_attempt(), body=changes(revision, value=bytes(1_000)))

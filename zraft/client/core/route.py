@@ -14,7 +14,7 @@ from typing import Protocol
 
 from zraft.client.core.endpoints import DEFAULT_ENDPOINTS, is_endpoint
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link, LinkState
-from zraft.flow.limits import MAX_IN_FLIGHT
+from zraft.flow import limits
 from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.wire.clients import ResponseStatus
 
@@ -111,7 +111,7 @@ class Route:
 
     def room(self, link: Link, reserve: int = 0) -> int:
         """Return how many more requests may be sent to `link` now."""
-        limit = MAX_PROBES if self.is_searching and link is self.target else MAX_IN_FLIGHT
+        limit = MAX_PROBES if self.is_searching and link is self.target else limits.MAX_IN_FLIGHT
         return max(0, limit + reserve - len(link.pending))
 
     # ---- the leader ----------------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zraft.flow.limits import MAX_IN_FLIGHT
+from zraft.flow import limits
 
 
 class ClientSession:
@@ -24,7 +24,7 @@ class ClientSession:
 
     def room(self, reserve: int = 0) -> int:
         """Return how many more sequence numbers fit in the window."""
-        return max(0, MAX_IN_FLIGHT + reserve - (self._last - self.low_water))
+        return max(0, limits.MAX_IN_FLIGHT + reserve - (self._last - self.low_water))
 
     def set_barrier(self) -> None:
         """Make new writes wait until all numbers assigned so far are settled."""

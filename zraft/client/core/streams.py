@@ -33,7 +33,7 @@ from zraft.client.core.position import Selection, WatchPosition, batch_after
 from zraft.client.core.requests import Origin, Request
 from zraft.client.core.values import ChangeBatch
 from zraft.errors import ZraftError
-from zraft.flow.limits import MAX_BUFFERED_WATCH_BYTES
+from zraft.flow import limits
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.rejections import Reason, reason_of
 
@@ -100,7 +100,7 @@ class Subscription:
         else:
             self.progress = batch
         self._on_news()
-        return self._total_bytes - self.read_bytes < MAX_BUFFERED_WATCH_BYTES and self._has_reader(self)
+        return self._total_bytes - self.read_bytes < limits.MAX_BUFFERED_WATCH_BYTES and self._has_reader(self)
 
     def end(self, error: ZraftError | None = None) -> None:
         self.stream = None

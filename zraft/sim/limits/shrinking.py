@@ -15,8 +15,8 @@ from typing import Any
 from zraft.actors import log_writer
 from zraft.actors.applier import actor as applier
 from zraft.actors.applier import watches
-from zraft.actors.frontend import forwarder, handlers, responses
-from zraft.client.core import core, outbox, route, session, streams
+from zraft.actors.frontend import forwarder, responses
+from zraft.client.core import outbox
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
 from zraft.flow.costs import LOGGED_BYTES_PER_UNIT
@@ -144,15 +144,8 @@ def _derived_values() -> list[tuple[Any, str, Any]]:
     stream = partial(watches.Stream, left_responses=limits.STREAM_RESPONSES, left_bytes=limits.STREAM_BYTES)
     cached_results = limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE  # the least that the relations allow
     return [
-        (route, "MAX_IN_FLIGHT", limits.MAX_IN_FLIGHT),
-        (session, "MAX_IN_FLIGHT", limits.MAX_IN_FLIGHT),
-        (core, "RENEWAL_RESERVE", limits.RENEWAL_RESERVE),
-        (outbox, "RENEWAL_RESERVE", limits.RENEWAL_RESERVE),
-        (outbox, "SMALL_BYTES", limits.SMALL_BYTES),
-        (streams, "MAX_BUFFERED_WATCH_BYTES", limits.MAX_BUFFERED_WATCH_BYTES),
         (forwarder, "REPORTED_BYTES", limits.SMALL_QUEUE_BYTES // 2),
         (forwarder, "_QUEUE_LIMIT", UnsentLimit(limits.MAX_FORWARDING_BYTES, limits.MAX_FORWARDING_PER_CONNECTION)),
-        (handlers, "BACKUP_CHUNK_BYTES", limits.BACKUP_CHUNK_BYTES),
         (responses, "UnsentLimit", partial(UnsentLimit, per_connection=limits.MAX_UNSENT_PER_CONNECTION)),
         (applier, "ANNOUNCED_RUNS", limits.MAX_APPLYING_RUNS // 2),
         (watches, "Stream", stream),
