@@ -69,7 +69,7 @@ def test_a_response_names_the_last_one_that_was_sent_although_other_keys_have_ch
 
 
 def test_a_large_response_ends_a_stream(scene, monkeypatch):
-    monkeypatch.setattr(watches.Stream.__init__, "__defaults__", (STREAM_RESPONSES, 2_500))
+    monkeypatch.setattr("zraft.flow.limits.STREAM_BYTES", 2_500)
     scene.say(stream(watch(1, 4, *ALL), watch(2, 7, *ALL)))
     assert responses(scene) == [(END, [5, 6, 7, 8], 8), (7, [8], 8)]
     scene.say(entries(11, 12))

@@ -14,7 +14,6 @@ from typing import Any
 
 from zraft.actors import log_writer
 from zraft.actors.applier import actor as applier
-from zraft.actors.applier import watches
 from zraft.actors.frontend import forwarder, responses
 from zraft.client.core import outbox
 from zraft.flow import limits
@@ -141,14 +140,12 @@ def _draw_module_limits(seed: int) -> list[tuple[Any, str, Any]]:
 
 def _derived_values() -> list[tuple[Any, str, Any]]:
     """Return the values that other modules take from the limits on import, or that must stay in proportion."""
-    stream = partial(watches.Stream, left_responses=limits.STREAM_RESPONSES, left_bytes=limits.STREAM_BYTES)
     cached_results = limits.MAX_IN_FLIGHT + limits.RENEWAL_RESERVE  # the least that the relations allow
     return [
         (forwarder, "REPORTED_BYTES", limits.SMALL_QUEUE_BYTES // 2),
         (forwarder, "_QUEUE_LIMIT", UnsentLimit(limits.MAX_FORWARDING_BYTES, limits.MAX_FORWARDING_PER_CONNECTION)),
         (responses, "UnsentLimit", partial(UnsentLimit, per_connection=limits.MAX_UNSENT_PER_CONNECTION)),
         (applier, "ANNOUNCED_RUNS", limits.MAX_APPLYING_RUNS // 2),
-        (watches, "Stream", stream),
         (applying, "KEEP_TAIL_BYTES", limits.MAX_TAIL_BYTES // 8),
         (log_writer, "TAIL_BYTES", limits.MAX_TAIL_BYTES // 32),
         (sessions, "MAX_CACHED_RESULTS", cached_results),
