@@ -72,7 +72,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
     "figure_7": (RaftLog, "first_index_of_run", lambda self, index: index),
     "figure_8_committed": (Leader, "commit", lambda self: None),
     "full_disk": (Raft, "on_disk_full", lambda self, full: None),
-    "heartbeat_resp_recovers_from_probing": (Progress, "is_overdue", lambda self, now_ms, heartbeat_ms: False),
+    "heartbeat_resp_recovers_from_probing": (Progress, "start_probe_if_due", lambda self, now_ms, heartbeat_ms: False),
     "leadership_transfer": (
         Leader,
         "maybe_send_timeout_now",

@@ -42,7 +42,7 @@ def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> N
             conflict_index = log.first_index_of_run(prev)
         node.send(leader, AppendResponse(node.current_term, False, prev, conflict_term, conflict_index))
         return
-    if log.tail_bytes > limits.MAX_TAIL_BYTES or node.must_wait_for_snapshot():
+    if log.tail_bytes > limits.MAX_TAIL_BYTES or node.hold_for_snapshot():
         return  # backpressure from the disk or the state machine: drop the message, and the leader retries
     append(node, prev, entries)
     learn_commit(node, min(message.leader_commit, last_new))

@@ -232,10 +232,11 @@ class RaftState:
     def limit_log(self, interval_bytes: int, retained_bytes: int) -> None:
         self.interval_bytes, self.retained_bytes = interval_bytes, retained_bytes
 
-    def must_wait_for_snapshot(self) -> bool:
-        """Whether new entries must wait, because the log has outgrown `interval_bytes` during a snapshot.
+    def hold_for_snapshot(self) -> bool:
+        """Start or continue to hold up new entries for a snapshot, and return whether they must wait.
 
-        Only a finished snapshot allows compaction, and writes can be much faster than a snapshot.
+        They wait once the log has outgrown `interval_bytes` during the snapshot. Only a finished one allows compaction,
+        and writes can be much faster.
         """
         index = self.applying.snapshot_index
         if not index:

@@ -47,7 +47,7 @@ def test_a_new_configuration_supersedes_only_the_notices_of_members_whose_quota_
 
 def test_notices_are_rate_limited_for_each_peer(quotas):
     for peer in ("n2", "n3"):
-        due_ms = [now_ms for now_ms in range(3 * REPEAT_MS) if quotas.is_notice_due(peer, now_ms)]
+        due_ms = [now_ms for now_ms in range(3 * REPEAT_MS) if quotas.reserve_notice(peer, now_ms)]
         assert due_ms == [0, REPEAT_MS, 2 * REPEAT_MS]
 
 

@@ -88,7 +88,7 @@ def test_a_refusal_in_the_pipeline_goes_back_to_probing():
     assert progress.rejected(6, 6)
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 6)
     progress.matched(7, 0)
-    assert not progress.is_overdue(9_999, 50), "the window was emptied"
+    assert not progress.start_probe_if_due(9_999, 50), "the window was emptied"
     assert progress.next_index == 8 and progress.state is ProgressState.REPLICATE
 
 
@@ -101,13 +101,13 @@ def test_a_stale_acknowledgment_does_not_resend_a_probe():
 
 def test_a_follower_is_probed_after_three_heartbeats_without_progress():
     progress = replicating()
-    assert not progress.is_overdue(1_000, 50), "nothing was on its way"
+    assert not progress.start_probe_if_due(1_000, 50), "nothing was on its way"
     progress.sent(6, 10, 1_000)
     progress.sent(7, 10, 1_100)
-    assert not progress.is_overdue(1_149, 50)
+    assert not progress.start_probe_if_due(1_149, 50)
     progress.matched(6, 1_150)
-    assert not progress.is_overdue(1_299, 50), "there was progress meanwhile"
-    assert progress.is_overdue(1_300, 50)
+    assert not progress.start_probe_if_due(1_299, 50), "there was progress meanwhile"
+    assert progress.start_probe_if_due(1_300, 50)
     assert progress.sent_index == 7, "the probe covers all that was sent"
     assert (progress.state, progress.next_index) == (ProgressState.REPLICATE, 8), "nothing is resent yet"
     assert progress.rejected(7, 7)
@@ -117,7 +117,7 @@ def test_a_follower_is_probed_after_three_heartbeats_without_progress():
 def test_an_overdue_probe_covers_the_entries_sent_with_it():
     progress = Progress(7, now_ms=0)
     progress.sent(9, 20, 0)
-    assert progress.sent_index == 9 and progress.is_overdue(25, 50)
+    assert progress.sent_index == 9 and progress.start_probe_if_due(25, 50)
     assert not progress.rejected(9, 8), "it is no further back than before"
     assert progress.may_send() and progress.next_index == 8, "but is sent again"
 
@@ -125,7 +125,7 @@ def test_an_overdue_probe_covers_the_entries_sent_with_it():
 def test_probes_back_off_exponentially():
     progress = Progress(7, now_ms=0)
     progress.sent(7, 0, 0)
-    asked = [now_ms for now_ms in range(0, 1_500, 25) if progress.is_overdue(now_ms, 50)]
+    asked = [now_ms for now_ms in range(0, 1_500, 25) if progress.start_probe_if_due(now_ms, 50)]
     assert [after - before for before, after in zip([0, *asked], asked, strict=False)] == [25, 50, 100, 200, 400, 400]
     progress.matched(7, 1_500)
     assert progress.probe_count == 0
@@ -199,7 +199,7 @@ def test_a_lost_partial_snapshot_is_resent_only_after_a_probe():
     progress.on_chunk_acked(0, 1)
     progress.on_chunk_acked(0, 1)
     assert chunks(progress) == [], "its disk may be full, so an immediate retry is pointless"
-    assert progress.is_overdue(1 + 3 * 50, 50)
+    assert progress.start_probe_if_due(1 + 3 * 50, 50)
     assert chunks(progress) == [], "there is no answer yet"
     progress.on_chunk_acked(0, 200)
     assert chunks(progress) == list(range(8))
@@ -216,7 +216,7 @@ def test_a_repeatedly_failing_transfer_backs_off():
         if taken:
             progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, now_ms)
             progress.on_chunk_acked(0, now_ms)
-        if progress.is_overdue(now_ms, 50):
+        if progress.start_probe_if_due(now_ms, 50):
             progress.on_chunk_acked(0, now_ms)
     assert 20 <= sent <= 200, sent
 
@@ -226,13 +226,13 @@ def test_only_lost_chunks_are_resent():
     chunks(progress)
     progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 100)
     assert chunks(progress) == [8, 9]
-    assert not progress.is_overdue(249, 50)
-    assert progress.is_overdue(250, 50)
+    assert not progress.start_probe_if_due(249, 50)
+    assert progress.start_probe_if_due(250, 50)
     progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 300)
     assert chunks(progress) == [10, 11, 12], "the others were on their way"
     progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 310)
     assert chunks(progress) == [], "the probe was already resolved"
-    assert progress.is_overdue(450, 50)
+    assert progress.start_probe_if_due(450, 50)
     progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 460)
     assert chunks(progress) == list(range(5, 13)), "the chunks before the probe were lost"
 
@@ -242,7 +242,7 @@ def test_a_fully_sent_snapshot_is_probed_until_it_is_durable():
     chunks(progress)
     progress.on_chunk_acked(progress.snapshot_size, 0)
     assert chunks(progress) == []
-    assert progress.is_overdue(150, 50)
+    assert progress.start_probe_if_due(150, 50)
     assert progress.snapshot_next == progress.snapshot_size
     progress.matched(49, 200)
     assert progress.state is ProgressState.SNAPSHOT
@@ -254,13 +254,13 @@ def test_a_fully_sent_snapshot_is_probed_until_it_is_durable():
 def test_a_newer_snapshot_resets_the_offset_and_the_backoff():
     progress = sending(20)
     chunks(progress)
-    assert progress.is_overdue(150, 50)
+    assert progress.start_probe_if_due(150, 50)
     progress.begin_snapshot(70, 2, 2 * SNAPSHOT_CHUNK_BYTES, 400)
     assert chunks(progress) == [0, 1]
     progress.on_chunk_acked(0, 500)
     assert chunks(progress) == []
-    assert not progress.is_overdue(549, 50)
-    assert progress.is_overdue(550, 50)
+    assert not progress.start_probe_if_due(549, 50)
+    assert progress.start_probe_if_due(550, 50)
 
 
 INPUTS = st.one_of(
@@ -292,7 +292,7 @@ def test_match_never_goes_back_and_stays_below_next(inputs):
         elif name == "taken" and progress.state is ProgressState.SNAPSHOT:
             progress.on_chunk_acked(arguments[0], 0)
         elif name == "overdue":
-            progress.is_overdue(99_999, 50)
+            progress.start_probe_if_due(99_999, 50)
         if progress.state is ProgressState.SNAPSHOT:
             chunk = progress.next_chunk(0)
             assert 0 <= progress.snapshot_acked <= progress.snapshot_size >= progress.snapshot_next

@@ -99,10 +99,10 @@ class Quotas(Annotator):
         quota_bytes = self.own_in(membership)
         if membership.quotas.get(self._node, 0) == quota_bytes:
             self.recorded_in = membership
-        elif raft.level_of(peer) >= LEVEL_3 and self.is_notice_due(peer, raft.now_ms):
+        elif raft.level_of(peer) >= LEVEL_3 and self.reserve_notice(peer, raft.now_ms):
             raft.notify(peer, QuotaNotice(quota_bytes))
 
-    def is_notice_due(self, peer: str, now_ms: int) -> bool:
+    def reserve_notice(self, peer: str, now_ms: int) -> bool:
         """Return True at most once in `REPEAT_MS` for each peer."""
         is_due = now_ms >= self.next_notice_ms.get(peer, 0)
         if is_due:
