@@ -44,7 +44,7 @@ class WriteScheduler:
         queued = self.queued  # a reference to `self` would be a cycle, which a node never collects
         self._turns = FairQueue(limits.WRITE_QUANTUM, lambda token: queued[token].lane)
         self._sent: dict[int, _Command] = {}
-        self._held: set[int] = set()  # a subset of `_sent`
+        self.held: set[int] = set()  # a subset of `_sent`; see `on_held`
         self._in_flight = 0
         self._last_sample: tuple[int, ...] = ()
         self._lanes: dict[tuple[bytes, bool], _Lane] = {}
@@ -55,11 +55,11 @@ class WriteScheduler:
     @property
     def load(self) -> int:
         """The number of unanswered commands that have left the queue or bypassed it, except held renewals."""
-        return len(self._sent) - len(self._held)
+        return len(self._sent) - len(self.held)
 
     def on_held(self, token: int) -> None:
         """Record that a command was delayed on purpose, so that it counts neither as load nor as latency."""
-        self._held.add(token)
+        self.held.add(token)
 
     def add(self, connection: bytes, token: int, estimate: Estimate, now_ms: int) -> bool:
         """Return True if a command may be sent now. Otherwise queue it for `take_due`."""
@@ -94,8 +94,8 @@ class WriteScheduler:
         if token in self._sent:
             command = self._sent.pop(token)
             self._in_flight -= command.occupied
-            if token in self._held:
-                self._held.remove(token)
+            if token in self.held:
+                self.held.remove(token)
             elif applied_ms is not None:
                 sample = command.occupied, command.in_flight, command.sent_ms, applied_ms
                 if sample != self._last_sample:  # the light commands of one group all give the same sample

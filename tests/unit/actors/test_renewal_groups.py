@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.actors.frontend_scene import COMMAND, OK, READ, UNKNOWN, WRITE, Scene
+from zraft.bus.latencies import Latencies
 from zraft.flow import limits
 from zraft.messages import LeaderChanged, Responses
 from zraft.protocol.codec import Op, pack_command
@@ -130,3 +131,30 @@ def test_a_restart_of_consensus_makes_the_client_retry_at_once():
     scene.restarted("consensus")
     assert scene.answers(b"100") == [(1, UNKNOWN, b"")]
     assert scene.actor.wakeup_ms is None
+
+
+@pytest.mark.parametrize("leaves_with_a_write", [False, True])
+def test_the_deliberate_wait_does_not_count_as_latency(leaves_with_a_write):
+    scene = fleet()
+    clock, times = scene.context.clock, scene.actor.pending.times
+    for client in (100, 200):
+        times.clear()
+        assert not renew(scene, client)
+        clock.now_ms += 20
+        assert not renew(scene, client + 1)
+        clock.now_ms += 10
+        tokens = forwarded(scene.ask((1, WRITE, b""))) if leaves_with_a_write else wake(scene)
+        clock.now_ms += 6
+        apply(scene, tokens)
+        expected = Latencies()
+        expected.add(6)
+        expected.add(6)
+        assert times[COMMAND, OK].report() == expected.report()
+
+
+def test_a_held_renewal_may_get_its_response_before_it_leaves():
+    scene = fleet()
+    assert not renew(scene, 100)
+    (token,) = scene.actor.pending.by_token
+    scene.actor.respond(token, UNKNOWN)
+    assert wake(scene) == [token]
