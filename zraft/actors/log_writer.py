@@ -106,6 +106,7 @@ class LogWriter(Actor):
         except CorruptLog as error:
             self.give_up_log(str(error), is_lost=False)
             return
+        self.log.prepare_overdue()  # up to a whole segment, which would make the first write look hung
         self.damaged = None
         self.handlers |= self.log_handlers()
         self.scrubber = Scrubber(self.log.scrub, self.log.can_open, self.context.now_ms())

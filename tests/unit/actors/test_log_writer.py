@@ -47,6 +47,15 @@ def test_what_was_appended_is_recovered(scene):
     assert answer.tail == ((1, 1, 1, b"entries 1 of term 1", True), (2, 2, 3, b"entries 2 of term 3", False))
 
 
+def test_the_first_write_after_a_restart_does_not_wait_for_preallocation(scene):
+    scene.say(append(1, 1))
+    scene.actor.on_stop()
+    scene.actor.on_start()
+    syncs = scene.disk.syncs
+    scene.say(append(2, 2))
+    assert scene.disk.syncs == syncs + 1
+
+
 def test_an_absent_vote_is_recovered_as_none(scene):
     scene.say(append(1, hard_state=(3, None)))
     answer = scene.recover()

@@ -418,3 +418,12 @@ def test_an_outdated_snapshot_does_not_displace_one_that_is_not_verified_yet():
     store = open_store(disk)
     put(store, 10, "received")
     assert (store.newest, store.older) == (info_of(30), info_of(20))
+
+
+@pytest.mark.parametrize("use", [lambda store: store.older, lambda store: store.read(10, 0, 1)])
+def test_verifying_the_older_snapshot_reports_progress(disk, use):
+    steps, size = [], len(bytes_of(10))
+    store = SnapshotStore.open(disk, DIRECTORY, lambda *step: steps.append(step))
+    steps.clear()
+    use(store)
+    assert steps == [(0, size), (size, size)]

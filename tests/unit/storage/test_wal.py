@@ -184,6 +184,25 @@ def test_append_preallocates_if_prepare_ahead_is_not_called(disk):
     assert len(disk.names["/data/spare"].view) >= 3 * 256 * 1024
 
 
+def test_preallocation_needs_few_syncs_and_no_large_one(disk):
+    two_mib = ["write spare"] * 8 + ["sync spare"]
+    log = open_log(disk, segment_bytes=6 << 20)
+    first = [each for each in disk.operations if each in two_mib]
+    assert first == [*two_mib * 3, "write spare", "sync spare"], "the zeros, then the header"
+    log.append([Batch(index, 1, 1, bytes(1_000_000)) for index in range(1, 5)], None)
+    disk.operations.clear()
+    log.append([Batch(5, 1, 1, b"x")], None)
+    assert [each for each in disk.operations if each in two_mib] == two_mib * 2
+
+
+def test_prepare_ahead_writes_one_slice_however_many_are_due(disk):
+    log = open_log(disk, segment_bytes=1 << 20)
+    log.append([Batch(1, 1, 1, bytes(900_000))], None)
+    disk.operations.clear()
+    log.prepare_ahead()
+    assert disk.operations == ["create spare", "write spare", "sync spare"]
+
+
 def test_second_log_on_a_directory_is_rejected_with_the_process_id(tmp_path):
     log = open_real(tmp_path)
     with pytest.raises(DirectoryInUse, match=facts(f"{tmp_path} ... process {os.getpid()}")):

@@ -33,6 +33,7 @@ def test_io_error_at_every_disk_operation():
             lambda log: log.append([], None),
             lambda log: log.read(1, 100),
             lambda log: log.prepare_ahead(),
+            lambda log: log.prepare_overdue(),
             lambda log: log.set_cluster_id(77),
         ):
             with pytest.raises(SyncFailed):
@@ -158,6 +159,22 @@ def test_full_disk_during_preallocation_does_not_fail_appends_that_fit(disk, ope
     script.append([Batch(11, 1, 1, payload(11, 1000))])
     assert ("create spare" in disk.operations) == (operation != "write"), "a file whose sync failed is not reused"
     assert contents_of(open_log(disk.image().after_crash("lost"))) == script.contents
+
+
+def test_preallocation_resumes_where_the_disk_became_full(disk):
+    log = open_log(disk, segment_bytes=1 << 20)
+    log.append([Batch(1, 1, 1, bytes(900_000))], None)
+
+    def before(operation, path):
+        if operation == "write" and len(disk.names[path].view) >= 3 * 256 * 1024:
+            raise FULL
+
+    disk.before = before
+    log.prepare_overdue()
+    disk.heal()
+    disk.operations.clear()
+    log.prepare_overdue()
+    assert disk.operations == ["write spare", "sync spare"]
 
 
 def test_full_disk_at_the_end_marker_does_not_fail_the_append(disk):
