@@ -1,6 +1,7 @@
 """The leader measures how long each member takes to answer a heartbeat."""
 
 from tests.unit.actors.consensus_scene import Scene, ask
+from zraft.actors.consensus.round_trips import MAX_OUTSTANDING
 from zraft.messages import Heartbeat, HeartbeatResponse, QuotaNotice, Read, StallNotice
 from zraft.raft import Settings
 
@@ -20,15 +21,38 @@ def measured(scene):
     return {peer: (sum(times["counts"]), times["sum_ms"]) for peer, times in reports.items()}
 
 
-def test_each_member_is_measured_by_its_answer_to_the_last_heartbeat():
+def test_each_member_is_measured_once_even_after_a_lost_heartbeat():
     scene = Scene().lead()
-    late = heartbeat(scene)
+    heartbeat(scene)
     answer = heartbeat(scene)
     scene.clock.now_ms += 3
-    scene.peers_say(("n2", answer), ("n3", late))
+    scene.peers_say(("n2", answer))
     scene.clock.now_ms += 4
     scene.peers_say(("n2", answer), ("n3", answer))
     assert measured(scene) == {"n2": (1, 3), "n3": (1, 7)}
+    assert not scene.actor.phase.round_trips.waiting
+
+
+def test_a_member_that_is_several_heartbeats_away_is_measured():
+    scene = Scene().lead()
+    sent = []
+    for _ in range(10):
+        answer = heartbeat(scene)
+        sent.append((answer, scene.clock.now_ms))
+        scene.peers_say(("n2", answer))
+        if len(sent) > 3:
+            scene.peers_say(("n3", sent[-4][0]))
+    round_trip_ms = sent[3][1] - sent[0][1]
+    assert measured(scene) == {"n2": (10, 0), "n3": (7, 7 * round_trip_ms)}
+
+
+def test_a_silent_member_takes_bounded_memory_and_is_measured_when_it_returns():
+    scene = Scene().lead()
+    for _ in range(MAX_OUTSTANDING + 5):
+        scene.peers_say(("n2", heartbeat(scene)))
+    assert len(scene.actor.phase.round_trips.waiting["n3"]) == MAX_OUTSTANDING
+    scene.peers_say(("n3", heartbeat(scene)))
+    assert measured(scene)["n3"] == (1, 0)
 
 
 def test_a_heartbeat_that_repeats_the_round_of_a_read_measures_nothing():
@@ -42,7 +66,7 @@ def test_a_heartbeat_that_repeats_the_round_of_a_read_measures_nothing():
 def test_a_deposed_leader_stops_measuring():
     scene = Scene().lead()
     heartbeat(scene)
-    assert scene.actor.phase.round_trips.waiting == {"n2", "n3"}
+    assert scene.actor.phase.round_trips.waiting.keys() == {"n2", "n3"}
     for _ in range(2 * Settings().election_timeout_ms[1] // 12):
         scene.tick()
     assert scene.raft.leader is None and not scene.actor.phase.round_trips.waiting

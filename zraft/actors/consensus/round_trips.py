@@ -11,16 +11,17 @@ from zraft.protocol.status import LatencyHistogram
 from zraft.protocol.wire.peers import EntriesCache, pack_peer
 from zraft.raft.view import RaftView
 
+MAX_OUTSTANDING = 100  # heartbeats per peer; older ones count as lost
+
 
 class RoundTrips:
     """Latency histograms by peer. They need their own clock, `now_ms`, because Raft time advances only on ticks."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self.now_ms = now_ms
-        self.waiting: set[str] = set()  # peers that have not responded to the last heartbeat
-        self.expected_response = b""  # the encoded response to that heartbeat
+        # By peer, oldest first: (the encoded response, when the heartbeat was sent). A far peer has several in flight.
+        self.waiting: dict[str, list[tuple[bytes, int]]] = {}
         self.round = 0
-        self.sent_ms = 0
         self.times: defaultdict[str, Latencies] = defaultdict(Latencies)
 
     def begin(self, raft: RaftView, cache: EntriesCache) -> None:
@@ -31,18 +32,24 @@ class RoundTrips:
         """
         leader = raft.leader
         if leader is None:
-            self.waiting = set()
+            self.waiting = {}
         elif leader.preferred_quorum.heartbeat_round != self.round:
-            self.round, self.sent_ms = leader.preferred_quorum.heartbeat_round, self.now_ms()
-            self.expected_response = pack_peer(HeartbeatResponse(raft.current_term, self.round), cache)
-            self.waiting = set() if leader.read_index.confirming else set(leader.progress)
+            self.round = leader.preferred_quorum.heartbeat_round
+            if not leader.read_index.confirming:
+                latest = pack_peer(HeartbeatResponse(raft.current_term, self.round), cache), self.now_ms()
+                for peer in leader.progress:
+                    self.waiting[peer] = [*self.waiting.get(peer, ()), latest][-MAX_OUTSTANDING:]
 
     def on_inbound(self, message: Inbound) -> None:
         """Record the round-trip time of each heartbeat response in this message."""
         for peer, _, _, bodies in message.frames:
-            if peer in self.waiting and self.expected_response in bodies:
-                self.waiting.remove(peer)
-                self.times[peer].add(self.now_ms() - self.sent_ms)
+            outstanding = later = self.waiting.pop(peer, [])
+            for position, (response, sent_ms) in enumerate(outstanding):
+                if response in bodies:
+                    self.times[peer].add(self.now_ms() - sent_ms)
+                    later = outstanding[position + 1 :]  # responses arrive in order, so earlier ones are lost
+            if later:
+                self.waiting[peer] = later
 
     def report(self) -> dict[str, LatencyHistogram]:
         return {peer: times.report() for peer, times in self.times.items()}

@@ -411,6 +411,7 @@ class Running:
         members = self.raft.membership.members
         for by_peer in (
             self.round_trips.times,
+            self.round_trips.waiting,
             self.reachability.heard_ms,
             self.stalls.notices,
             self.quotas.announced,
