@@ -140,6 +140,17 @@ class ClusterView:
         """Return whether a member responds to the leader, although this client may be unable to reach it."""
         return name in self.members and bool(self.members[name].get("active"))
 
+    def missing_links(self, min_ms: int = 0) -> list[tuple[str, str]]:
+        """Return the pairs of running members in which the first has had no connection to the second for `min_ms`."""
+        running = {report["node"]: report for report in self.responding_members}
+        return [
+            (node, peer)
+            for node, report in running.items()
+            for peer, down_ms in report.get("unconnected_peers", {}).items()
+            if down_ms >= min_ms and peer in running
+            if node in self.voters or peer in self.voters  # learners send each other nothing
+        ]
+
     def is_former(self, report: Report | FailedReport) -> bool:
         """Return whether an unresponsive endpoint belongs to no current member, as after a node was removed."""
         return isinstance(report, FailedReport) and bool(self.members) and not self.name_at(report.endpoint)

@@ -158,6 +158,37 @@ def test_the_leader_measures_every_member_but_notifies_only_those_that_understan
     assert notices == {("n2", CommitNotice(scene.raft.commit_index, 0))}
 
 
+def commit_wait_after(scene, milliseconds):
+    """Let time pass in which only heartbeats get through."""
+    for _ in range(milliseconds // STEP_MS):
+        scene.peers_say(("n2", HeartbeatResponse(1, 0)))
+        scene.tick(STEP_MS)
+    return pytest.approx(scene.actor.status()["commit_wait_ms"], abs=SAMPLE_INTERVAL_MS)
+
+
+def test_the_commit_wait_grows_only_while_entries_wait_and_none_commits():
+    scene = Scene().lead()
+    assert commit_wait_after(scene, 1_000) == 0
+    for token in (1, 2):
+        scene.say("frontend", propose(token))
+        scene.sync()
+        assert commit_wait_after(scene, MAX_LAG_MS) == token * MAX_LAG_MS
+    status = scene.actor.status()
+    assert status["caught_up"] and status["peer_lag_ms"]["n2"] == 0, "a slow write must not affect readiness"
+    scene.peers_say(("n2", AppendResponse(1, True, scene.raft.commit_index + 1, 0, 0)))
+    assert commit_wait_after(scene, 1_000) == 1_000
+    scene.commit_all()
+    assert scene.actor.status()["commit_wait_ms"] == 0
+
+
+def test_a_deposed_leader_reports_no_commit_wait():
+    scene = Scene().lead()
+    scene.say("frontend", propose(1))
+    assert commit_wait_after(scene, 1_000) == 1_000
+    scene.peers_say(("n2", HeartbeatResponse(2, 0)))
+    assert scene.actor.status()["commit_wait_ms"] == 0
+
+
 def reports(follower):
     return [message for _, message in follower.to_peers() if type(message) is SpeedNotice]
 

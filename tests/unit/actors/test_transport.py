@@ -163,6 +163,13 @@ def test_nothing_is_sent_before_the_identity_is_known():
     assert [unpack_peer_frame(data).store_id for _, data in scene.port.sent] == [STORE]
 
 
+def test_only_members_are_reported_as_unconnected(scene):
+    scene.frames(frame(b"a", sender="n9"))
+    assert "n9" in scene.port.peers
+    scene.port.accepts = False
+    assert scene.actor.status()["unconnected_peers"].keys() == PEERS.keys()
+
+
 def test_surplus_parts_count_as_dropped(scene):
     scene.port.surplus_parts = 4
     assert scene.actor.status()["peer_dropped_in"] == 4

@@ -1,11 +1,16 @@
 """Network ports: which addresses get a link, and when a port must be polled again."""
 
 import time
+from contextlib import closing
+from types import SimpleNamespace
 
+import pytest
 import zmq
 
 from tests.unit.eventually import eventually
 from tests.unit.ports.port_bench import peer_port
+from tests.wording import mentions
+from zraft.local.ports import PortReservation
 
 
 def test_inproc_and_invalid_peer_addresses_are_ignored(context, exit_stack):
@@ -43,3 +48,41 @@ def test_bulk_traffic_does_not_block_heartbeats(context, exit_stack):
             break
     assert not port.send("n2", b"entries", bulky=True), "the link is full"
     assert port.send("n2", b"heartbeat")
+
+
+@pytest.mark.slow
+def test_an_unconnected_member_is_reported_at_once_and_logged_once_per_outage(context, exit_stack, monkeypatch, caplog):
+    def wait(seconds):
+        for _ in range(seconds):
+            clock.now += 1
+            port.drain(1)
+
+    clock = SimpleNamespace(now=100, monotonic=lambda: clock.now)
+    monkeypatch.setattr("zraft.ports.peers.time", clock)
+    address = f"tcp://127.0.0.1:{exit_stack.enter_context(closing(PortReservation())).take()}"
+    port = exit_stack.enter_context(peer_port(context))
+    addresses = {"n2": address, "probed": address}
+    port.set_peers(addresses, members=["n2"])
+    for _ in range(2):
+        assert port.unconnected() == {"n2": 0}
+        wait(4)
+        assert not caplog.messages, "it may be restarting"
+        port.set_peers(addresses, members=["n2"])
+        wait(96)
+        assert port.unconnected() == {"n2": 100_000}
+        [warning] = caplog.messages
+        assert mentions(warning, f"no connection to n2 ... {address}")
+        caplog.clear()
+        with context.socket(zmq.ROUTER) as peer:
+            peer.bind(address)
+            eventually(lambda: not port.unconnected())
+            wait(1)
+        eventually(port.unconnected)
+    port.set_peers(addresses, members=[])
+    assert port.unconnected() == {}, "it was removed"
+
+
+def test_a_member_without_a_socket_is_unconnected(context, exit_stack):
+    port = exit_stack.enter_context(peer_port(context))
+    port.set_peers({"n2": "nowhere"}, members=["n2"])
+    assert port.unconnected() == {"n2": 0}

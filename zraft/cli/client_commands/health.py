@@ -15,6 +15,7 @@ from zraft.diagnosis.survivors import recommended_survivor
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.protocol.permissions import quoted
 from zraft.protocol.query_schema import MAX_USAGE_GROUPS
+from zraft.protocol.status import LASTING_DISCONNECT_MS
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -45,17 +46,21 @@ def health_command(session: CliSession, node: str | None) -> None:
         _check_stop(session, node)
 
 
-def _survey(session: CliSession, client: Client, seconds: float) -> ClusterView:
+def _survey(
+    session: CliSession, client: Client, seconds: float, min_down_ms: int = LASTING_DISCONNECT_MS
+) -> ClusterView:
     """Query all members, until they have applied the leader's first reported commit index or `seconds` have passed.
 
-    Unlike what a node says about itself, this comparison works with every version.
+    Unlike what a node says about itself, this comparison works with every version. The survey also waits for links
+    that have been down for `min_down_ms`, because peers take a moment to reconnect to a restarted node.
     """
     cluster = session.survey(client, all_members=True)
     committed = cluster.leader.get("commit_index", 0)
     deadline = time.monotonic() + seconds
     while True:
         cluster.required_index = committed
-        if time.monotonic() >= deadline or not any(problem.name == "behind" for problem in diagnose(cluster)):
+        is_behind = any(problem.name == "behind" for problem in diagnose(cluster))
+        if time.monotonic() >= deadline or not (is_behind or cluster.missing_links(min_down_ms)):
             return cluster
         time.sleep(POLL_SECONDS)
         cluster = session.survey(client, all_members=True)
@@ -64,7 +69,7 @@ def _survey(session: CliSession, client: Client, seconds: float) -> ClusterView:
 def _check_stop(session: CliSession, node: str) -> None:
     with session.connect() as client:
         client.revision()  # until it can serve a read, a new leader's commit index may be too low
-        cluster = _survey(session, client, CAUGHT_UP_MS / 1000)
+        cluster = _survey(session, client, CAUGHT_UP_MS / 1000, min_down_ms=0)
     if not cluster.leader or not cluster.required_index:
         raise Failure(f"cannot tell whether {node} can be stopped: no leader responded", ExitStatus.UNAVAILABLE)
     # Any node that is not a member could be stopped, but a misspelled name must not pass the check.

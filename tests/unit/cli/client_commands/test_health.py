@@ -267,6 +267,86 @@ def test_a_joint_configuration_needs_both_quorums(three):
     assert can_stop("n2", "n3") == [0, 1]
 
 
+def test_health_fails_once_writes_have_waited_15_seconds_without_a_commit(three):
+    three.reports[0]["commit_wait_ms"] = 14_999
+    assert run("health").exit_code == 0
+    three.reports[0]["commit_wait_ms"] = 15_000
+    assert_error(run("health"), 3, "zraft-cli: ... unavailable ... 15 s ... commit ... large packets")
+    assert json.loads(run("health", "-o", "json").stdout)["serves"] is False
+    for follower in three.reports[1:]:
+        follower["disk_full"] = True
+    assert mentions(run("health").stderr, "unavailable ... disk space"), "a known cause is more useful"
+
+
+def notices():
+    return json.loads(run("health", "-o", "json").stdout)["notices"]
+
+
+def test_a_one_way_block_between_followers_is_noted_and_only_the_leader_must_stay(three):
+    three.reports[1]["unconnected_peers"] = {"n3": 5_000}
+    result = run("health")
+    assert result.exit_code == 0 and mentions(result.stdout, "note: ... n2 ... no connection to n3")
+    assert can_stop("n1", "n2", "n3") == [1, 0, 0]
+    assert mentions(run("health", "--can-stop", "n1").stdout, "not stop n1 ... n2 ... no connection to n3")
+
+
+def test_a_restart_does_not_hide_a_missing_link_from_can_stop(three):
+    three.reports[1]["unconnected_peers"] = {"n3": 0}
+    assert (notices(), can_stop("n1")) == ([], [1])
+
+
+@pytest.mark.parametrize(("down_ms", "options"), [(60_000, ()), (100, ("--can-stop", "n1"))])
+def test_health_waits_for_a_peer_to_reconnect(three, down_ms, options):
+    n1, n2, n3 = three.reports
+    three.script[:] = [[n1, {**n2, "unconnected_peers": {"n3": down_ms}}, n3]] * 3 + [[n1, n2, n3]]
+    result = run("health", *options)
+    assert result.exit_code == 0 and "connection" not in result.stdout and not three.script
+
+
+def test_links_of_stopped_and_removed_nodes_are_not_noted(three):
+    three.reports[1]["unconnected_peers"] = {"n3": 9_000, "n4": 9_000}
+    removed = {**three.reports[2], "node": "n4", "role": "removed", "unconnected_peers": {"n2": 9_000}}
+    three.reports[2:] = [silent(3), removed]
+    assert notices() == []
+
+
+def grow_to_five(client, blocked, learners=()):
+    """In `blocked`, "23" means that n2 cannot connect to n3."""
+    members = [{**member(n), "role": "learner" if n in learners else "voter"} for n in range(1, 6)]
+    client.reports += [report(f"n{n}", n, cluster_id="a" * 16) for n in (4, 5)]
+    for each in client.reports:
+        peers = {f"n{peer}": 9_000 for node, peer in blocked.split() if each["node"] == f"n{node}"}
+        each.update(members=members, unconnected_peers=peers)
+
+
+@pytest.mark.parametrize(
+    ("blocked", "status"),
+    [
+        pytest.param("23 45", 0, id="each reaches a quorum"),
+        pytest.param("25 35 45", 0, id="one is isolated"),
+        pytest.param("24 25 34 35", 1, id="two halves"),
+        pytest.param("34 45 53", 1, id="only n2 could win, but its log may be the shortest"),
+        pytest.param("23 24 25 34 35 45", 1, id="all are isolated"),
+    ],
+)
+def test_the_leader_of_five_can_be_stopped_if_the_others_are_sure_to_elect_one(three, blocked, status):
+    grow_to_five(three, blocked)
+    assert can_stop("n1", "n2") == [status, 0]
+
+
+@pytest.mark.parametrize(("blocked", "notes", "status"), [("45", 0, 0), ("24", 1, 0), ("42", 1, 0), ("23", 1, 1)])
+def test_the_links_of_learners_neither_help_nor_hinder_an_election(three, blocked, notes, status):
+    grow_to_five(three, blocked, learners=(4, 5))
+    assert (len(notices()), can_stop("n1")) == (notes, [status])
+
+
+def test_in_a_joint_configuration_one_candidate_must_reach_both_quorums(three):
+    grow_to_five(three, "24 35")
+    assert can_stop("n1") == [0]
+    three.reports[0].update(outgoing_voters=["n1", "n2", "n3"], change={"target": ["n1", "n4", "n5"], "joint": True})
+    assert can_stop("n1") == [1]
+
+
 def test_a_misspelled_name_does_not_pass_but_a_removed_node_does(three):
     assert_error(run("health", "--can-stop", "n4"), 2, "zraft-cli: n4 ... not a member ... n1, n2, n3")
     three.reports.append({**three.reports[2], "node": "n4", "role": "removed"})

@@ -117,6 +117,14 @@ def test_a_cut_link_loses_everything_in_its_direction(scene):
     assert scene.actor.wakeup_ms is None, "a cut link buffers no frames"
 
 
+@pytest.mark.parametrize("direction", ["in", "out"])
+def test_a_cut_link_counts_as_unconnected_but_a_lossy_one_does_not(scene, direction):
+    scene.rules(n2={direction: CUT}, n3={direction: {"drop": 0.5}})
+    assert scene.actor.status()["unconnected_peers"] == {"n2": 0}
+    scene.inner.accepts = False
+    assert scene.actor.status()["unconnected_peers"] == {"n2": 1_000, "n3": 1_000}
+
+
 def test_the_given_fraction_of_frames_is_dropped(scene):
     scene.rules(**{"*": {"in": {"drop": 0.25}, "out": {"drop": 0.75}}})
     arrived = sum(len(scene.receive(frame(b"x"))) for _ in range(1000))
