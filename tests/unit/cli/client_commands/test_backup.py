@@ -6,9 +6,11 @@ import json
 import os
 import threading
 from datetime import datetime, timedelta, timezone
+from types import SimpleNamespace
 
 import pytest
 
+from tests.patience import PATIENT_SECONDS
 from tests.unit.cli.fake_client import member, report, silent
 from tests.unit.cli.programs import assert_error, outcome
 from tests.unit.cli.programs import run_cli as run
@@ -287,6 +289,49 @@ def test_a_corrupt_or_truncated_transfer_is_rejected(nodes, tmp_path, offset):
         nodes.on_read = lambda at, changed=changed: changed if at == offset else None
         assert_error(run("-e", N2, "backup", str(tmp_path / "b")), 1, "zraft-cli: ... n2 ... corrupt ... snapshot")
         assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("chunk_seconds", "counts"), [(0, [1, 2, 4, 8, 8]), (0.2, [1, 2, 4, 2, 4]), (3, [1, 1, 1, 1, 1])]
+)
+def test_the_chunks_in_flight_adapt_to_the_link(nodes, tmp_path, monkeypatch, chunk_seconds, counts):
+    rounds = []
+
+    class Pool(backup_download.ThreadPoolExecutor):
+        def map(self, read, offsets):
+            rounds.append(len(offsets))
+            all_requested = threading.Barrier(len(offsets), timeout=PATIENT_SECONDS)
+
+            def wait_for_the_others(offset):
+                all_requested.wait()
+
+            nodes.on_read = wait_for_the_others
+            return super().map(read, offsets)
+
+    monkeypatch.setitem(globals(), "CHUNK_BYTES", 100)
+    monkeypatch.setattr(backup_download, "ThreadPoolExecutor", Pool)
+    monkeypatch.setattr(backup_download, "time", SimpleNamespace(monotonic=lambda: sum(rounds) * chunk_seconds))
+    assert run("backup", str(tmp_path / "b")).exit_code == 0
+    assert contents((tmp_path / "b").read_bytes()) == contents(snapshot(FIRST_INDEX))
+    assert rounds[:5] == counts
+
+
+def test_ctrl_c_does_not_wait_for_the_chunks_in_flight(nodes, tmp_path):
+    requested, exited, responded = threading.Event(), threading.Event(), threading.Event()
+
+    def read(offset):
+        if offset == CHUNK_BYTES:
+            requested.wait(PATIENT_SECONDS)
+            raise KeyboardInterrupt
+        if offset:
+            requested.set()
+            exited.wait(PATIENT_SECONDS)
+            responded.set()
+
+    nodes.on_read = read
+    assert run("backup", "--timeout", "600", str(tmp_path / "b")).exit_code == 130
+    assert requested.is_set() and not responded.is_set()
+    exited.set()
 
 
 def test_ctrl_c_leaves_nothing(nodes, tmp_path):
