@@ -54,6 +54,23 @@ def test_a_silent_endpoint_delays_the_cluster_check_only_briefly():
         assert script.now - began <= SEND_RETRY_SECONDS + 0.001
 
 
+def test_the_connections_of_the_cluster_check_stay_open_until_the_leader_is_found():
+    script = Script()
+    script.get()
+    script.response(script.next_attempt(), NOT_LEADER, C.encode())
+    attempt = script.next_attempt()
+    assert (attempt.endpoint, script.spare, script.dropped) == (C, [], [])
+    script.response(attempt, body=ok((b"k", b"v", 1, 1, 1), 1))
+    assert script.spare == [A, B]
+
+
+def test_a_client_that_makes_only_stale_reads_keeps_one_connection():
+    script = Script()
+    script.submit(requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE))
+    script.response(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    assert script.spare == [B, C]
+
+
 def test_calls_wait_for_a_cluster_to_bootstrap():
     script = Script()
     script.cluster_at = dict.fromkeys((A, B, C), 0)

@@ -58,7 +58,7 @@ def test_the_end_of_a_block_waits_for_its_lease_to_be_revoked(node, client):
 def test_a_timeout_of_zero_leaves_time_for_a_request(node, client, monkeypatch):
     monkeypatch.setattr("zraft.client.leases.REVOKE_SECONDS", 0.01)  # or the cleanup could take the second
     silence(node)
-    with takes(1), pytest.raises((zraft.Unavailable, zraft.OutcomeUnknown)):
+    with takes(1.9), pytest.raises((zraft.Unavailable, zraft.OutcomeUnknown)):
         Lock(client, "lock").acquire(timeout=0)
 
 

@@ -102,6 +102,7 @@ class Route:
         self._searching_since = 0.0  # when a failure last ended the settled state
         self._busy_since = inf  # the first BUSY or UNKNOWN since the last success, even from an earlier target
         self._proof = False  # see `take_proof`
+        self._spares: dict[str, Link] = {}  # see `close_spare`
 
     def link(self, endpoint: str) -> Link:
         """Return the link to `endpoint`, creating it if necessary. The endpoint need not be a member."""
@@ -128,6 +129,7 @@ class Route:
         link.on_leader_reached()
         for each in self.links.values():
             each.on_leader_found()
+        self.close_kept_spares()
         self._tried.clear()
         self._tried_again.clear()
         return True
@@ -336,9 +338,19 @@ class Route:
         return True
 
     def close_spare(self, link: Link) -> None:
-        """Close a link that was opened for a single request, unless it is now in use."""
-        if self.links.get(link.endpoint) is link and not self._is_in_use(link):
-            self._close(link)
+        """Close a link that was opened for a single request, unless it is now in use.
+
+        It stays open until a search ends, because it may be the leader's, and a handshake takes several round trips.
+        """
+        self._spares[link.endpoint] = link
+        if not self.is_searching:
+            self.close_kept_spares()
+
+    def close_kept_spares(self) -> None:
+        while self._spares:
+            endpoint, link = self._spares.popitem()
+            if self.links.get(endpoint) is link and not self._is_in_use(link):
+                self._close(link)
 
     def _is_in_use(self, link: Link) -> bool:
         return link is self.target or link.has_calls()
