@@ -6,6 +6,7 @@ import re
 import shlex
 import subprocess
 import sys
+import threading
 import urllib.request
 from pathlib import Path
 
@@ -50,11 +51,13 @@ def damage(cluster, name):
 )
 def test_a_backup_survives_the_failure_of_its_source(cluster, tmp_path, monkeypatch, step, fault):
     original, failed = getattr(backup_download.Download, step), []
+    injecting = threading.Lock()  # no concurrent read may overtake the fault
 
     def fail_once(self, source, *arguments, **named):
-        if not failed and (step != "_read" or arguments[-1] > 0):
-            failed.append(source["node"])
-            fault(cluster, source["node"])
+        with injecting:
+            if not failed and (step != "_read" or arguments[-1] > 0):
+                failed.append(source["node"])
+                fault(cluster, source["node"])
         return original(self, source, *arguments, **named)
 
     monkeypatch.setattr(backup_download.Download, step, fail_once)

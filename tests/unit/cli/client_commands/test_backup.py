@@ -51,6 +51,7 @@ class Nodes:
         self.cluster_id = 1
         self.reads = 0
         self.source = ""  # of the latest read
+        self.this_read = threading.local()  # reads run concurrently
         self.recorded = []
         self.on_snapshot = lambda endpoint: None
         self.on_read = lambda offset: None
@@ -62,7 +63,7 @@ class Nodes:
 
     def read_snapshot(self, endpoint, index, offset):
         self.reads += 1
-        self.source = endpoint
+        self.source = self.this_read.source = endpoint
         changed = self.on_read(offset)
         whole = snapshot(index, self.cluster_id)
         return whole[offset : offset + CHUNK_BYTES] if changed is None else changed, len(whole)
@@ -377,7 +378,7 @@ def test_only_a_linearizable_backup_is_reported_to_the_nodes(client, nodes, tmp_
 @pytest.mark.parametrize("fault", [Unavailable("gone"), InvalidRequest("no such snapshot"), b"", b"x" * CHUNK_BYTES])
 def test_a_failure_in_the_middle_of_the_copy_does_not_mix_two_sources(nodes, fault):
     def read(offset):
-        if nodes.source == N2 and offset:
+        if nodes.this_read.source == N2 and offset:
             nodes.index = 20
             return fault if isinstance(fault, bytes) else raising(fault)()
         return None
