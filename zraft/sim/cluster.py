@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -16,6 +16,7 @@ from zraft.raft import Membership
 from zraft.sim.checks.availability import Availability, leader_of, raft_of
 from zraft.sim.checks.durable import WatchedLog, WatchedSnapshots, terms_of
 from zraft.sim.checks.queue_hints import check_hints
+from zraft.sim.faults.links import both_ways
 from zraft.sim.faults.schedule import SimFaults
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
@@ -281,8 +282,18 @@ class SimCluster:
     def poll(self) -> None:
         """Run the periodic checks. `advance` does so once per `SLICE_US`, however small its steps are."""
         self._poll_us = self.scheduler.now_us + SLICE_US
+        options = self.options
+        if (options.slow_sync_us or options.round_trip_us) and self.invariants.committed:
+            self.slow_down(options.slow_nodes or self.machines, options.slow_sync_us, options.round_trip_us)
         self.availability.poll()
         self.coordination.poll()
+
+    def slow_down(self, names: Iterable[str], sync_us: int, round_trip_us: int) -> None:
+        """Give machines a slow disk and long links. The cluster must recover from its faults while these last."""
+        for name in names:
+            self.machines[name].disk.extra_sync_us = sync_us
+            others = [other for other in self.machines if other != name]
+            self.network.distance_us |= dict.fromkeys(both_ways(name, others), round_trip_us // 2)
 
     def finish(self) -> None:
         """Heal all faults and check liveness.

@@ -85,6 +85,7 @@ class SimDisk:
     def __init__(self, scheduler: Scheduler, rng: Random, sync_us: int, counts: Counter[str]) -> None:
         self.elapsed_us = 0  # disk time used by the current actor handler; the host resets it
         self.factor = 1  # how many times slower than usual
+        self.extra_sync_us = 0  # the mean of a lasting delay, to which `factor` does not apply
         self.capacity_bytes = 0  # the size of the volume; 0 means unlimited and unknown
         self.stalled_until_us = 0
         self.full_until_us = 0
@@ -112,8 +113,8 @@ class SimDisk:
         """The virtual time at which the next operation is issued."""
         return self._scheduler.now_us + self.elapsed_us
 
-    def _spend(self, mean_us: int) -> None:
-        self.elapsed_us += int(mean_us * self.factor * (0.5 + self._rng.random()))
+    def _spend(self, mean_us: int, extra_us: int = 0) -> None:
+        self.elapsed_us += int((mean_us * self.factor + extra_us) * (0.5 + self._rng.random()))
         wait_us = self.stalled_until_us - self._scheduler.now_us - self.elapsed_us
         if wait_us > 0:
             self._counts["stalled-disk"] += 1
@@ -132,7 +133,7 @@ class SimDisk:
 
     def sync_directory(self, path: str) -> None:
         began_us = self.now_us
-        self._spend(self._sync_us)
+        self._spend(self._sync_us, self.extra_sync_us)
         done_us = self.now_us
         self._name_changes = [
             (issued, done_us if durable is None and issued <= began_us else durable, name, source, file)
@@ -201,7 +202,7 @@ class SimDisk:
 
     def sync(self, handle: int) -> None:
         file = self._handles[handle]
-        self._spend(self._sync_us)
+        self._spend(self._sync_us, self.extra_sync_us)
         done_us = self.now_us
         if self.failing_syncs:
             self.failing_syncs -= 1

@@ -48,6 +48,7 @@ class SimNetwork:
         self._random = Random(f"network {shared.seed}").random
         self._counts = shared.counts
         self.lag_us: dict[tuple[str, str], int] = {}  # (sender, receiver) -> extra delay
+        self.distance_us: dict[tuple[str, str], int] = {}  # likewise, but it does not heal
         self._cut_from_leader = shared.cut_from_leader
         self._held: dict[tuple[str, str], list[bytes]] = {}
         self._latest: dict[tuple[str, str], int] = {}  # (sender, receiver) -> arrival of the last frame
@@ -100,7 +101,7 @@ class SimNetwork:
     def is_healthy(self, one: str, other: str) -> bool:
         """Return whether frames pass in both directions without extra delay."""
         pairs = (one, other), (other, one)
-        return not any(pair in self.cut or pair in self.lag_us for pair in pairs)
+        return not any(pair in self.cut or pair in self.lag_us or self.distance_us.get(pair) for pair in pairs)
 
     # --- frames
 
@@ -137,7 +138,7 @@ class SimNetwork:
 
     def _carry(self, pair: tuple[str, str], frame: bytes, bulky: bool) -> None:
         scheduler = self._scheduler
-        arrival_us = scheduler.now_us + self._draw_delay_us() + self.lag_us.get(pair, 0)
+        arrival_us = scheduler.now_us + self._draw_delay_us() + self.lag_us.get(pair, 0) + self.distance_us.get(pair, 0)
         if bulky and self._bulk_bytes_per_second:
             begin_us = max(scheduler.now_us, self._free_us.get(pair, 0))
             self._free_us[pair] = begin_us + len(frame) * 1_000_000 // self._bulk_bytes_per_second

@@ -168,6 +168,10 @@ class Options(NamedTuple):
     snapshot_entries: int = NO_SNAPSHOTS  # entries after which a snapshot is due
     snapshot_keep: int = 0  # entries that stay in the log behind a snapshot
     chunk_bytes: int = 128 * 1024  # snapshot chunk size
+    # slow disks and long links, which begin after the first election and never heal
+    slow_nodes: tuple[str, ...] = ()  # the nodes that have them; empty means all
+    slow_sync_us: int = 0  # mean extra fsync latency
+    round_trip_us: int = 0  # extra round-trip time to the other nodes
     faults: tuple[str, ...] = ()
     fault_interval_ms: int = 1_000  # mean
     first_fault_ms: int = 0  # no fault is injected before this much time has passed
@@ -242,7 +246,20 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
             clients=6, client_window=3, think_ms=20, read_ratios=READ_RATIOS, client_timeout_ms=(300, 1_000),
             snapshot_entries=2, snapshot_keep=0,
         )  # fmt: skip
+    slowness = rng_for("slowness")
+    if slowness.random() < 0.15:
+        sync_ms, round_trip_ms = slowness.choice([(30, 0), (250, 0), (250, 0), (0, 150), (30, 200), (200, 80)])
+        return slowed(drawn, sync_ms, round_trip_ms, slowness.choice([(), (), ("n1",)]))
     return drawn
+
+
+def slowed(options: Options, sync_ms: int, round_trip_ms: int, nodes: tuple[str, ...] = ()) -> Options:
+    """Add lasting slow disks and long links, and leave out the workloads whose deadlines assume a fast cluster."""
+    return options._replace(
+        slow_sync_us=1000 * sync_ms, round_trip_us=1000 * round_trip_ms, slow_nodes=nodes, calm_ms=40_000,
+        client_timeout_ms=(5_000, 10_000), lease_holders=0, programs=0,
+        segment_bytes=512 * 1024,  # each new segment takes several syncs
+    )  # fmt: skip
 
 
 def with_replicas(options: Options, seed: int) -> Options:
@@ -253,6 +270,7 @@ def with_replicas(options: Options, seed: int) -> Options:
         replicas=rng.choice([1, 3, 3, 4]), clients=0, programs=0, accounts=0, former_ms=0, calm_ms=30_000,
         quota_bytes=quota_bytes, bootstrap_level=rng.choice([LEVEL_3 if quota_bytes else LEVEL_2, LEVEL_4, LEVEL_5]),
         snapshot_entries=max(options.snapshot_entries, 100), chunk_bytes=max(options.chunk_bytes, 10_000),
+        slow_sync_us=0, round_trip_us=0,
     )  # fmt: skip
 
 

@@ -7,7 +7,7 @@ a profile, the seed determines only the schedule, except that those with small l
 from __future__ import annotations
 
 from zraft.protocol.levels import LEVEL_1, LEVEL_4
-from zraft.sim.options import MOSTLY_READS, REPAIRS_IN_CHANGES, Options
+from zraft.sim.options import MOSTLY_READS, REPAIRS_IN_CHANGES, Options, slowed
 
 # The first election needs every node, so an earlier fault could keep the cluster from ever starting.
 _LIGHT = Options(
@@ -28,6 +28,7 @@ _SLOW_NODES = _LIGHT._replace(
     election_timeout_ms=(500, 800), sample_ms=100, read_ratios=(0.0,), think_ms=50, first_fault_ms=2_500,
     fault_interval_ms=100,
 )  # fmt: skip
+_FAILOVERS = _LIGHT._replace(faults=("crash-process", "isolate", "lag"), fault_interval_ms=700, snapshot_entries=10)
 _SMALL_SEGMENT_BYTES = 16 * 1024
 _DAMAGE = _LIGHT._replace(think_ms=40, snapshot_entries=30, segment_bytes=_SMALL_SEGMENT_BYTES, fault_interval_ms=500)
 _OUTAGES = ("crash-power", "kill-actor", "partition")
@@ -84,6 +85,8 @@ PROFILES = {
     "slow-leaders": _SLOW_NODES._replace(faults=("slow-leader",)),
     "slow-clusters": _SLOW_NODES._replace(faults=("slow-cluster", "busy-leader")),
     "limited-leaders": _SLOW_NODES._replace(faults=("slow-while-leading",)),
+    "slow-disks": slowed(_FAILOVERS, sync_ms=300, round_trip_ms=0),
+    "long-links": slowed(_FAILOVERS._replace(nodes=5), sync_ms=30, round_trip_ms=200),
     # overload
     "limits": _LIGHT._replace(
         faults=(*("burst",) * 12, *_BACKLOGS), fault_interval_ms=100, has_small_limits=True, burst=6, think_ms=100,

@@ -52,7 +52,7 @@ class Availability:
         self._network = network
         self._health: dict[str, NodeHealth] = {}
         timeout_ms = shared.options.election_timeout_ms[1]
-        in_flight_us = shared.options.delay_us[1] * (1 + LONG_DELAY)
+        in_flight_us = shared.options.delay_us[1] * (1 + LONG_DELAY) + shared.options.round_trip_us
         in_flight_us += MAX_LAG_US if "lag" in shared.options.faults else 0
         self._cut_off_limit_us = 3 * timeout_ms * 1000 + 200_000 + in_flight_us
         self._stall_limit_us = 2 * shared.settings.disk_stall_ms * 1000 + 300_000
@@ -235,7 +235,8 @@ class Availability:
         if process is None or raft_of(machine) is None or calm_us < POLL_US:
             return False
         waits = process.slots["log_writer"].busy_until_us > now_us + LONG_WRITE_US
-        if waits or disk.factor > 1 or disk.stalled_until_us > now_us or disk.full_until_us > now_us:
+        is_slow = waits or disk.factor > 1 or disk.extra_sync_us > 0
+        if is_slow or disk.stalled_until_us > now_us or disk.full_until_us > now_us:
             health.slow_disk_us = now_us
             return False
         return not process.is_paused() and machine.has_accurate_clock()
