@@ -24,6 +24,7 @@ compacts-to-the-newest: {profile: snapshots, invariant: a damaged snapshot can b
 compacts-unsaved: {profile: snapshots, invariant: a damaged snapshot can be replaced}
 comparison-sees-own-writes: {profile: transactions, invariant: the sum of all accounts stays the same}
 confirms-what-is-lost: {profile: recipes, invariant: only its holder acknowledges a queue item}
+counts-earlier-votes: {profile: late-votes, invariant: elected by a majority}
 cuts-damage: {profile: corrupt-logs, invariant: durable data is recovered}
 deletes-free-no-quota: {profile: tenants, invariant: applied once}
 double-counted-votes: {profile: elections, invariant: elected by a majority}

@@ -101,8 +101,8 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
     "snapshot_succeed_via_app_resp": (
         Progress,
         "matched",
-        lambda self, index, now_ms, matched=Progress.matched: (
-            None if self.state is ProgressState.SNAPSHOT else matched(self, index, now_ms)
+        lambda self, index, now_ms, disk_ms, matched=Progress.matched: (
+            None if self.state is ProgressState.SNAPSHOT else matched(self, index, now_ms, disk_ms)
         ),
     ),
     "split_vote": (RaftState, "arm_election", lambda self: setattr(self, "election_deadline_ms", self.now_ms + 300)),

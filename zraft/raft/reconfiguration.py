@@ -82,15 +82,15 @@ def caught_up_learners(leader: Leader) -> set[str]:
     """Return the learners that have caught up enough to be promoted (learner-before-voter).
 
     A new voter must finish a round within an election timeout. Under steady writes, a round takes one or two syncs, so
-    a slow disk never does. A repaired voter gets as long as a leader's disk may take: it has voted before, and the
-    cluster may tolerate one failure less until it votes again.
+    it also gets as long as those take on the leader. A repaired voter gets as long as a leader's disk may take at most:
+    it has voted before, and the cluster may tolerate one failure less until it votes again.
     """
     node = leader.node
     timeout_ms = node.settings.election_timeout_ms[0]
     caught_up = set()
     for peer in node.membership.learners:
         max_round_ms = node.settings.disk_stall_ms if peer in node.membership.returning else timeout_ms
-        if leader.progress[peer].is_caught_up(node.now_ms, max_round_ms, timeout_ms):
+        if leader.progress[peer].is_caught_up(node.now_ms, max_round_ms + node.slowness.disk_allowance_ms, timeout_ms):
             caught_up.add(peer)
     return caught_up
 

@@ -18,6 +18,7 @@ SLOW_MS = 25  # a shorter wait is not worth an election
 FACTOR = 4  # how many times longer than its followers a slow leader waits
 WINDOW = 10
 OUTLIERS = 2  # this many samples of a window are ignored
+MAX_ALLOWANCE_MS = 1_500  # a leadership transfer holds up writes, so one hang of the disk must not make it much longer
 MAX_BUSY_PERCENT = 75
 """The threads of a busy process wait for each other, so a wait counts less the more CPU time the process uses. The cap
 keeps a busy node with a very slow disk detectable."""
@@ -73,6 +74,7 @@ class Slowness:
         self.disk, self.cpu = Waits(), Waits()
         self.count = 0  # the number of samples, which is this object's clock
         self.transfers = 0  # how often this node has begun a transfer because it was slow
+        self.disk_allowance_ms = 0  # how long a peer with a disk like this node's may need for a few syncs
         self._writes = self._writes_ms = 0  # since the last sample
         self._last_write = 0
         self._snapshot_samples = 0
@@ -84,6 +86,7 @@ class Slowness:
     # --- measuring
 
     def on_write(self, took_ms: int) -> None:
+        self.disk_allowance_ms = min(max(4 * took_ms, 7 * self.disk_allowance_ms // 8), MAX_ALLOWANCE_MS)
         self._writes += 1
         self._writes_ms += took_ms
 

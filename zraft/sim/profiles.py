@@ -46,6 +46,10 @@ PROFILES = {
         nodes=5, faults=("transfer", "transfer", "crash-process"), fault_interval_ms=150, duplication=0.5, loss=0.05,
         delay_us=(100, 5_000), sync_us=3_000,
     ),
+    "late-votes": _LIGHT._replace(
+        faults=("transfer",), fault_interval_ms=40, duplication=1.0, long_delay=0.3, delay_us=(5_000, 20_000),
+        slow_sync_us=30_000,
+    ),
     "transfers": _BUSY._replace(
         faults=("transfer", "slow-disk"), fault_interval_ms=150, delay_us=(50, 300), sync_us=3_000
     ),

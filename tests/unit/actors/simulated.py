@@ -34,12 +34,13 @@ class ScriptedClient:
 
     is_idle = True  # it has no effect on the faults of a run
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, name="asker"):
         self.answers = []
+        self._name = name
         self._cluster = cluster
-        self._core = ClientCore(list(cluster.shared.endpoint_of.values()), Random(1))
+        self._core = ClientCore([cluster.shared.endpoint_of[node] for node in cluster.machines], Random(1))
         self._wakeup_us = NEVER_US
-        cluster.operators["asker"] = self
+        cluster.operators[name] = self
 
     def ask(self, *wanted, node=""):
         """Submit requests concurrently to `node`, or to the leader by default."""
@@ -60,7 +61,7 @@ class ScriptedClient:
         now, node_at = self._now(), self._cluster.shared.node_at
         self._core.tick(now)
         for outgoing in self._core.frames_to_send(now):
-            self._cluster.network.send_client("asker", node_at[outgoing.endpoint], outgoing.frame, is_response=False)
+            self._cluster.network.send_client(self._name, node_at[outgoing.endpoint], outgoing.frame, is_response=False)
         wakeup = self._core.next_wakeup(now)
         wakeup_us = NEVER_US if wakeup is None else int(max(wakeup, now + 0.001) * 1_000_000) + 1
         if wakeup_us < self._wakeup_us:

@@ -6,6 +6,7 @@ from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_respon
 from tests.unit.fake_bus import deliver
 from tests.wording import facts
 from zraft.errors import DataDamaged, NodeMustStop
+from zraft.flow.limits import MIN_PEER_WINDOW
 from zraft.messages import (
     Append,
     AppendEntries,
@@ -29,7 +30,6 @@ from zraft.messages import (
 )
 from zraft.protocol.wire.peers import pack_entries, unpack_entries
 from zraft.raft import Membership, Settings
-from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES
 
 CONFIG = Membership(9, members(3)).encode()
 SHORT = Settings(snapshot_keep=2)
@@ -233,7 +233,7 @@ def leader_with_compacted_log():
 
 def test_a_follower_that_needs_compacted_entries_is_sent_the_snapshot():
     scene = leader_with_compacted_log()
-    assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("n3", 100, 0, SNAPSHOT_CHUNK_BYTES)]
+    assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("n3", 100, 0, MIN_PEER_WINDOW // 2)]
     scene.say("snapshot_writer", SnapshotRead("n3", 100, 0, b"x" * 1_000, 1_000))
     assert ("n3", InstallSnapshot(5, 100, 3, 0, 1_000, b"x" * 1_000)) in scene.to_peers()
     scene.peers_say(("n3", InstallSnapshotResponse(5, 100, 1_000)))

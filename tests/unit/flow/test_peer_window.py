@@ -7,8 +7,6 @@ import pytest
 from zraft.flow.limits import INITIAL_PEER_WINDOW, MAX_PEER_WINDOW, MIN_PEER_WINDOW
 from zraft.flow.windows import PeerWindow
 
-TICK_MS = 50  # the resolution of a leader's clock
-
 
 def carry(flow, bytes_a_ms, delay_ms, size, seconds, began_ms=0):
     """Saturate a simulated link with messages of at most `size` bytes.
@@ -18,16 +16,15 @@ def carry(flow, bytes_a_ms, delay_ms, size, seconds, began_ms=0):
     in_flight = deque()  # (acknowledgment time, end)
     free_ms, end, arrived, peak = 0.0, 0, 0, 0
     for now_ms in range(began_ms, began_ms + 1_000 * seconds):
-        clock_ms = now_ms // TICK_MS * TICK_MS
         while in_flight and in_flight[0][0] <= now_ms:
             arrived = in_flight.popleft()[1]
-            flow.acknowledged(arrived, clock_ms)
+            flow.acknowledged(arrived, now_ms)
         while flow.has_room():
             portion = flow.portion(size)
             free_ms = max(free_ms, now_ms) + portion / bytes_a_ms
             end += portion
             in_flight.append((free_ms + delay_ms, end))
-            flow.sent(end, portion, clock_ms)
+            flow.sent(end, portion, now_ms)
         if now_ms >= began_ms + 500 * seconds:
             peak = max(peak, end - arrived)
     return arrived, peak
@@ -52,7 +49,7 @@ def test_the_window_adapts_to_increased_latency():
     carry(flow, 1_000, 10, 128 * 1024, 30)
     flow.clear()
     arrived, _ = carry(flow, 1_000, 400, 128 * 1024, 60, began_ms=30_000)
-    assert arrived >= 0.25 * 60_000_000
+    assert arrived >= 0.35 * 60_000_000
 
 
 def test_light_traffic_does_not_change_the_window():
@@ -71,3 +68,15 @@ def test_a_message_larger_than_the_window_is_sent_alone():
     assert not flow.has_room()
     flow.acknowledged(1, 5_000)
     assert flow.has_room() and not flow
+
+
+@pytest.mark.parametrize(
+    ("timeout_ms", "disk_ms", "limit_ms"), [(50, 0, 100), (150, 0, 100), (1_000, 0, 666), (150, 300, 400)]
+)
+def test_the_tolerated_delay_follows_the_election_timeout_and_the_disk(timeout_ms, disk_ms, limit_ms):
+    flow = PeerWindow(timeout_ms)
+    for end, delay_ms in enumerate((0, limit_ms, limit_ms + 1), 1):
+        before = flow.size_bytes
+        flow.sent(end, before, 1_000 * end)
+        flow.acknowledged(end, 1_000 * end + delay_ms, disk_ms)
+        assert (flow.size_bytes < before) == (delay_ms > limit_ms)

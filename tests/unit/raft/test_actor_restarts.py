@@ -11,7 +11,7 @@ from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 from zraft.protocol.wire.values import MAX_ARRAY
 from zraft.raft import Address, Durable, Membership, Raft, RaftRole, Settings
 from zraft.raft.applying import REPLAY_BYTES
-from zraft.raft.log import RaftLog
+from zraft.raft.log import RaftLog, size_of
 
 MEMBERS = Membership(7, {name: Address(f"tcp://{name}:1", f"tcp://{name}:2") for name in ("n1", "n2", "n3")})
 ENTRIES = [Entry(1, 0, EntryKind.COMMAND, b"%d" % index) for index in range(1, 11)]
@@ -88,6 +88,21 @@ def test_entries_read_for_a_lagging_peer_fit_its_decoding_limits():
     raft.on_log_read("n2", 1, [Entry(1, 0, EntryKind.COMMAND, b"")] * 29_000)
     [message] = [message for peer, message in raft.take_output().messages if peer == "n2"]
     assert unpack_peer(pack_peer(message, EntriesCache())) == message and len(message.entries) > 1_000
+
+
+def test_one_read_fetches_all_that_may_be_sent_however_small_the_window_is():
+    entry = Entry(1, 0, EntryKind.COMMAND, bytes(20_000))
+    raft = leader(RaftLog([(1, 1)], 100, [entry]))
+    raft.step("n2", AppendResponse(2, False, 100, 0, 1))
+    raft.step("n2", AppendResponse(2, True, 1, 0, 0))
+    raft.leader.progress["n2"].window.size_bytes = limits.MIN_PEER_WINDOW
+    assert ("n2", 2, limits.MIN_PEER_ENTRY_BYTES) in raft.take_output().log_reads
+    raft.on_log_read("n2", 2, 20 * [entry])
+    output = raft.take_output()
+    assert [message.prev_log_index for peer, message in output.messages if peer == "n2"] == list(range(1, 21))
+    assert output.log_reads == [("n2", 22, limits.MIN_PEER_ENTRY_BYTES - size_of(20 * [entry]))]
+    raft.on_log_read("n2", 22, 20 * [entry])
+    assert len(raft.take_output().messages) == 7, "the rest exceeds the limit"
 
 
 def test_a_leader_steps_down_if_its_log_writer_does_not_recover():

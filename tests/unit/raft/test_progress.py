@@ -4,7 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zraft.flow.limits import INITIAL_PEER_WINDOW, MAX_PEER_WINDOW
+from zraft.flow.limits import MAX_PEER_WINDOW, MIN_PEER_WINDOW
+from zraft.flow.parts import needs_parts
+from zraft.messages import InstallSnapshot
+from zraft.protocol.wire.peers import EntriesCache, pack_peer
 from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES, Progress, ProgressState
 
 MAX_PEER_MESSAGES = 8
@@ -179,14 +182,17 @@ def test_a_transfer_that_is_resumed_skips_what_the_follower_has():
 
 def test_a_transfer_starts_with_a_small_window():
     progress = sending(20)
-    progress.window.size_bytes = INITIAL_PEER_WINDOW
-    assert chunks(progress) == [0, 1]
-    progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 1)
-    progress.window.size_bytes = SNAPSHOT_CHUNK_BYTES
-    half = SNAPSHOT_CHUNK_BYTES // 2
-    assert progress.next_chunk(1) == (4 * half, half), "a slow link gets smaller chunks"
-    assert progress.next_chunk(1) == (5 * half, half)
-    assert progress.next_chunk(1) is None
+    progress.window._narrowed_ms = 0  # an earlier congestion must not slow down its growth
+    progress.begin_snapshot(70, 2, 20 * SNAPSHOT_CHUNK_BYTES, 0)
+    half = MIN_PEER_WINDOW // 2
+    assert [progress.next_chunk(0) for _ in range(3)] == [(0, half), (half, half), None]
+    progress.on_chunk_acked(2 * half, 1)
+    assert [progress.next_chunk(1) for _ in range(3)] == [(2 * half, 2 * half), (4 * half, 2 * half), None]
+
+
+def test_a_chunk_needs_no_parts():
+    chunk = InstallSnapshot(*5 * [1 << 62], bytes(SNAPSHOT_CHUNK_BYTES))
+    assert not needs_parts([pack_peer(chunk, EntriesCache())])
 
 
 def test_a_lost_partial_snapshot_is_resent_only_after_a_probe():
@@ -199,9 +205,9 @@ def test_a_lost_partial_snapshot_is_resent_only_after_a_probe():
     progress.on_chunk_acked(0, 1)
     progress.on_chunk_acked(0, 1)
     assert chunks(progress) == [], "its disk may be full, so an immediate retry is pointless"
-    assert progress.start_probe_if_due(1 + 3 * 50, 50)
+    assert progress.start_probe_if_due(1 + 3 * 50, 50) and progress.start_probe_if_due(1 + 9 * 50, 50)
     assert chunks(progress) == [], "there is no answer yet"
-    progress.on_chunk_acked(0, 200)
+    progress.on_chunk_acked(0, 500)
     assert chunks(progress) == list(range(8))
 
 
@@ -234,6 +240,9 @@ def test_only_lost_chunks_are_resent():
     assert chunks(progress) == [], "the probe was already resolved"
     assert progress.start_probe_if_due(450, 50)
     progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 460)
+    assert chunks(progress) == [], "on a long link, this is the response to an earlier probe"
+    assert progress.start_probe_if_due(750, 50)
+    progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 760)
     assert chunks(progress) == list(range(5, 13)), "the chunks before the probe were lost"
 
 
@@ -254,8 +263,9 @@ def test_a_fully_sent_snapshot_is_probed_until_it_is_durable():
 def test_a_newer_snapshot_resets_the_offset_and_the_backoff():
     progress = sending(20)
     chunks(progress)
-    assert progress.start_probe_if_due(150, 50)
+    assert progress.start_probe_if_due(150, 50) and progress.start_probe_if_due(400, 40)
     progress.begin_snapshot(70, 2, 2 * SNAPSHOT_CHUNK_BYTES, 400)
+    progress.window.size_bytes = MAX_PEER_WINDOW
     assert chunks(progress) == [0, 1]
     progress.on_chunk_acked(0, 500)
     assert chunks(progress) == []

@@ -6,7 +6,15 @@ from tests.unit.raft.cluster_harness import elected_cluster
 from zraft.actors.consensus.speed_reports import SpeedReports
 from zraft.messages import SpeedNotice
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
-from zraft.raft.slowness import DECLINE_SAMPLES, IDLE_SAMPLES, RETRY_SAMPLES, SNAPSHOT_SAMPLES, WINDOW, Slowness
+from zraft.raft.slowness import (
+    DECLINE_SAMPLES,
+    IDLE_SAMPLES,
+    MAX_ALLOWANCE_MS,
+    RETRY_SAMPLES,
+    SNAPSHOT_SAMPLES,
+    WINDOW,
+    Slowness,
+)
 
 FAST_MS, SLOW_MS = 2, 400
 both_resources = pytest.mark.parametrize("resource", ["disk", "cpu"])
@@ -167,9 +175,9 @@ def test_a_failed_transfer_is_not_repeated_at_once():
     scene = Scene()
     scene.cluster.drop = lambda packet: type(packet.message).__name__ == "TimeoutNow"
     assert scene.run(WINDOW, n1=SLOW_MS) == "n1"
-    scene.cluster.run(400)
+    scene.cluster.run(400 + MAX_ALLOWANCE_MS)
     scene.cluster.drop = lambda packet: False
-    assert scene.run(RETRY_SAMPLES - 1, n1=SLOW_MS) == "n1", "each attempt blocks writes for an election timeout"
+    assert scene.run(RETRY_SAMPLES - 1, n1=SLOW_MS) == "n1", "each attempt blocks writes until it times out"
     assert scene.run(1, n1=SLOW_MS) != "n1"
 
 

@@ -208,7 +208,9 @@ class Running:
         raft = self.raft
         if message.levels:
             raft.on_levels(message.levels)
-        if raft.leader is None and not self.context.has_credit("log_writer"):
+        if raft.leader is not None:
+            raft.link_ms = self.context.now_ms()
+        elif not self.context.has_credit("log_writer"):
             return  # treated as packet loss, because any message could cause another log write
         if raft.leader_id is None:
             self.reachability.on_inbound(raft, message)

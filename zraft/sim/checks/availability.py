@@ -34,6 +34,7 @@ class NodeHealth:
         self.cut_off_us: int | None = None  # when it lost contact with a quorum
         self.members: Membership | None = None  # its configuration at that time
         self.removed_us: int | None = None  # when it learned of its own removal while still leading
+        self.allowance_us = 0  # how much longer its slow disk may then make the transfer
         self.stalled_us: int | None = None  # when its disk stalled or filled up
         self.writes_us: int | None = None  # when consensus began to wait for a write
         self.is_full = False  # the disk rejects writes instead of stalling
@@ -120,6 +121,7 @@ class Availability:
             health.removed_us = None
         elif health.removed_us is None:
             health.removed_us = self._shared.scheduler.now_us
+            health.allowance_us = 2 * raft.slowness.disk_allowance_ms * 1000
         calm = health.cut_off_us is None and health.stalled_us is None and not is_removed
         if calm and not (leader and raft.current_term > term):
             return
@@ -147,7 +149,7 @@ class Availability:
                 )
         if health.removed_us is not None:
             quiet_us = now_us - max(health.removed_us, health.disturbed_us)
-            if quiet_us > self._removed_limit_us:
+            if quiet_us > self._removed_limit_us + health.allowance_us:
                 return Violation("a removed leader steps down", f"{machine.name} still leads after {quiet_us} us")
         leader, term = self._leader
         if leader and raft.current_term > term:

@@ -11,7 +11,7 @@ from zraft.actors.log_writer import LogWriter
 from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.term_check import TermChecks
 from zraft.flow.parts import Part, PartReceiver
-from zraft.messages import Applied, EntryKind
+from zraft.messages import Applied, EntryKind, VoteResponse
 from zraft.protocol.wire.clients import TermCondition
 from zraft.raft import follower, identity, membership, replication
 from zraft.raft.applying import ApplyQueue
@@ -118,7 +118,8 @@ def _double_counted_votes(patch: Any) -> None:
 
     def on_vote_response(self: Raft, peer: str, response: Any, store_id: int = 0) -> None:
         counted = peer
-        while response.granted and self.election and counted in self.election.votes:
+        running = self.pre_vote if response.pre_vote else self.election
+        while response.granted and running and counted in running.votes:
             counted += "'"
         original(self, counted, response, store_id)
 
@@ -130,6 +131,15 @@ def _double_counted_votes(patch: Any) -> None:
 
     patch(Raft, "on_vote_response", on_vote_response)
     patch(Election, "has_won", has_won)
+
+
+@mutant("counts-earlier-votes", "late-votes-count")
+@instead_of(Raft, "step_older_term")
+def _counts_earlier_votes(original: Any, self: Raft, sender: str, message: Any) -> None:
+    """Counts a late vote even if it is for an earlier term."""
+    if isinstance(message, VoteResponse) and self.log.last_index:
+        self.on_vote_response(sender, message._replace(term=self.current_term))
+    original(self, sender, message)
 
 
 # --- logs
