@@ -22,7 +22,7 @@ from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
 from zraft.client.watch import WatchReader, select
-from zraft.errors import ZraftError
+from zraft.errors import OutcomeUnknown, ZraftError
 from zraft.node.profiling.histogram import Histogram
 
 KEY_PREFIX = b"bench/"
@@ -70,17 +70,25 @@ class Outcome:
 
     Attributes:
         completed: Successful operations within the measurement period.
-        seconds: Latencies by operation kind, for each second of the measurement.
+        late: Successful operations that ended after it. Their latencies belong to its last second.
+        seconds: Latencies of successful operations, by the second in which they ended and by kind.
+        failed: Latencies of failed operations, by kind.
+        failures: The number of failed operations, by the second in which they began and by "unknown" or "fail".
     """
 
     def __init__(self) -> None:
-        self.completed = 0
+        self.completed = self.late = 0
         self.errors: Counter[str] = Counter()
         self.seconds: dict[int, dict[str, Histogram]] = {}
+        self.failed = _histograms()
+        self.failures: Counter[tuple[int, str]] = Counter()
 
     def add(self, other: Outcome) -> None:
         self.completed += other.completed
+        self.late += other.late
         self.errors.update(other.errors)
+        self.failures.update(other.failures)
+        _add_kinds(self.failed, other.failed)
         for second, kinds in other.seconds.items():
             _add_kinds(self.seconds.setdefault(second, _histograms()), kinds)
 
@@ -89,7 +97,8 @@ class Outcome:
             second: {kind: histogram.as_json() for kind, histogram in kinds.items()}
             for second, kinds in self.seconds.items()
         }
-        return {**vars(self), "seconds": seconds}
+        failed = {kind: histogram.as_json() for kind, histogram in self.failed.items()}
+        return {**vars(self), "seconds": seconds, "failed": failed, "failures": list(self.failures.items())}
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> Outcome:
@@ -99,13 +108,15 @@ class Outcome:
             int(second): {kind: Histogram.from_json(histogram) for kind, histogram in kinds.items()}
             for second, kinds in fields["seconds"].items()
         }
+        outcome.failed = {kind: Histogram.from_json(histogram) for kind, histogram in fields["failed"].items()}
+        outcome.failures = Counter({tuple(key): count for key, count in fields["failures"]})
         return outcome
 
     @property
     def latencies(self) -> dict[str, Histogram]:
-        """The latencies of the whole measurement period, by operation kind."""
+        """The latencies of all operations, by kind. Without the failed ones, they would look too good."""
         total = _histograms()
-        for kinds in self.seconds.values():
+        for kinds in (*self.seconds.values(), self.failed):
             _add_kinds(total, kinds)
         return total
 
@@ -209,14 +220,19 @@ class Load:
         self._record(kind, due, now, error)
 
     def _record(self, kind: str, due: float, now: float, error: ZraftError | None = None) -> None:
-        if not self._measured_from <= (due if self.plan.rate else now) < self._end:
-            return  # in the warm-up, or after the end
-        if error is not None:
-            self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
-        elif now < self._end:
-            self.outcome.completed += 1
-        # Failed operations are included, or the latencies would look too good.
+        if (due if self.plan.rate else now) < self._measured_from or due >= self._end:
+            return  # in the warm-up, or begun after the end
         latency_us = int((now - due) * 1_000_000)
+        if error is not None:
+            began = int(max(0.0, due - self._measured_from))  # a timeout expires long after the outage began
+            self.outcome.failures[began, "unknown" if isinstance(error, OutcomeUnknown) else "fail"] += 1
+            self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
+            self.outcome.failed[kind].record(latency_us)
+            return
+        if now < self._end:
+            self.outcome.completed += 1
+        else:
+            self.outcome.late += 1
         second = int(min(now, self._end - 1e-6) - self._measured_from)
         histograms = self.outcome.seconds.get(second)
         if histograms is None:

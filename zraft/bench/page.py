@@ -36,14 +36,16 @@ def render(measured: Measured, threads: Mapping[str, str]) -> str:
         ]
         metrics.append((report.format_us(histogram.max_us), f"longest{named}"))
     notes = "".join(f'<p class="note">{escape(text)}</p>' for text in report.remarks(measured))
-    caption = "Latency of the operations completed in each second, on a logarithmic scale."
+    caption = "Latency of the operations that succeeded in each second, on a logarithmic scale."
     body = [
         f"<header><h1>zraft-bench</h1><p>{escape(report.about(measured.workload))}</p></header>",
         tiles(metrics),
         notes,
         section("latency", "Latency", caption, legend([("p50", "median"), ("p99", "99 %"), ("max", "longest")]),
                 charts.latency(seconds, end_s)),
-        section("throughput", "Throughput", "Operations completed per second.", charts.throughput(whole, end_s)),
+        section("throughput", "Throughput", "Operations per second. A failure is shown when the operation began.",
+                legend([("ok", "ok"), ("unknown", "outcome unknown"), ("fail", "not applied")]),
+                charts.throughput(whole, end_s)),
         _cpu(report.cpu_table(measured, threads)),
     ]  # fmt: skip
     data = {**report.as_json(measured, threads), "timeline": [], "end_s": end_s}

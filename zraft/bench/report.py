@@ -52,9 +52,9 @@ def latency_lines(measured: Measured) -> list[str]:
     """Return a table of throughput and latencies by kind of operation."""
     found = kinds(measured)
     rows = [["", "ops/s", *QUANTILES, "max"]]
-    total = sum(histogram.count for histogram in found.values())
+    succeeded = {kind: histogram.count - measured.outcome.failed[kind].count for kind, histogram in found.items()}
     for kind, histogram in found.items():
-        rate = measured.ops_per_s * histogram.count / total
+        rate = measured.ops_per_s * succeeded[kind] / max(1, sum(succeeded.values()))
         cells = [format_us(histogram.quantile_us(share)) for share in QUANTILES.values()]
         rows.append([kind, f"{rate:,.0f}", *cells, format_us(histogram.max_us)])
     if not found:
@@ -113,13 +113,16 @@ def lines_of(measured: Measured, threads: Mapping[str, str]) -> list[str]:
 def seconds_of(measured: Measured) -> list[Second]:
     """Return the statistics of each second, over all kinds of operations."""
     seconds = []
-    for number in range(math.ceil(measured.workload.duration_s)):
+    outcome, count = measured.outcome, math.ceil(measured.workload.duration_s)
+    for number in range(count):
         all_kinds = Histogram()
-        for histogram in measured.outcome.seconds.get(number, {}).values():
+        for histogram in outcome.seconds.get(number, {}).values():
             all_kinds.add(histogram)
         figures = all_kinds.figures()
         p50, p99, longest = (figures[name] / 1000 if all_kinds.count else None for name in ("p50", "p99", "max"))
-        seconds.append(Second(all_kinds.count, 0, 0, p50, p99, longest))
+        ok = all_kinds.count - (outcome.late if number == count - 1 else 0)
+        unknown, fail = outcome.failures[number, "unknown"], outcome.failures[number, "fail"]
+        seconds.append(Second(ok, unknown, fail, p50, p99, longest))
     return seconds
 
 

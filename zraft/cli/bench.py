@@ -237,6 +237,8 @@ def _run(session: CliSession, plot: Path | None, with_stages: bool = False, **lo
         raise Failure(f"{sum(measured.outcome.errors.values()):,} operations failed", ExitStatus.FAILED)
     if not measured.outcome.completed:
         raise Failure("no operation completed during the measurement: try a longer --duration", ExitStatus.FAILED)
+    if measured.workload.watches and not measured.outcome.latencies["watch"].count:
+        raise Failure("no watch received a change: try a longer --duration, or read the node logs", ExitStatus.FAILED)
 
 
 def _check_profiled(reports: Mapping[str, Report]) -> None:

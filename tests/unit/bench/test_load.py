@@ -4,9 +4,11 @@ import json
 
 import pytest
 
+from zraft.bench import page, report
 from zraft.bench.load import TIMEOUT_SECONDS, Load, Outcome, Plan, key_of
+from zraft.bench.run import Measured, Workload
 from zraft.cli.bench import MAX_KEYS
-from zraft.errors import OutcomeUnknown
+from zraft.errors import OutcomeUnknown, Unavailable
 
 PLAN = Plan(("tcp://127.0.0.1:1",), 1.0, 4, 0.0, 100, 256, 2.0, 1.0, 0, 1, seed=1)
 START = 100.0
@@ -28,7 +30,7 @@ class FakeStore:
         self.open.append((self.served_at(self.now), on_done))
         self.most_open = max(self.most_open, len(self.open))
 
-    def run(self, plan, error=None):
+    def run(self, plan, error=None, error_from=START):
         """Run the load to its end, in steps of a millisecond."""
         load = Load(plan, self, lambda: self.now)
         load.begin(START)
@@ -38,7 +40,7 @@ class FakeStore:
             due = [on_done for at, on_done in self.open if at <= self.now]
             self.open = [(at, on_done) for at, on_done in self.open if at > self.now]
             for on_done in due:
-                on_done(1, error)
+                on_done(1, error if self.now >= error_from else None)
         return load.outcome
 
 
@@ -56,7 +58,7 @@ def test_a_closed_loop_keeps_a_fixed_number_in_flight():
     load = store.run(PLAN)
     assert store.most_open == PLAN.in_flight
     latencies = load.latencies["put"]
-    assert latencies.count == load.completed
+    assert latencies.count == load.completed + PLAN.in_flight
     assert abs(load.completed - PLAN.in_flight * PLAN.duration_s / 0.010) <= PLAN.in_flight
     assert 9_500 <= latencies.quantile_us(0.5) <= 10_500
     assert sorted(load.seconds) == [0, 1]
@@ -100,8 +102,42 @@ def test_failed_operations_count_toward_latency():
     sent = json.dumps(FakeStore(ten_ms).run(PLAN, OutcomeUnknown("set: no answer")).as_json())
     outcome.add(Outcome.from_json(json.loads(sent)))
     assert outcome.completed == 0
+    assert {second for second, _ in outcome.failures} == {0, 1}
     assert sum(outcome.errors.values()) == outcome.latencies["put"].count > 0
     assert list(outcome.errors) == ["OutcomeUnknown: set: no answer"]
+
+
+def measure_outage(rate, error):
+    """Measure 3 s. A request that is sent after the first 1.45 s ends at its timeout, with `error`."""
+    store = FakeStore(lambda now: now + (0.01 if now < START + 2.45 else TIMEOUT_SECONDS))
+    sent = json.dumps(store.run(PLAN._replace(rate=rate, duration_s=3.0), error, START + 5).as_json())
+    outcome = Outcome()
+    outcome.add(Outcome.from_json(json.loads(sent)))
+    return Measured(Workload("put", 1.0, 4, 1, rate, 100, 256, 3.0, 1.0), outcome, 3.0, {}, [], 0.0, (None, None))
+
+
+def test_a_closed_loop_counts_failures_after_the_end():
+    outcome = measure_outage(0.0, OutcomeUnknown("timeout")).outcome
+    assert outcome.errors == {"OutcomeUnknown: timeout": PLAN.in_flight}
+    assert outcome.latencies["put"].max_us == pytest.approx(5_000_000, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("error", "counts"),
+    [
+        (OutcomeUnknown("timeout"), [(10, 0, 0), (5, 5, 0), (0, 10, 0)]),
+        (Unavailable("no leader"), [(10, 0, 0), (5, 0, 5), (0, 0, 10)]),
+        (None, [(10, 0, 0), (5, 0, 0), (0, 0, 0)]),
+    ],
+)
+def test_seconds_and_plots_separate_successes_from_failures(error, counts):
+    measured = measure_outage(10.0, error)
+    seconds = report.seconds_of(measured)
+    assert [(second.ok, second.unknown, second.fail) for second in seconds] == counts
+    assert (seconds[-1].max_ms is None) == (error is not None)
+    html = page.render(measured, {})
+    assert html.count('<rect fill="var(--ok)"') == 2
+    assert html.count("<rect fill=") == (4 if error else 2)
 
 
 @pytest.mark.slow

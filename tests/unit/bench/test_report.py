@@ -51,6 +51,13 @@ def test_the_text_report_has_latency_and_cpu_tables():
     assert not any("client-bound" in line or "disturbed" in line for line in lines)
 
 
+def test_failures_do_not_count_toward_the_rate_of_their_kind():
+    run = measured()
+    for _ in range(500):
+        run.outcome.failed["put"].record(5_000_000)
+    assert [line.split()[:2] for line in report.latency_lines(run)[1:]] == [["put", "250"], ["get", "250"]]
+
+
 def test_unreliable_results_are_flagged():
     run = measured(clients=(0.5, 1.9), others=1.0)
     run.outcome.errors = Counter({"OutcomeUnknown: set": 3})

@@ -78,3 +78,16 @@ def test_a_run_without_completed_operations_fails(client, monkeypatch):
     result = run("-e", "tcp://127.0.0.1:7101", "put")
     assert result.exit_code == 1
     assert mentions(result.stderr, "zraft-bench: no operation ... --duration")
+
+
+def test_a_watch_load_that_receives_nothing_fails(client, monkeypatch):
+    for report in client.reports:
+        report["threads"] = []
+    outcome = Outcome()
+    outcome.completed, outcome.seconds[0] = 1, outcome.latencies
+    outcome.seconds[0]["put"].record(1000)
+    monkeypatch.setattr("zraft.bench.run.measure", lambda load, *_: Measured(load, outcome, 1.0, {}, [], 0.0, (0, 0)))
+    result = run("-e", "tcp://127.0.0.1:7101", "watch")
+    assert result.exit_code == 1 and "no watch received a change" in result.stderr
+    outcome.seconds[0]["watch"].record(1000)
+    assert run("-e", "tcp://127.0.0.1:7101", "watch").exit_code == 0
