@@ -35,9 +35,10 @@ RESTART_SECONDS = 10.0
 def kill_actor_command(session: CliSession, node: str, actor: str, mid_handler: bool) -> None:
     """Kill one ACTOR of NODE.
 
-    Waits for the actor to restart and prints how long that took. The node's process keeps running. ACTOR is frontend,
-    transport, consensus, election_timer, log_writer, snapshot_writer or applier. Depending on its configuration, a node
-    also runs json_gateway, monitor and authenticator.
+    Waits for the actor to restart. Prints how long that took, unless the node's response was lost, as it is with the
+    frontend. The node's process keeps running. ACTOR is frontend, transport, consensus, election_timer, log_writer,
+    snapshot_writer or applier. Depending on its configuration, a node also runs json_gateway, monitor and
+    authenticator.
 
     Example: zraft-chaos kill-actor leader consensus
     """
@@ -48,15 +49,15 @@ def kill_actor_command(session: CliSession, node: str, actor: str, mid_handler: 
     report = find(cluster, node)
     endpoint, before = report["endpoint"], _incarnation(report, actor)
     with Client(endpoint) as client:
-        started = time.monotonic()
+        started, timed_out = time.monotonic(), False
         try:
             fault = {"op": "kill-actor", "actor": actor, "boundary": int(mid_handler)}
             client.inject_fault(endpoint, fault, timeout=RESPONSE_SECONDS)
         except OutcomeUnknown:
-            pass  # the response may be lost with the actor; its incarnation shows whether it was killed
+            timed_out = True  # the response may be lost with the actor; its incarnation shows whether it was killed
         after = _wait_for_restart(client, node, actor, before, started + RESTART_SECONDS)
-        took_ms = (time.monotonic() - started) * 1000
-    click.echo(f"killed {actor} of {node}; it restarted after {took_ms:.0f} ms (incarnation {before} -> {after})")
+        took = "" if timed_out else f" after {(time.monotonic() - started) * 1000:.0f} ms"
+    click.echo(f"killed {actor} of {node}; it restarted{took} (incarnation {before} -> {after})")
 
 
 @cli.command("stall-actor")

@@ -52,7 +52,8 @@ def test_mid_handler_selects_the_kill_point(killing):
 
 def test_a_response_lost_with_the_actor_is_not_an_error(killing):
     killing.error = OutcomeUnknown("no answer")
-    assert run("kill-actor", "n2", "consensus").exit_code == 0
+    result = run("kill-actor", "n2", "consensus")
+    assert (result.exit_code, result.stdout) == (0, "killed consensus of n2; it restarted (incarnation 1 -> 2)\n")
 
 
 def test_kill_actor_times_out_without_a_restart(client, monkeypatch):

@@ -22,10 +22,10 @@ from zraft.cli.chaos_commands.nodes import (
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Duration, ExitStatus, Failure, Number
 from zraft.cli.shared.session import JSON, CliSession, session_options
-from zraft.diagnosis import ClusterView, Report
+from zraft.diagnosis import Report
 from zraft.errors import OutcomeUnknown
 from zraft.node.faults import inject
-from zraft.node.faults.state import ANY_PEER, MAX_DELAY_MS
+from zraft.node.faults.state import ANY_PEER, DIRECTIONS, MAX_DELAY_MS
 
 ALL = "all"
 
@@ -127,19 +127,16 @@ def delay_command(session: CliSession, node: str, ms: float, jitter: float) -> N
     """Delay messages between nodes.
 
     Adds MS milliseconds in each direction between NODE and its peers, or between all nodes, so a round trip takes
-    twice MS longer. Delays for NODE and for `all` add up. An MS of 0 removes the delay.
+    twice MS longer. Delays at both ends of a link add up. An MS of 0 removes the delay that is set on NODE, or on
+    all nodes.
 
     Example: zraft-chaos delay all 30 --jitter 10
     """
     if ms + jitter > MAX_DELAY_MS:
         raise click.UsageError(f"expected a delay of at most {MAX_DELAY_MS} ms, got {ms + jitter:g} ms")
     min_ms, max_ms = max(0, ms - jitter), ms + jitter
-    cluster, node = survey_for(session, node)
-    add_links(cluster, {name: inject.delay(min_ms, max_ms, directions) for name, directions in _targets(cluster, node)})
-    if max_ms:
-        _confirm(f"{_links_of(node)} have an added delay of {_span([min_ms, max_ms])} in each direction", node)
-    else:
-        click.echo(f"{_links_of(node)} have no added delay")
+    effect = f"have an added delay of {_span([min_ms, max_ms])} in each direction" if max_ms else "have no added delay"
+    _change_links(session, node, "delay_ms", [min_ms, max_ms], effect, is_removal=not max_ms)
 
 
 @cli.command("drop")
@@ -150,27 +147,36 @@ def drop_command(session: CliSession, node: str, percent: float) -> None:
     """Drop a percentage of the messages between nodes.
 
     Applies in each direction between NODE and its peers, or between all nodes. A partitioned link stays partitioned.
-    A PERCENT of 0 removes the fault.
+    A PERCENT of 0 removes the fault that is set on NODE, or on all nodes.
 
     Example: zraft-chaos drop n1 20
     """
+    effect = f"drop {percent:g} % of the messages in each direction" if percent else "drop no messages"
+    _change_links(session, node, "drop", percent / 100, effect, is_removal=not percent)
+
+
+def _change_links(session: CliSession, node: str, field: str, value: object, effect: str, is_removal: bool) -> None:
+    """Set one field of the link rules of a node, or of all nodes, and print the result."""
     cluster, node = survey_for(session, node)
-    add_links(cluster, {name: inject.drop(percent / 100, directions) for name, directions in _targets(cluster, node)})
-    if percent:
-        _confirm(f"{_links_of(node)} drop {percent:g} % of the messages in each direction", node)
+    names, links = (cluster.names, "all links") if node == ALL else ([node], f"the links of {node}")
+    # `all` adds only outgoing rules, so that no message is affected twice.
+    directions = ("out",) if node == ALL and not is_removal else DIRECTIONS
+    add_links(cluster, {name: {ANY_PEER: dict.fromkeys(directions, {field: value})} for name in names})
+    remaining = set()
+    for name, report in cluster.responses.items():
+        rules = inject.in_force(report, "links")
+        for link in rules.values() if name in names else [rules.get(node, rules.get(ANY_PEER, {}))]:
+            for direction, rule in link.items():
+                is_replaced = name in names and direction in directions
+                if (field in rule and not is_replaced) or (field == "drop" and inject.is_cut(rule)):
+                    remaining.add(name)
+    earlier = f"earlier faults on {', '.join(sorted(remaining))}"
+    if not is_removal:
+        _confirm(f"{links} {effect}" + (f", in addition to {earlier}" if remaining else ""), node)
+    elif remaining:
+        _confirm(f"{earlier} still affect {'some links' if node == ALL else links}", ALL)
     else:
-        click.echo(f"{_links_of(node)} drop no messages, unless they are cut")
-
-
-def _targets(cluster: ClusterView, node: str) -> list[tuple[str, Sequence[str]]]:
-    """Return (node, directions) pairs. `all` uses only outgoing rules, so that no message is affected twice."""
-    if node == ALL:
-        return [(name, ("out",)) for name in cluster.names]
-    return [(node, ("in", "out"))]
-
-
-def _links_of(node: str) -> str:
-    return "all links" if node == ALL else f"the links of {node}"
+        echo(f"{links} {effect}")
 
 
 # --- disks

@@ -13,6 +13,7 @@ from tests.wording import mentions
 from zraft.cli.chaos import cli
 from zraft.cli.chaos_commands.faults import parse_groups
 from zraft.errors import InvalidRequest, OutcomeUnknown
+from zraft.node.faults.state import parse_fault
 from zraft.system.commands import how_to_run
 
 CUT = {"drop": 1}
@@ -170,9 +171,32 @@ def test_zero_removes_only_that_kind_of_fault(three):
     three.reports[0]["faults"] = {"links": {"*": {"in": {"drop": 0.5, "delay_ms": [5, 5]}}}, "disk": {"full": True}}
     assert mentions(run("delay", "n1", "0").stdout, "links ... n1 ... no ... delay\n")
     assert links(three)["n1"]["*"]["in"] == {"drop": 0.5, "delay_ms": [0, 0]}
-    assert mentions(run("drop", "n1", "0").stdout, "links ... n1 ... no messages ... cut\n")
+    assert mentions(run("drop", "n1", "0").stdout, "links ... n1 ... no messages\n")
     assert mentions(run("slow-disk", "n1", "0").stdout, "fsyncs ... n1 ... no ... delay\n")
     assert last_faults(three)["n1"] == {"op": "disk", "full": True, "slow_ms": [0, 0]}
+
+
+@pytest.mark.parametrize(
+    ("commands", "words", "faulty"),
+    [
+        ("drop n1 20; drop all 0", "all links drop no messages", ""),
+        ("delay n1 20; delay all 0", "all links have no added delay", ""),
+        ("delay all 30; delay n1 0", "faults on n2, n3 still affect the links of n1 ... heal\n", "n2 n3"),
+        ("drop n1 100; drop all 0", "faults on n1 still affect some links", "n1"),
+        ("one-way n2 n1; drop n1 0", "faults on n2 still affect", "n2"),
+        ("one-way n2 n3; drop n1 0", "n1 drop no messages", "n2"),
+        ("isolate n2; delay n1 0", "n1 have no added delay", "n2"),
+        ("delay n1 30; delay all 10", "10 ms ... in addition to earlier faults on n1;", "n1 n2 n3"),
+        ("delay all 30; delay all 10", "10 ms in each direction;", "n1 n2 n3"),
+    ],
+)
+def test_the_output_accounts_for_earlier_faults(three, commands, words, faulty):
+    for command in commands.split("; "):
+        output = run(*command.split()).stdout
+        for name, fault in last_faults(three).items():
+            three.reports[int(name[1]) - 1]["faults"] = parse_fault(json.dumps(fault).encode()).faults
+    assert mentions(output, words)
+    assert [status["node"] for status in three.reports if status["faults"].get("links")] == faulty.split()
 
 
 # --- unresponsive nodes
