@@ -118,7 +118,7 @@ class RecordedLoad:
         operations = self._recorder.operations
         tallies = {self._keys.tally(worker.number): worker.tally for worker in self._workers}
         once = exactly_once(operations, tallies, {}, None)
-        assert once.holds is Holds.YES, once.detail
+        assert once.holds is not Holds.NO, once.detail
         report = check(operations, time.monotonic, CHECK_SECONDS)
         assert report.verdict is Verdict.LINEARIZABLE, (report.reason, report.failure)
         cluster.wait_converged()

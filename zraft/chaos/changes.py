@@ -71,9 +71,8 @@ def delivered_once(
     if not wrong and last != finals:
         key = min(key for key in {*last, *finals} if last.get(key) != finals.get(key))
         wrong = f"{key!r} is {finals.get(key, ABSENT)}, but the watch delivered {last.get(key, ABSENT)}"
-    return CheckResult(
-        "changes told", Holds.NO if wrong else Holds.YES, wrong or f"{len(changes):,} changes, each once, in order"
-    )
+    detail = wrong or f"{len(changes):,} changes, each once, in order"
+    return CheckResult("changes told", Holds.NO if wrong else Holds.YES, detail).based_on(len(changes))
 
 
 def _last_of_each(changes: Sequence[Change]) -> dict[str, FinalState]:

@@ -229,10 +229,15 @@ class Injector:
         for turn in turns:
             watch = self._watches[turn.whom]
             actor = choose_victim(str(turn.parameters["actor"]), self._killable, watch.deaths)
-            if watch.fresh_report and await watch.kill_actor(actor, int(turn.parameters["boundary"])):
-                now_seconds = self._clock()
-                self.injected.append(Injected("actors", actor, (turn.whom,), now_seconds, now_seconds))
-            elif len(self._deferred_kills) < MAX_DEFERRED_KILLS:
+            # An idle actor may not reach a later kill point in a short run, which needs at least one death.
+            kill_point = int(turn.parameters["boundary"]) if any(watch.deaths.values()) else 0
+            now_seconds = self._clock()
+            requested = Injected("actors", actor, (turn.whom,), now_seconds, now_seconds)
+            self.injected.append(requested)  # first, because the run may end while it waits for a lost response
+            if watch.fresh_report and await watch.kill_actor(actor, kill_point):
+                continue
+            self.injected.remove(requested)
+            if len(self._deferred_kills) < MAX_DEFERRED_KILLS:
                 self._deferred_kills.append(turn)
 
 

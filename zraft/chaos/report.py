@@ -11,7 +11,7 @@ from zraft.chaos.result import ChaosResult
 from zraft.chaos.summary import fault_totals
 from zraft.chaos.verdict import Holds
 
-CLASSES = {Holds.YES: "holds", Holds.NO: "violated", Holds.UNKNOWN: "open"}
+CLASSES = {Holds.YES: "holds", Holds.NO: "violated", Holds.UNKNOWN: "open", Holds.NOT_CHECKED: "unchecked"}
 LABELS = {Holds.YES: "All checks passed", Holds.NO: "Violated", Holds.UNKNOWN: "No verdict"}
 
 
@@ -37,13 +37,13 @@ def render(result: ChaosResult) -> str:
         f'<div class="pair">{_operations(result)}{_faults(result)}</div>',
         _rerun_hint(result),
     ]  # fmt: skip
-    return page(f"zraft-chaos: {LABELS[result.holds]}", body, {**result.as_json(), "end_s": end_s})
+    return page(f"zraft-chaos: {LABELS[result.holds]}{result.caveat}", body, {**result.as_json(), "end_s": end_s})
 
 
 def _header(result: ChaosResult) -> str:
     plan = result.plan
     about = f"{len(result.nodes)} nodes, {plan.duration_s:g} s, seed {plan.seed}, faults: {', '.join(plan.kinds)}"
-    badge = f'<span class="badge {CLASSES[result.holds]}">{LABELS[result.holds]}</span>'
+    badge = f'<span class="badge {CLASSES[result.holds]}">{LABELS[result.holds]}{result.caveat}</span>'
     return f"<header><h1>zraft-chaos</h1>{badge}<p>{escape(about)}</p></header>"
 
 
@@ -55,7 +55,7 @@ def _tiles(result: ChaosResult) -> str:
         (f"{len(result.operations):,}", "operations"),
         (f"{succeeded / max(result.seen.healed_seconds, 1.0):,.0f}/s", "succeeded"),
         (f"{outcomes['unknown']:,}", "of unknown outcome"),
-        (f"{len(result.seen.injected):,}", "faults"),
+        (f"{len(result.seen.injected):,}", "faults requested"),
         (f"{gap.seconds:.2f} s", f"longest write outage, starting at {gap.start_s:.1f} s"),
     ])  # fmt: skip
 
@@ -94,7 +94,7 @@ def _faults(result: ChaosResult) -> str:
         f'<tr><td>{total.title}</td><td class="number">{total.number}</td><td>{escape(total.variants)}</td></tr>'
         for total in fault_totals(result.fault_counts)
     )
-    return section("faults", "Faults by kind", "", f"<table>{rows}</table>")
+    return section("faults", "Requested faults by kind", "", f"<table>{rows}</table>")
 
 
 def _rerun_hint(result: ChaosResult) -> str:

@@ -31,6 +31,12 @@ class ChaosResult:
         return verdict.overall(self.rows)
 
     @property
+    def caveat(self) -> str:
+        """What follows the overall verdict, if that does not cover every row."""
+        titles = ", ".join(row.title for row in self.rows if row.holds is Holds.NOT_CHECKED)
+        return f" (not checked: {titles})" if titles else ""
+
+    @property
     def operations(self) -> list[RecordedOperation]:
         return self.seen.recorder.operations
 
@@ -47,7 +53,7 @@ class ChaosResult:
 
     @property
     def fault_counts(self) -> dict[str, dict[str, int]]:
-        """How often each fault was injected, by kind and variant. For actors: how often each was killed."""
+        """How often each fault was requested, by kind and variant. The variant of an actor kill is the actor."""
         counts: dict[str, Counter[str]] = {kind: Counter() for kind in self.plan.kinds}
         for fault in self.seen.injected:
             counts[fault.kind][fault.what] += 1
@@ -80,7 +86,7 @@ class ChaosResult:
 
 
 def make_result(
-    plan: ChaosPlan, actors: Sequence[str], seen: Observations, check: Report, complaints: Sequence[str]
+    plan: ChaosPlan, actors: Sequence[str], seen: Observations, check: Report, complaints: Sequence[str] | None
 ) -> ChaosResult:
     operations = seen.recorder.operations
     once = verdict.exactly_once(operations, seen.tallies, seen.counters, seen.revision)
@@ -91,15 +97,19 @@ def make_result(
     if "actors" in plan.kinds and plan.duration_s >= FULL_SECONDS:
         kills = [deaths.get(actor, 0) for deaths in seen.deaths.values() for actor in actors]
     counts = Counter(fault.kind for fault in seen.injected)
+    # The run signals processes and damages files itself. Of what it asks the nodes to do, it can observe only kills.
+    confirmed = {kind: counts[kind] for kind in ("nodes", "pauses", "damage")}
+    victims = Counter((fault.nodes[0], fault.what) for fault in seen.injected if fault.kind == "actors")
+    confirmed["actors"] = sum(min(count, seen.deaths[node].get(actor, 0)) for (node, actor), count in victims.items())
     rows = (
-        verdict.linearizable(check),
+        verdict.linearizable(check).based_on(sum(operation.outcome == "ok" for operation in operations)),
         once,
-        verdict.sum_holds(operations, seen.all_accounts),
+        verdict.sum_holds(operations, seen.all_accounts if seen.accounts else None),
         delivered,
-        verdict.equal_states(seen.hashes, seen.ends),
+        verdict.equal_states(seen.hashes, seen.late, seen.common_index),
         verdict.serves_again(seen.served_after_s, SERVE_SECONDS),
         *([verdict.damage_repaired(seen.repairs, REPAIR_SECONDS)] if "damage" in plan.kinds else []),
         verdict.no_complaints(complaints),
-        verdict.faults_happened(plan.kinds, {kind: counts[kind] for kind in plan.kinds}, kills),
+        verdict.faults_happened({kind: counts[kind] for kind in plan.kinds}, confirmed, kills),
     )
     return ChaosResult(plan, tuple(sorted(seen.deaths)), seen, check, rows)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Any, NamedTuple, TextIO
+from typing import Any, Literal, NamedTuple, TextIO
 
 from zraft.chaos.changes import ABSENT, ChangeWatch
 from zraft.chaos.injector import Injected, Injector
@@ -19,7 +19,7 @@ from zraft.chaos.schedule import make_schedule
 from zraft.chaos.statistics import first_write_after
 from zraft.chaos.target import Target
 from zraft.chaos.verdict import FinalState
-from zraft.chaos.watch import Leadership, NodeMonitor, Sample, leader_of
+from zraft.chaos.watch import FRESH_SECONDS, Leadership, NodeMonitor, Sample, leader_of
 from zraft.chaos.workload import TIMEOUT_SECONDS, ChaosWorker, JsonWorker, ReadWorker, WorkloadKeys, read_accounts
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
@@ -32,8 +32,8 @@ CONVERGE_SECONDS = 60.0
 REPAIR_SECONDS = 60.0
 """Damage must be repaired within this time after the other faults, which can prevent a repair."""
 FINAL_READ_SECONDS = 15.0
-HEAL_SECONDS = 5.0
-"""How long to wait for an existing cluster to clear its faults, including after Ctrl-C."""
+COMPARE_SECONDS = 5.0
+"""How long to wait for state hashes at a common index. Busy nodes sample one every 2 s."""
 TICK_SECONDS = 0.1
 CANCEL_AGAIN_SECONDS = 0.5
 
@@ -59,7 +59,9 @@ class Observations:
     deaths: dict[str, dict[str, int]] = field(default_factory=dict)
     """Node -> actor -> how often it died."""
     hashes: dict[str, dict[int, str]] = field(default_factory=dict)
-    ends: dict[str, int | None] = field(default_factory=dict)
+    late: list[str] = field(default_factory=list)
+    """The nodes that did not catch up."""
+    common_index: int | None = None
     repairs: list[Repair] = field(default_factory=list)
     healed_seconds: float = 0.0
     served_after_s: float | None = None
@@ -151,7 +153,7 @@ class ChaosRun:
             self._confined_changes = [ChangeWatch([each], self._plan.prefix, True) for each in self._endpoints]
 
     async def run(self) -> Observations:
-        """Run all phases. No fault outlasts the run, even on error. Raises ZraftError if a node rejects faults."""
+        """Run all phases. After an error, faults may remain. Raises ZraftError if a node rejects faults."""
         for watch in self._watches.values():
             await watch.check_accepts_faults()
         first_revision = await self._begin()
@@ -183,17 +185,11 @@ class ChaosRun:
                 left_seconds = seen.healed_seconds + REPAIR_SECONDS - self._clock()
                 await self._until(lambda: damager.is_repaired, left_seconds, monitoring)
             self._phase = "converging"
-            await self._until(self._has_converged, CONVERGE_SECONDS, monitoring)
+            await self._converge(seen, monitoring)
             await self._read_all(seen, first_revision)
         finally:
-            if not self._target.is_own:  # the run's own nodes are stopped anyway
-                await self._injector.heal()
-                watches = self._watches.values()
-                await self._until(lambda: all(watch.has_desired_faults for watch in watches), HEAL_SECONDS, ())
             await _cancel(tasks)
             await self._injector.cancel()
-            if not self._target.is_own:
-                await self._remove_keys()
         return seen
 
     async def _begin(self) -> int:
@@ -222,7 +218,8 @@ class ChaosRun:
             for task in tasks:
                 if task.done():
                     task.result()
-            self._show(self._now())
+            with suppress(OSError):  # the terminal was closed; its SIGHUP ends the run
+                self._show(self._now())
             await asyncio.sleep(TICK_SECONDS)
 
     def _now(self) -> RunProgress:
@@ -235,20 +232,33 @@ class ChaosRun:
             len(self._injector.injected),
         )
 
-    def _has_converged(self) -> bool:
-        return None not in self._ends().values()
+    async def _converge(self, seen: Observations, tasks: Sequence[asyncio.Task[None]]) -> None:
+        """Wait until every node has applied the workload, and their states can be compared."""
+        await asyncio.sleep(FRESH_SECONDS)  # older statuses may lack the last writes and kills
+        committed = self._highest("commit_index")
+        await self._until(lambda: not self._late(committed), CONVERGE_SECONDS, tasks)
+        seen.late = self._late(committed)
+        await self._until(lambda: self._common_index(committed) is not None, COMPARE_SECONDS, tasks)
+        seen.common_index = self._common_index(committed)
 
-    def _ends(self) -> dict[str, int | None]:
-        """Return each node's last applied index, or None if it is lagging, unreachable or still faulty."""
-        reports = [watch.report for watch in self._watches.values() if watch.report is not None]
-        last = max((report.get("last_index") or 0 for report in reports), default=0)
-        ends: dict[str, int | None] = {}
+    def _highest(self, name: Literal["commit_index", "last_index"]) -> int:
+        return max((watch.report.get(name) or 0 for watch in self._watches.values() if watch.report), default=0)
+
+    def _late(self, committed: int) -> list[str]:
+        """Return the nodes that are lagging, unreachable or still faulty."""
+        # The end of an existing cluster's log keeps moving if it has other clients.
+        goal = self._highest("last_index") if self._target.is_own else committed
+        late = []
         for name, watch in self._watches.items():
             report = watch.report if watch.has_desired_faults else None
-            applied = report.get("last_applied") if report and report.get("leader") else None
-            near = applied is not None and (applied == last or not self._target.is_own)
-            ends[name] = applied if near else None
-        return ends
+            if not report or not report.get("leader") or (report.get("last_applied") or 0) < goal:
+                late.append(name)
+        return late
+
+    def _common_index(self, committed: int) -> int | None:
+        """Return the last index, from `committed` on, for which every node has reported a state hash."""
+        common = set.intersection(*(set(watch.hashes) for watch in self._watches.values()))
+        return max((index for index in common if index >= committed), default=None)
 
     async def _read_all(self, seen: Observations, first_revision: int) -> None:
         """Read every key once more, as part of the history, and get the versions of the keys that count writes."""
@@ -263,6 +273,7 @@ class ChaosRun:
                 entries = await client.range(self._plan.prefix)
                 seen.finals = {entry.key.decode(): FinalState(entry.value.decode(), entry.version) for entry in entries}
                 seen.was_read = True
+                seen.revision = entries.revision - first_revision if self._target.is_own else None
                 for watch in (self._changes, *self._confined_changes):
                     await self._until(partial(watch.is_at, entries.revision, seen.finals), FINAL_READ_SECONDS, ())
                 errors = (watch.compare(self._changes) for watch in self._confined_changes)
@@ -271,19 +282,9 @@ class ChaosRun:
         seen.tallies = {key: seen.finals.get(key, ABSENT) for key in tallies}
         seen.counters = {key: seen.finals.get(key, ABSENT) for key in self._keys.counters}
         seen.accounts, seen.all_accounts = self._keys.accounts, self._keys.all_accounts
-        seen.ends = self._ends()
         seen.hashes = {name: watch.hashes for name, watch in self._watches.items()}
         seen.deaths = {name: watch.deaths for name, watch in self._watches.items()}
         seen.samples = sorted(sample for watch in self._watches.values() for sample in watch.samples)
-        if self._target.is_own and self._has_converged():
-            revision = max(int(watch.report["revision"]) for watch in self._watches.values() if watch.report)
-            seen.revision = revision - first_revision
-
-    async def _remove_keys(self) -> None:
-        async with AsyncClient(self._endpoints) as client:
-            with suppress(ZraftError):
-                for entry in await client.range(self._plan.prefix):
-                    await client.delete(entry.key)
 
 
 def _spawn(work: Iterable[Coroutine[Any, Any, None]]) -> list[asyncio.Task[None]]:

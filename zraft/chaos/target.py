@@ -9,11 +9,15 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from zraft.client.sync import Client
 from zraft.diagnosis import Report
-from zraft.errors import ZraftError
+from zraft.errors import InvalidRequest, ZraftError
 from zraft.local.cluster import Cluster
+from zraft.node.faults import inject
 from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_4
 
+CLEAN_UP_SECONDS = 10.0
+"""The timeout of each request after a run. It outlasts the longest stall."""
 _INJECTED = "by an injected fault"
 """Appears in the exit message of a node that stopped, as expected, because of an injected disk fault."""
 
@@ -99,6 +103,24 @@ class RunningNodes:
             self._paused.remove(name)
             with suppress(ProcessLookupError):  # the process was killed while it was paused
                 os.kill(self._pids[name], signal.SIGCONT)
+
+    def clean_up(self, prefix: str) -> list[str]:
+        """Remove all faults, and the keys under `prefix`. Return the nodes that could not be healed."""
+        unhealed = []
+        for name in self.endpoints:
+            self.resume(name)
+        with Client(list(self.endpoints.values()), CLEAN_UP_SECONDS) as client:
+            for name, endpoint in self.endpoints.items():
+                try:
+                    with suppress(InvalidRequest):  # the node accepts no faults, so it has none
+                        for _ in range(2):  # at a stalled node, the first request can overtake a queued fault
+                            inject.send(client, endpoint, inject.HEAL, CLEAN_UP_SECONDS)
+                except ZraftError:
+                    unhealed.append(name)
+            with suppress(ZraftError):
+                for entry in client.range(prefix):
+                    client.delete(entry.key)
+        return unhealed
 
 
 Target = OwnNodes | RunningNodes

@@ -22,6 +22,7 @@ class Holds(Enum):
     YES = "holds"
     NO = "violated"
     UNKNOWN = "no verdict"
+    NOT_CHECKED = "not checked"  # unlike UNKNOWN, this does not fail the run
 
 
 class CheckResult(NamedTuple):
@@ -44,6 +45,10 @@ class CheckResult(NamedTuple):
     def text(self) -> str:
         """What tables say about the outcome. Without a verdict, this is what was missing and what to do."""
         return self.explanation or self.detail
+
+    def based_on(self, observations: int) -> CheckResult:
+        """Return this result, or "not checked" if it holds only because there was nothing to check."""
+        return self._replace(holds=Holds.NOT_CHECKED) if self.holds is Holds.YES and not observations else self
 
 
 _TITLES = {"changes told": "watch delivery", "serves again": "recovery", "no bug met": "no crashes"}
@@ -104,9 +109,10 @@ def exactly_once(
     detail = f"{counted:,} writes to counters and tallies"
     if revision is not None:
         acknowledged, unknown = _changes(operations)
+        counted = acknowledged
         wrong += _outside("the store's revision is", revision, acknowledged, unknown)
         detail += f"; revision {revision:,}, {acknowledged:,} changes acknowledged and {unknown:,} of unknown outcome"
-    return CheckResult("exactly once", Holds.NO if wrong else Holds.YES, "; ".join(wrong) or detail)
+    return CheckResult("exactly once", Holds.NO if wrong else Holds.YES, "; ".join(wrong) or detail).based_on(counted)
 
 
 def _changes(operations: Iterable[RecordedOperation]) -> tuple[int, int]:
@@ -126,8 +132,11 @@ def _outside(what: str, number: int, acknowledged: int, unknown: int) -> list[st
     return [f"{what} {number}, but {acknowledged} writes were acknowledged and {unknown} have an unknown outcome"]
 
 
-def sum_holds(operations: Iterable[RecordedOperation], accounts: str) -> CheckResult:
+def sum_holds(operations: Iterable[RecordedOperation], accounts: str | None) -> CheckResult:
     """Check that every read of the accounts shows the same sum. `accounts` is their combined key in the history."""
+    if accounts is None:
+        detail = "skipped: the first transaction would raise the feature level of this cluster"
+        return CheckResult("transfers", Holds.NOT_CHECKED, detail)
     moved = reads = 0
     for operation in operations:
         if operation.key != accounts or operation.outcome != "ok":
@@ -138,20 +147,15 @@ def sum_holds(operations: Iterable[RecordedOperation], accounts: str) -> CheckRe
         reads += 1
         if why := balance_error(str(operation.result or "").split()):
             return CheckResult("transfers", Holds.NO, f"{why}  {operation}")
-    if not reads:
-        return CheckResult(
-            "transfers",
-            Holds.YES,
-            "skipped: the first transaction would raise the feature level of this cluster",
-        )
-    return CheckResult("transfers", Holds.YES, f"{moved:,} transfers; all {reads:,} reads had the same sum")
+    detail = f"{moved:,} transfers; all {reads:,} reads had the same sum"
+    return CheckResult("transfers", Holds.YES, detail).based_on(moved)
 
 
-def equal_states(hashes: Mapping[str, Mapping[int, str]], ends: Mapping[str, int | None]) -> CheckResult:
+def equal_states(hashes: Mapping[str, Mapping[int, str]], late: Sequence[str], end: int | None) -> CheckResult:
     """Check that all nodes have the same state at the same applied index.
 
-    `hashes` maps node and applied index to a state hash. `ends` maps each node to its final applied index, or to None
-    if it did not catch up.
+    `hashes` maps node and applied index to a state hash. `late` lists the nodes that did not catch up. `end` is an
+    index after the workload for which every node has a hash, if there is one.
     """
     compared = 0
     first: dict[int, tuple[str, str]] = {}
@@ -162,11 +166,13 @@ def equal_states(hashes: Mapping[str, Mapping[int, str]], ends: Mapping[str, int
             if state != expected:
                 detail = f"after entry {index}, {other} has {expected} and {node} has {state}"
                 return CheckResult("equal states", Holds.NO, detail)
-    late = [node for node, end in ends.items() if end is None]
     if late:
         return CheckResult("equal states", Holds.NO, f"not caught up in time: {', '.join(late)}")
-    detail = f"{len(ends)} nodes at entry {max(filter(None, ends.values()), default=0):,}; {compared:,} comparisons"
-    return CheckResult("equal states", Holds.YES, detail)
+    if end is None:
+        detail = "the nodes never reported the same entry after the workload; stop other writers"
+        return CheckResult("equal states", Holds.NOT_CHECKED, detail)
+    detail = f"{len(hashes)} nodes at entry {end:,}; {compared:,} comparisons"
+    return CheckResult("equal states", Holds.YES, detail).based_on(compared)
 
 
 def serves_again(after_seconds: float | None, limit_seconds: float) -> CheckResult:
@@ -187,29 +193,38 @@ def damage_repaired(repairs: Sequence[Repair], limit_seconds: float) -> CheckRes
             return CheckResult("damage repaired", Holds.NO, f"{detail}: {repair.remaining}")
         times.append(repair.end_s - repair.start_s)
     detail = f"{len(times)} of {len(times)}; the longest took {max(times):.1f} s" if times else "there was no damage"
-    return CheckResult("damage repaired", Holds.YES, detail)
+    return CheckResult("damage repaired", Holds.YES, detail).based_on(len(times))
 
 
-def no_complaints(complaints: Sequence[str]) -> CheckResult:
+def no_complaints(complaints: Sequence[str] | None) -> CheckResult:
+    if complaints is None:
+        return CheckResult("no bug met", Holds.NOT_CHECKED, "the run did not start these nodes; read their logs")
     if complaints:
         more = f" (and {len(complaints) - 1} more)" if len(complaints) > 1 else ""
         return CheckResult("no bug met", Holds.NO, complaints[0] + more)
     return CheckResult("no bug met", Holds.YES, "no unexpected node exits, no tracebacks in the logs")
 
 
-def faults_happened(wanted: Iterable[str], counts: Mapping[str, int], kills: Sequence[int]) -> CheckResult:
+def faults_happened(counts: Mapping[str, int], confirmed: Mapping[str, int], kills: Sequence[int]) -> CheckResult:
     """Check that the requested faults took effect, because a run without them proves nothing.
 
-    `counts` is the number of faults by kind. `kills` has a count for each actor of each node, or is empty if the run is
-    not required to kill them all.
+    `counts` is the number of requested faults by kind, and `confirmed` the number that are known to have occurred.
+    `kills` has a count for each actor of each node, or is empty if the run is not required to kill them all.
     """
     name, advice = "faults took effect", "run again with a longer --duration"
-    if missing := ", ".join(kind for kind in wanted if not counts.get(kind)):
+    if missing := ", ".join(kind for kind, count in counts.items() if not count):
         explanation = f"the run ended before these faults were injected: {missing}; {advice}"
         return CheckResult(name, Holds.UNKNOWN, f"never injected: {missing}", explanation)
     killed = f"; each actor of each node was killed at least {min(kills)} times" if kills else ""
     detail = ", ".join(f"{kind} {count}" for kind, count in counts.items()) + killed
+    if "actors" in counts and not confirmed["actors"]:
+        detail += "; no actor was seen to die"
+        return CheckResult(name, Holds.UNKNOWN, detail, f"requested: {detail}; {advice}")
     if too_few := sum(count < MIN_KILLS for count in kills):
         explanation = f"each actor must be killed {MIN_KILLS} times, but {too_few} of {len(kills)} fell short; {advice}"
         return CheckResult(name, Holds.UNKNOWN, detail, explanation)
-    return CheckResult(name, Holds.YES, detail, f"{sum(counts.values()):,} injected{killed}")
+    total = sum(confirmed.values())
+    unobserved = ", ".join(kind for kind in counts if kind not in confirmed)
+    explanation = f"{sum(counts.values()):,} requested, {total:,} confirmed"
+    explanation += f" (not checked: {unobserved})" if unobserved else ""
+    return CheckResult(name, Holds.YES, detail, explanation + killed).based_on(total)

@@ -47,8 +47,8 @@ class NodeMonitor:
         self.disk: dict[str, Any] = {}
         """The node's desired disk faults, in wire format."""
         self.samples: list[Sample] = []
-        self.incarnations: dict[tuple[int, str], int] = {}
-        """(process id, actor) -> the highest incarnation seen."""
+        self.deaths: dict[str, int] = {}
+        """The number of restarts of each actor since the first status."""
         self.hashes: dict[int, str] = {}
         """Last applied index -> hash of its state."""
         self.report: Report | None = None
@@ -57,6 +57,7 @@ class NodeMonitor:
         self._polled_at_seconds = -POLL_SECONDS
         self._client = AsyncClient([endpoint], TIMEOUT_SECONDS)
         self._active: object = None
+        self._incarnations: dict[tuple[int, str], int] = {}  # by process id and actor
 
     async def run(self) -> None:
         try:
@@ -86,14 +87,6 @@ class NodeMonitor:
         """Whether the node's active faults match the desired ones."""
         return (report := self.fresh_report) is not None and self._active == self._wanted(report["pid"])
 
-    @property
-    def deaths(self) -> dict[str, int]:
-        """The number of restarts of each actor, derived from incarnation numbers."""
-        deaths: dict[str, int] = {}
-        for (_, actor), incarnation in self.incarnations.items():
-            deaths[actor] = deaths.get(actor, 0) + incarnation - 1
-        return deaths
-
     async def kill_actor(self, actor: str, kill_point: int) -> bool:
         """Ask the node to kill an actor. Return False if the request definitely had no effect.
 
@@ -122,9 +115,12 @@ class NodeMonitor:
         self.responded_at_seconds = self._clock()
         if report.get("state_hash"):
             self.hashes[report["last_applied"]] = report["state_hash"]
+        self.hashes.update(report.get("recent_hashes") or ())  # busy nodes are rarely polled at the same index
         for actor, status in report["actors"].items():
-            key = (report["pid"], actor)
-            self.incarnations[key] = max(self.incarnations.get(key, 1), status["incarnation"])
+            key, incarnation = (report["pid"], actor), max(1, status["incarnation"])
+            previous = self._incarnations.get(key, 1) if actor in self.deaths else incarnation
+            self.deaths[actor] = self.deaths.get(actor, 0) + max(0, incarnation - previous)
+            self._incarnations[key] = incarnation
 
     async def _enforce(self) -> None:
         """Send the desired faults if they have changed, or if the node has restarted and lost them."""

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -84,3 +85,17 @@ def test_disk_fault_does_not_excuse_an_unrelated_exit(how, is_bug):
     node.is_running = False
     inject(target)
     assert bool(target.unexpected_exits) is is_bug and node.is_running
+
+
+async def test_kills_are_immediate_until_an_actor_has_died_and_count_without_a_response():
+    kill_actor = AsyncMock(side_effect=[False, True, asyncio.CancelledError])
+    watch = SimpleNamespace(fresh_report={"pid": 1}, deaths={"applier": 0}, kill_actor=kill_actor)
+    kill = Fault(0.0, 0.0, "actors", "kill-actor", "n1", 1, {"actor": "applier", "boundary": 4})
+    injector = Injector(RunningNodes(REPORTS, {}), {"n1": watch}, [kill], lambda: 0.0)
+    await injector._kill_actor(kill)
+    assert injector.injected == []
+    watch.deaths["applier"] = 1
+    with pytest.raises(asyncio.CancelledError):
+        await injector._kill_actor(kill)
+    assert [call.args[1] for call in kill_actor.call_args_list] == [0, 4, 4]
+    assert len(injector.injected) == 2

@@ -87,7 +87,7 @@ def fake_result(is_lost):
     samples = [Sample(0.0, node, "follower", 1) for node in ("n1", "n2", "n3")]
     samples += [Sample(0.5, "n1", "leader", 1), Sample(4.0, "n1", "away", 0), Sample(4.5, "n2", "leader", 2)]
     seen = Observations(recorder, faults, sorted(samples), healed_seconds=10.0, served_after_s=0.1, was_read=True)
-    seen.deaths = {node: {} for node in ("n1", "n2", "n3")}
+    seen.deaths = {node: {"what-actors": 1} for node in ("n1", "n2", "n3")}
     plan = ChaosPlan(10.0, 1, KINDS, 2, 1)
     return make_result(plan, (), seen, check(recorder.operations, lambda: 0.0, 10.0), [])
 

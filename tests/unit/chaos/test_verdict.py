@@ -34,20 +34,24 @@ def test_the_revision_counts_every_change(revision, holds):
 
 
 def test_states_at_one_index_are_equal():
-    ends = {"n1": 9, "n2": 9}
     same = {"n1": {5: "a", 9: "b"}, "n2": {7: "x", 9: "b"}}
-    assert verdict.equal_states(same, ends).holds is Holds.YES
-    row = verdict.equal_states({"n1": {5: "a", 9: "b"}, "n2": {5: "z", 9: "b"}}, ends)
+    assert verdict.equal_states(same, [], 9).holds is Holds.YES
+    row = verdict.equal_states({"n1": {5: "a", 9: "b"}, "n2": {5: "z", 9: "b"}}, [], 9)
     assert row.holds is Holds.NO and "after entry 5" in row.detail
-    late = verdict.equal_states(same, {"n1": 9, "n2": None})
+    late = verdict.equal_states(same, ["n2"], None)
     assert late.holds is Holds.NO and "n2" in late.detail
 
 
 def test_run_with_missing_faults_is_inconclusive():
-    kinds = ("actors", "drop")
-    assert verdict.faults_happened(kinds, {"actors": 5, "drop": 1}, [3, 4]).holds is Holds.YES
-    assert verdict.faults_happened(kinds, {"actors": 5, "drop": 0}, [3, 4]).holds is Holds.UNKNOWN
-    assert verdict.faults_happened(kinds, {"actors": 5, "drop": 1}, [2, 4]).holds is Holds.UNKNOWN
+    confirmed = {"actors": 5}
+    assert verdict.faults_happened({"actors": 5, "drop": 1}, confirmed, [3, 4]).holds is Holds.YES
+    assert verdict.faults_happened({"actors": 5, "drop": 0}, confirmed, [3, 4]).holds is Holds.UNKNOWN
+    assert verdict.faults_happened({"actors": 5, "drop": 1}, confirmed, [2, 4]).holds is Holds.UNKNOWN
+
+
+def test_states_that_were_not_compared_are_not_checked():
+    assert verdict.equal_states({"n1": {1: "a", 8: "b"}, "n2": {1: "a", 9: "c"}}, [], None).holds is Holds.NOT_CHECKED
+    assert verdict.equal_states({"n1": {9: "a"}}, [], 9).holds is Holds.NOT_CHECKED
 
 
 def test_one_violation_fails_the_run():
@@ -106,7 +110,7 @@ def test_damage_must_be_repaired():
     ],
 )
 def test_too_few_faults_are_explained_and_scripts_get_the_released_detail(counts, detail, words):
-    row = verdict.faults_happened(["actors"], counts, [2, 3, 4])
+    row = verdict.faults_happened(counts, counts, [2, 3, 4])
     assert (row.holds, row.detail) == (Holds.UNKNOWN, detail)
     assert mentions(row.text, words)
 

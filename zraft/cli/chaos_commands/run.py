@@ -8,6 +8,7 @@ import json
 import secrets
 import shlex
 import shutil
+import signal
 import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,14 +20,14 @@ import click
 
 from zraft.chaos.checker.history import HistoryError, read_lines
 from zraft.chaos.checker.linearizability import Verdict, check, explain
-from zraft.chaos.schedule import KINDS
+from zraft.chaos.schedule import KINDS, LINK_KINDS
 from zraft.chaos.summary import fault_totals
 from zraft.chaos.verdict import Holds
-from zraft.cli.chaos_commands.nodes import cli
+from zraft.cli.chaos_commands.nodes import cli, suggest
 from zraft.cli.chaos_commands.processes import process_of
 from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, echo, print_json
-from zraft.cli.shared.program import FILE, SECONDS, Duration, ExitStatus, Failure, WholeNumber, terminable
+from zraft.cli.shared.program import FILE, SECONDS, Duration, ExitStatus, Failure, WholeNumber, handling, terminable
 from zraft.cli.shared.session import JSON, CliSession, require_response, session_options, use_credentials
 from zraft.diagnosis import ClusterView, Report
 from zraft.node.config import ACTORS
@@ -70,7 +71,7 @@ def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> 
     callback=_kinds,
     default="all",
     metavar="LIST",
-    help=f"Comma-separated fault kinds: {', '.join(KINDS)}; or all.",
+    help=f"Comma-separated fault kinds: {', '.join(KINDS)}; or all that are possible on the cluster.",
 )
 @click.option(
     "--clients",
@@ -114,7 +115,7 @@ def run_command(
     By default, starts a temporary cluster. With -e or -c, uses a running cluster: its nodes are never killed, and can
     be paused only if they run on this machine. All faults are healed at the end.
 
-    Exit status: 0 all checks passed; 1 violation; 2 usage error or no verdict.
+    Exit status: 0 every check holds or is "not checked"; 1 violation; 2 usage error or no verdict.
     """
     # Imported here, because --help and usage errors do not need ZeroMQ, which is slow to import.
     from zraft.chaos.runner import ChaosPlan
@@ -178,15 +179,29 @@ def _run_on(session: CliSession, plan: ChaosPlan, history: Path) -> ChaosResult:
 
     with session.connect() as client:
         reports = _members(session.survey(client, all_members=True))
-    if {"nodes", "disk", "damage"} & set(plan.kinds):
-        text = "`nodes`, `disk` and `damage` faults kill processes, so they require a temporary cluster"
-        raise Failure(f"{text}: leave them out, or omit -e and -c", ExitStatus.USAGE)
+    reason = "these faults kill processes, so they require a temporary cluster: leave them out, or omit -e and -c"
+    impossible = dict.fromkeys(("nodes", "disk", "damage"), reason)
+    pids = {}
     try:
         pids = {report["node"]: process_of(report).pid for report in reports} if "pauses" in plan.kinds else {}
     except Failure as failure:
-        raise Failure(f"pauses: {failure.message}, or leave pauses out", ExitStatus.USAGE) from None
-    actors = _actors_in(reports)
-    return _judge(plan, actors, _drive(plan, RunningNodes(reports, pids), actors, history), [])
+        impossible["pauses"] = f"{failure.message}, or leave pauses out"
+    if plan.kinds == KINDS:
+        left_out = {*impossible, *(LINK_KINDS if len(reports) == 1 else ())}
+        plan = plan._replace(kinds=tuple(kind for kind in KINDS if kind not in left_out))
+        echo(f"faults that are possible on this cluster: {', '.join(plan.kinds)}", err=True)
+    for kind, reason in impossible.items():
+        if kind in plan.kinds:
+            raise Failure(f"{kind}: {reason}", ExitStatus.USAGE)
+    actors, target = _actors_in(reports), RunningNodes(reports, pids)
+    try:
+        seen = _drive(plan, target, actors, history)
+    finally:
+        # This runs outside the event loop, where an interrupt can cancel every task.
+        with handling([signal.SIGHUP], lambda _: None):
+            if unhealed := ", ".join(target.clean_up(plan.prefix)):
+                echo(f"{unhealed}: no response, so faults may remain; to remove them: {suggest('heal')}", err=True)
+    return _judge(plan, actors, seen, None)
 
 
 def _members(cluster: ClusterView) -> list[Report]:
@@ -210,7 +225,7 @@ def _drive(plan: ChaosPlan, target: Target, actors: Sequence[str], history: Path
         return asyncio.run(drive())
 
 
-def _judge(plan: ChaosPlan, actors: Sequence[str], seen: Observations, complaints: Sequence[str]) -> ChaosResult:
+def _judge(plan: ChaosPlan, actors: Sequence[str], seen: Observations, complaints: Sequence[str] | None) -> ChaosResult:
     from zraft.chaos.result import make_result
 
     operations = seen.recorder.operations
@@ -243,7 +258,7 @@ def _print(result: ChaosResult, as_json: bool) -> None:
     echo("")
     for line in align([("CHECK", "VERDICT", ""), *((row.title, row.holds.value, row.text) for row in result.rows)]):
         echo(line)
-    echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}")
+    echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}{result.caveat}")
 
 
 @cli.command("check", params=session_options(*JSON))

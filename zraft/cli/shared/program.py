@@ -405,7 +405,8 @@ def version_option(program: str) -> Callable[[Function], Function]:
 def terminable() -> Iterator[None]:
     """Treat SIGTERM and SIGHUP like Ctrl-C within the block, so that cleanup code runs."""
 
-    def interrupt(_number: int) -> None:
+    def interrupt(number: int) -> None:
+        signal.signal(number, signal.SIG_IGN)  # `timeout` and a terminal that hangs up send their signal twice
         if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # a script runs this program in the background
             raise KeyboardInterrupt
         signal.raise_signal(signal.SIGINT)
