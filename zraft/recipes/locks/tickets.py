@@ -326,7 +326,8 @@ class Tickets:
         stack = ExitStack()
         # An `__enter__` that calls it to clean up has no entry yet, and must not take that of another holder.
         if caller() not in self._entering and (block := self._take(self._own_entries)) is not None:
-            self._update_ticket(block)
+            if block in self._blocks:  # a placeholder must not mark a ticket, which `to_release` would then avoid
+                self._update_ticket(block)
             block.held_to_the_end = block.ticket in self._queue
             stack.callback(self._exited, block)
         return stack

@@ -265,3 +265,18 @@ def test_an_override_can_raise_a_frozen_exception(client, method):
 
     with pytest.raises(Busy), type("Failing", (Own,), {method: fail})(client, "a"):
         pass
+
+
+def test_an_exit_in_a_thread_without_a_permit_releases_the_oldest(client, on):
+    class Slots(OwnSemaphore):
+        def __enter__(self):
+            self.acquire()
+
+    slots = Slots(client, "a", 2)
+    first, second = dependency(slots), dependency(slots)
+    on(0, next, first)
+    permit = on(1, next, second)
+    on(2, next, first, None)
+    remaining = keys(client)
+    on(2, next, second, None)
+    assert (remaining, keys(client)) == ({permit.key}, set())
