@@ -182,3 +182,57 @@ def main(job):
     print("ran")
 """
     assert run({"worker.py": script + GUARDED}, "worker.py") == "ran\n"
+
+
+def test_nested_workers_run_in_a_pool_that_the_import_has_used(run):
+    script = """
+import concurrent.futures, sys, zraft.recipes
+pool = concurrent.futures.ThreadPoolExecutor(1)
+pool.submit(int)
+def main(job):
+    if job.value == b"II":
+        return print("ran")
+    with zraft.Client(sys.argv[1], 30) as client:
+        parts = zraft.recipes.Queue(client, job.value + b"I", max_attempts=1)
+        parts.put(job.value + b"I")
+        pool.submit(parts.work, main, isolate=True, until_empty=True).result()
+"""
+    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
+
+
+@pytest.mark.thorough
+def test_a_thread_of_a_job_may_serve_the_queue_of_the_outer_worker(run):
+    script = """
+import concurrent.futures
+def main(job):
+    job.done()
+    concurrent.futures.ThreadPoolExecutor().submit(work).result()
+    print("ran")
+"""
+    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("waits_for_a_job", "workers"), [(False, 1), (True, 3)])
+def test_an_unguarded_script_with_a_new_queue_in_each_process_stops_multiplying(run, waits_for_a_job, workers):
+    script = f"""
+import contextlib, os, sys, threading, zraft.recipes
+generation = os.environ["GENERATION"] = os.environ.get("GENERATION", "") + "I"
+in_job = threading.Event()
+def main(job):
+    in_job.set()
+    thread.join()
+    print("ran")
+def serve():
+    if in_job.wait(60) and len(generation) < 6:  # whatever goes wrong
+        with zraft.Client(sys.argv[1], 30) as client, contextlib.suppress(RuntimeError):
+            queue = zraft.recipes.Queue(client, generation)
+            queue.put("")
+            queue.work(main, isolate=True, until_empty=True)
+(thread := threading.Thread(target=serve)).start()
+if generation == "I" or not {waits_for_a_job}:
+    in_job.set()
+    thread.join()
+"""
+    advice, *results = run({"worker.py": script}, "worker.py").splitlines()
+    assert 'if __name__ == "__main__":' in advice and results == ["ran"] * workers

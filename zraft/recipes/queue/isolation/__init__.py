@@ -28,12 +28,14 @@ from zraft.errors import InvalidRequest
 from zraft.recipes.queue.runners import Handler, Threads
 
 
-def processes(handler: Handler, grace: Duration) -> Threads:
+def processes(handler: Handler, grace: Duration, queue: bytes) -> Threads:
     """Return the runner of one call of `work`."""
     if sys.platform == "win32":
         raise InvalidRequest("work: isolate is not supported on Windows; run the worker on Linux or macOS")
     if getattr(sys, "frozen", False):
         raise InvalidRequest("work: isolate is not supported in a frozen program; run the worker with Python")
+    from zraft.recipes.queue.isolation.loading import admit_worker
     from zraft.recipes.queue.isolation.parent import Processes  # it imports modules that Windows lacks
 
+    admit_worker(queue)
     return Processes(handler, to_seconds(grace, "grace"))

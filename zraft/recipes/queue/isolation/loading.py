@@ -2,8 +2,11 @@
 
 A script without a main guard calls `work` again in each child, and so would start processes without end. It may do so
 in a thread, long after the import, and even while a job runs. But a handler may run an isolated worker of its own. So
-in a child, only the *job threads* may: none during the import, then the main thread, and each that a job thread starts.
-If the worker has called `work` only in its main thread, all threads may after the import.
+a child admits a call if either of these suggests that it comes from a job:
+
+- Its thread is a *job thread*: none during the import, then the main thread, and each that a job thread starts. If the
+  worker has called `work` only in its main thread, all threads count after the import.
+- A job has begun, and no ancestor serves the queue in a thread. A job may use a pool that the import has started.
 """
 
 from __future__ import annotations
@@ -27,7 +30,12 @@ from zraft.recipes.queue.runners import Handler
 
 log = logging.getLogger("zraft.recipes.queue")
 
-_only_job_threads = _has_worker_thread = False
+MAX_ANCESTORS = 2
+"""With more, only the thread counts, because a script without a guard may name a new queue in each process."""
+
+_only_job_threads = _has_had_job = False
+_thread_queues: set[bytes] = set()  # those that this process has served outside its main thread
+_ancestors: list[set[bytes]] = []  # the `_thread_queues` of each
 _job_threads: WeakSet[Thread] = WeakSet()
 _first_target = cache(os.path.realpath)
 
@@ -38,15 +46,25 @@ def pinned(path: str) -> str:
     return first if os.path.isabs(path) and first != os.path.realpath(path) and os.path.exists(first) else path
 
 
-def pickle_handler(handler: Handler) -> bytes:
-    global _has_worker_thread
+def record_job() -> None:
+    global _has_had_job
+    _has_had_job = True
+
+
+def admit_worker(queue: bytes) -> None:
+    """Raise RuntimeError if this call of `work` appears to come from a script without a main guard."""
     if current_thread() is not main_thread():
-        _has_worker_thread = True
-    if _only_job_threads and current_thread() not in _job_threads:
+        _thread_queues.add(queue)
+    is_job_thread = not _only_job_threads or current_thread() in _job_threads
+    is_new_queue = len(_ancestors) <= MAX_ANCESTORS and not any(queue in queues for queues in _ancestors)
+    if not (is_job_thread or (_has_had_job and is_new_queue)):
         advice = 'each child imports the script, so call work under `if __name__ == "__main__":`'
         if current_thread() is not main_thread():
             log.warning(advice)  # a thread pool would hide the exception
         raise RuntimeError(advice)
+
+
+def pickle_handler(handler: Handler) -> bytes:
     try:
         return pickle.dumps(handler)
     except Exception as error:
@@ -56,7 +74,8 @@ def pickle_handler(handler: Handler) -> bytes:
 
 def describe_script() -> dict[str, Any]:
     """Not `spawn.get_preparation_data`, which would fix the application's start method for `multiprocessing`."""
-    preparation: dict[str, Any] = {"sys_argv": sys.argv, "has_worker_thread": _has_worker_thread}
+    preparation: dict[str, Any] = {"sys_argv": sys.argv, "has_worker_thread": bool(_thread_queues)}
+    preparation["ancestors"] = [*_ancestors, _thread_queues.copy()]
     script = vars(sys.modules["__main__"])
     # Python deletes `__file__` at the end of a script, although its threads run on.
     path = pinned(script.get("__file__") or getattr(script.get("__loader__"), "path", ""))
@@ -71,6 +90,7 @@ def load(preparation: dict[str, Any], pickled: bytes) -> Handler:
     """Load the handler in a child, from the results of `describe_script` and `pickle_handler`."""
     global _only_job_threads
     _only_job_threads = True
+    _ancestors.extend(preparation.get("ancestors", ()))
     if has_worker_thread := preparation.get("has_worker_thread", False):
         _track_job_threads()  # before the import, in which libraries may keep a reference to `Thread.start`
 
