@@ -29,6 +29,7 @@ ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/embedding.md").read_text("utf-8")
 SCRIPT, WSGI, ASGI = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 GUNICORN, PRELOAD, UWSGI, UVICORN, UVICORN_WORKERS = re.findall(r"(?m)^    (\w+ --.*:app)$", PAGE.replace("\\\n", ""))
+UWSGI_PRELOAD = UWSGI.replace(" --lazy-apps", "")  # as the guide had it up to 0.8.1
 NOBODY = 65534
 
 one_worker = pytest.mark.parametrize("command", [f"{GUNICORN} --workers 1", UVICORN], ids=["gunicorn", "uvicorn"])
@@ -165,7 +166,9 @@ def test_the_script(copies):
 
 
 @pytest.mark.parametrize(
-    "command", [GUNICORN, PRELOAD, UWSGI, UVICORN_WORKERS], ids=["gunicorn", "preload", "uwsgi", "uvicorn"]
+    "command",
+    [GUNICORN, PRELOAD, UWSGI, UWSGI_PRELOAD, UVICORN_WORKERS],
+    ids=["gunicorn", "preload", "uwsgi", "uwsgi-preload", "uvicorn"],
 )
 def test_a_reload_keeps_the_node(copies, command):
     [copy] = copies(1)
@@ -186,10 +189,20 @@ def test_a_reload_keeps_the_node(copies, command):
     copy.process.wait(30)
 
 
+def test_uwsgi_reloads_an_application_that_uses_its_client_at_import(copies):
+    [copy] = copies(1)
+    (copy.folder / "wsgi.py").write_text(WSGI + "\nclient.get('flags', timeout=60)")
+    copy.start(UWSGI)
+    assert copy.book("12A", "alice")
+    for _ in range(3):  # without --lazy-apps, most reloads abort, but not all
+        copy.reload()
+    assert not copy.book("12A", "bob")
+
+
 def test_uwsgi_runs_the_fork_hooks(copies):
     [copy] = copies(1)
     (copy.folder / "wsgi.py").write_text(WSGI + "\napp.get('/forks', endpoint='forks')(lambda: str(len(started) - 1))")
-    copy.start(UWSGI)
+    copy.start(UWSGI_PRELOAD)
     copy.wait_until_healthy()
     assert copy.request("GET", "/forks") == (200, b"1")
 
