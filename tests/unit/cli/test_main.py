@@ -124,6 +124,21 @@ def test_cas_with_too_few_or_too_many_values(client, arguments):
     assert client.data == {}
 
 
+def test_cas_stores_a_dash_and_warns_that_it_is_not_stdin(client):
+    result = run("cas", "--absent", "k", "-")
+    assert (result.exit_code, client.data) == (0, {b"k": b"-"}) and "stdin" in result.stderr
+    assert run("cas", "k", "-", "v").stderr == ""
+
+
+@pytest.mark.parametrize(("event", "value", "expected"), [("set", b"new", b"new"), ("deleted", b"", b"old")])
+def test_the_example_of_watch_keeps_the_file_of_a_deleted_key(tmp_path, monkeypatch, event, value, expected):
+    command = run("watch", "--help").stdout.split("site.conf -- ")[1].splitlines()[0]
+    (tmp_path / "site.conf").write_text("old")
+    monkeypatch.setenv("ZRAFT_WATCH_EVENT", event)
+    subprocess.run(command, shell=True, input=value, cwd=tmp_path, check=True)
+    assert (tmp_path / "site.conf").read_bytes() == expected
+
+
 def test_piped_status_is_one_tab_separated_line_per_node(client):
     result = run("status")
     lines = [line.split("\t") for line in result.stdout.splitlines()]

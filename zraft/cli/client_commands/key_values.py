@@ -231,6 +231,8 @@ def cas_command(
     """Atomically set KEY to NEW if its current value is OLD. Exits with status 1 if the comparison fails."""
     if len(values) != (1 if absent else 2):
         raise click.UsageError("expected KEY OLD NEW, or --absent KEY NEW")
+    if values[-1] == "-":  # not an error, because a script may mean a dash
+        note('warning: unlike `set`, `cas` takes - as a literal dash; to pass text from stdin, use "$(cat)"')
     expected = None if absent else os.fsencode(values[0])
     options = _put_options(ttl, lease, fence)
     with session.connect() as client:

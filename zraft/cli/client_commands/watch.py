@@ -45,7 +45,7 @@ def watch_command(
 
     \b
     Example: zraft-cli watch --prefix config/
-             zraft-cli watch site.conf -- sh -c 'cat >site.conf && nginx -s reload'
+             zraft-cli watch site.conf -- sh -c '[ "$ZRAFT_WATCH_EVENT" = deleted ] || cat >site.conf'
     """
     if command:
         require_unix("running a command")
