@@ -51,6 +51,15 @@ def test_a_program_prints_what_it_shows(cluster, code, tmp_path):
         run(cluster, code, script)
 
 
+def test_the_minimal_client_of_the_protocol_finds_the_leader_without_zraft(cluster):
+    (code,) = blocks("internals/protocol")
+    leader = cluster.leader().endpoint
+    followers_first = sorted(cluster.endpoints, key=lambda endpoint: endpoint == leader)
+    code, count = re.subn(r"(?m)^NODES = .*", f"NODES = {followers_first}", code)
+    assert count == 1 and "zraft" not in code and shown_output(code)
+    run(cluster, code, "-c", code)
+
+
 @pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])
 def test_two_queues_stop_together(cluster, ending):
     (code,) = (each for each in blocks("guides/queues") if "def serve(" in each)
