@@ -1,4 +1,4 @@
-# One of three nodes that form a cluster on this machine: bin/zraft-cluster runs all three, bin/zraft-node only this one.
+# Node 1 of 3 in a cluster on this machine: bin/zraft-cluster runs all nodes, bin/zraft-node only this one.
 node: n1
 data_dir: ../var/n1
 cluster:

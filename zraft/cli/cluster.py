@@ -19,12 +19,13 @@ from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
 from zraft.client.survey import STATUS_SECONDS
 from zraft.diagnosis import ClusterView, Report
-from zraft.local.configs import FIRST_PORT, write_configs
+from zraft.local.configs import DEFAULT_SIZE, FIRST_PORT, write_configs
 from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import ConsoleProcess, GatewayProcess, NodeProcess, Signals, stop_all
 from zraft.node.config import Config, load_config
+from zraft.protocol.limits import MAX_MEMBERS
 from zraft.storage.files import META_NAME
-from zraft.system.commands import CHECKOUT, how_to_run, shell_path
+from zraft.system.commands import CHECKOUT, how_to_run, members_add, shell_path
 from zraft.system.platforms import require_unix
 
 if TYPE_CHECKING:
@@ -50,7 +51,13 @@ SILENT_POLLS = 3
     "--init",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help="Write configuration files for a local three-node cluster to DIR, and exit.",
+    help="Write configuration files for a local cluster to DIR, and exit.",
+)
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, MAX_MEMBERS),
+    metavar="N",
+    help=f"With --init: the number of nodes. Three tolerate one failure, and five two. Default: {DEFAULT_SIZE}.",
 )
 @click.option(
     "--port",
@@ -65,7 +72,7 @@ SILENT_POLLS = 3
     "--etcd",
     is_flag=True,
     help=f"Also run an etcd gateway for each node, on ports {', '.join(map(str, ETCD_PORTS))}. If one of them is "
-    f"in use, each gateway listens on its node's client port plus {PORT_OFFSET}.",
+    f"in use, and from the fourth node on, a gateway listens on its node's client port plus {PORT_OFFSET}.",
 )
 @click.option(
     "--etcd-port",
@@ -80,6 +87,7 @@ SILENT_POLLS = 3
 def cli(
     configs: tuple[Path, ...],
     init: Path | None,
+    nodes: int | None,
     port: int | None,
     auth: bool,
     keys: bool,
@@ -90,15 +98,18 @@ def cli(
     """Run all nodes of a cluster in this terminal and show their status until Ctrl-C.
 
     A node that crashes is reported but not restarted; restart it with `zraft-node CONFIG`. Each node logs to NODE.log,
-    next to its data directory. Nodes that are already running are shown, but neither started nor stopped.
+    next to its data directory. Other members, and nodes that are already running, are shown, but neither started nor
+    stopped.
     """
     require_unix("this program")
     if init is not None:
-        paths = write_configs(init, port or FIRST_PORT, auth or keys)
+        paths = write_configs(init, port or FIRST_PORT, auth or keys, nodes or DEFAULT_SIZE)
         gateways = f" --etcd-port {etcd_port}" if etcd_port else " --etcd" * etcd
         command = f"{how_to_run(PROGRAM)} --configs {shell_path(init)}{gateways}{' --web' * web}"
         echo(f"wrote {', '.join(map(str, paths))}; next: {command}")
         return
+    if nodes is not None:
+        raise click.UsageError("--nodes requires --init; to grow an existing cluster, see docs/guides/membership.md")
     if port is not None:
         raise click.UsageError("--port requires --init; an existing cluster's ports are in its configuration files")
     if auth or keys:
@@ -177,11 +188,12 @@ class ClusterRunner:
         self._endpoints = [config.cluster[config.node].client for config in settings if config.node in config.cluster]
         self._consoles = [ConsoleProcess(self._endpoints, DEFAULT_PORT, settings[0].data_dir.parent)] if web else []
         self._status: dict[str, Report] = {}
+        self._cluster_ids: set[str] = set()
         self._already_running: list[str] = []
         self._had_leader = False
         self._ended: set[str] = set()
         self._silent_polls: dict[str, int] = {}
-        """Counts consecutive polls in which the leader could not reach a member that this program does not run."""
+        """Counts consecutive polls in which nobody could reach a member that this program does not run."""
         self._screen = Screen()
         self._credentials = _find_credentials(settings)
 
@@ -212,12 +224,14 @@ class ClusterRunner:
     def _watch(self, client: Client) -> ExitStatus:
         """Poll and display the nodes. Return DONE when stopped, or FAILED if all exit before a leader is elected."""
         while self._signals.stops == 0 and not self._screen.is_lost:
-            self._status = ClusterView(client.status(timeout=STATUS_SECONDS)).responses
+            self._status = ClusterView(client.status(all_members=True, timeout=STATUS_SECONDS)).responses
             self._report_exits()
-            leader = ClusterView([status for status in self._status.values() if self._is_own(status)]).leader
+            cluster = self._own_cluster()
+            leader = cluster.leader
             if leader and not leader.get("change"):
-                self._reconcile_members(leader["members"])
-            self._screen.show([self._row(node) for node in self._nodes] + self._rows_of_others())
+                self._stop_non_members(cluster)
+                self._report_silent_members(cluster)
+            self._screen.show(self._rows(cluster))
             if not self._had_leader and not self._is_serving():
                 self._report_exits()  # the last nodes may have exited since the check above
                 self._screen.say(f"{PROGRAM}: no node could start{self._port_conflict()}", err=True)
@@ -258,6 +272,14 @@ class ClusterRunner:
         is_known = status["pid"] == node.pid or node.name in self._already_running
         return is_known or _config_of(status) == node.config_path.resolve()
 
+    def _own_cluster(self) -> ClusterView:
+        """Return the statuses of the configured nodes, and of all others that have the same cluster id."""
+        statuses = self._status.values()
+        own = [status for status in statuses if self._is_own(status)]
+        # Remembered, because the other members may outlive these nodes. The id is zero until the first election.
+        self._cluster_ids.update(status["cluster_id"] for status in own if status.get("cluster_id", "").strip("0"))
+        return ClusterView([each for each in statuses if each in own or each.get("cluster_id") in self._cluster_ids])
+
     def _pids(self) -> list[int | None]:
         return [node.pid for node in self._nodes]
 
@@ -282,53 +304,71 @@ class ClusterRunner:
         other = f"the node {there['node']} (pid {there['pid']}) of another cluster uses {there['endpoint']}"
         return f"{node.name} cannot start, because {other}\n    stop that node, and then run: {start}"
 
-    def _reconcile_members(self, members: Sequence[Mapping[str, Any]]) -> None:
-        """Stop nodes that were removed from the cluster, and report members that are not running.
+    def _stop_non_members(self, cluster: ClusterView) -> None:
+        """Stop the nodes that the leader does not list, unless they wait to be added or form a separate cluster."""
+        for node, config in zip(self._nodes, self._settings, strict=True):
+            if node.name in cluster.members or node.name in self._ended or not node.is_running:
+                continue
+            status, file = cluster.responses.get(node.name, {}), shell_path(node.config_path)
+            known = {member["id"] for member in status.get("members") or ()}
+            if known and status["last_index"] and status.get("cluster_id") == cluster.leader.get("cluster_id"):
+                text = f"{node.name} was removed from the cluster, stopping it; {file} is no longer needed"
+            elif known & cluster.members.keys():
+                text = (
+                    f"{node.name} is not a member, stopping it; the list under `cluster` sets the members only at a "
+                    f"cluster's first start. To add {node.name}:\n"
+                    f"    {how_to_run('zraft-cli')} -c {file} set-aside\n"
+                    f"    {how_to_run('zraft-node')} {file} &\n"
+                    f"    {self._client_command()} {members_add(node.name, config.cluster.get(node.name))}"
+                )
+            else:
+                continue
+            self._ended.add(node.name)
+            node.terminate()
+            self._screen.say(text)
 
-        `members` comes from the leader, because the configuration files may be outdated.
-        """
-        own = {node.name: node for node in self._nodes}
-        names = {member["id"] for member in members}
-        for name, node in own.items():
-            knows_members = (self._status.get(name) or {}).get("members")  # empty while it waits to join
-            if name not in names and node.is_running and knows_members and name not in self._ended:
-                self._ended.add(name)
-                node.terminate()
-                where = shell_path(node.config_path)
-                self._screen.say(f"{name} was removed from the cluster, stopping it; {where} is no longer needed")
-        silent = [member["id"] for member in members if member["id"] not in own and member.get("active") is False]
+    def _report_silent_members(self, cluster: ClusterView) -> None:
+        own = {node.name for node in self._nodes}
+        silent = [name for name in cluster.missing if name not in own and not cluster.leader_hears(name)]
         self._silent_polls = {name: self._silent_polls.get(name, 0) + 1 for name in silent}
         for name in silent:
             if self._silent_polls[name] == SILENT_POLLS:
                 self._screen.say(
                     f"{name} is a member but is not running: start it, or remove it: "
-                    f"{how_to_run('zraft-cli')} members remove {name}"
+                    f"{self._client_command()} members remove {name}"
                 )
 
-    def _rows_of_others(self) -> list[Row]:
-        late = [name for name, polls in self._silent_polls.items() if polls >= SILENT_POLLS]
-        return [Row(name, "-", "-", "-", "-", "not running") for name in late]
+    def _rows(self, cluster: ClusterView) -> list[Row]:
+        rows = {node.name: self._row(node.name, node.pid, node.is_running) for node in self._nodes}
+        for name in sorted(cluster.members.keys() - rows.keys()):
+            rows[name] = self._row(name, None, self._silent_polls.get(name, 0) < SILENT_POLLS)
+        return list(rows.values())
 
-    def _row(self, node: NodeProcess) -> Row:
-        status: Mapping[str, object] = self._status.get(node.name, {})
+    def _row(self, name: str, child_pid: int | None, may_be_running: bool) -> Row:
+        status: Mapping[str, object] = self._status.get(name, {})
         if status:
-            note = "" if status["pid"] == node.pid else "started elsewhere"
+            note = "" if status["pid"] == child_pid else "started elsewhere"
         else:
-            status, note = ({"pid": node.pid}, "no response") if node.is_running else ({}, "not running")
+            status, note = ({"pid": child_pid}, "no response") if may_be_running else ({}, "not running")
         role, term, commit, pid = (shown(status.get(field)) for field in ("role", "term", "commit_index", "pid"))
-        return Row(node.name, role, term, commit, pid, note)
+        return Row(name, role, term, commit, pid, note)
 
-    def _next_steps(self, leader: Mapping[str, Any]) -> str:
+    def _client_command(self) -> str:
         client = how_to_run("zraft-cli")
         if any(config.source.parent != CHECKOUT / "configs" for config in self._settings):
             client += f" -c {shell_path(self._settings[0].source)}"
         if self._credentials:
             client += f" --credentials {shell_path(Path(self._credentials))}"
-        config = next(node.config_path for node in self._nodes if node.name == leader["node"])
+        return client
+
+    def _next_steps(self, leader: Mapping[str, Any]) -> str:
+        client = self._client_command()
         gateways = ",".join(gateway.url for gateway in self._gateways)
-        failover = (
+        failover = "".join(
             f"    kill -9 {leader['pid']}    # kill the leader; `get` still works after the failover\n"
-            f"    {how_to_run('zraft-node')} {shell_path(config)}    # restart it\n"
+            f"    {how_to_run('zraft-node')} {shell_path(node.config_path)}    # restart it\n"
+            for node in self._nodes
+            if node.name == leader["node"]  # any other leader may run on another machine
         )
         voters = sum(member["role"] == "voter" for member in leader["members"])
         return (
@@ -401,6 +441,7 @@ class Screen:
         width = shutil.get_terminal_size().columns
         up = f"\x1b[{self._height}A" if self._height else ""
         lines = align([[name.upper() for name in Row._fields], *rows])
+        lines += [""] * (self._height - len(lines))  # erases the rows of removed members
         # Cut, because a wrapped line would make the table higher than `_height`.
         self._write(up + "\n".join(f"{line[: width - 1]}\x1b[K" for line in lines))
         self._height = len(lines)

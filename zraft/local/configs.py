@@ -1,4 +1,4 @@
-"""Generates the configuration of a local three-node cluster, for installations that have no configs/ directory."""
+"""Generates the configuration of a cluster on this machine."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from pathlib import Path
 
 from zraft.errors import ConfigError
 
-NODES = ("n1", "n2", "n3")
+DEFAULT_SIZE = 3
 FIRST_PORT = 7101
 PEER_PORT_OFFSET, JSON_PORT_OFFSET = 100, 200
-"""Offsets from a node's client port to its peer port and its JSON lines port."""
+"""Offsets from a node's client port to its peer port and its JSON lines port. Any cluster size fits between them."""
 
 _TEMPLATE = """\
-# One of three nodes that form a cluster on this machine: zraft-cluster runs all three, zraft-node only this one.
-node: {node}
-data_dir: var/{node}
+# Node {number} of {size} in a cluster on this machine: zraft-cluster runs all nodes, zraft-node only this one.
+node: n{number}
+data_dir: var/n{number}
 cluster:
 {members}
 json: tcp://127.0.0.1:{json_port}
@@ -31,21 +31,23 @@ json_role: write
 """
 
 
-def _render(node: str, first_port: int) -> str:
+def _render(number: int, size: int, first_port: int) -> str:
     members = [
-        f'  {name}: {{client: "tcp://127.0.0.1:{port}", peer: "tcp://127.0.0.1:{port + PEER_PORT_OFFSET}"}}'
-        for port, name in enumerate(NODES, first_port)
+        f'  n{each}: {{client: "tcp://127.0.0.1:{port}", peer: "tcp://127.0.0.1:{port + PEER_PORT_OFFSET}"}}'
+        for each, port in enumerate(range(first_port, first_port + size), 1)
     ]
-    json_port = first_port + NODES.index(node) + JSON_PORT_OFFSET
-    return _TEMPLATE.format(node=node, members="\n".join(members), json_port=json_port)
+    json_port = first_port + number - 1 + JSON_PORT_OFFSET
+    return _TEMPLATE.format(number=number, size=size, members="\n".join(members), json_port=json_port)
 
 
-def write_configs(directory: Path, first_port: int = FIRST_PORT, auth: bool = False) -> list[Path]:
-    """Write n1.yaml, n2.yaml and n3.yaml, and return their paths. The client ports start at `first_port`.
+def write_configs(
+    directory: Path, first_port: int = FIRST_PORT, auth: bool = False, size: int = DEFAULT_SIZE
+) -> list[Path]:
+    """Write n1.yaml, n2.yaml and so on, and return their paths. The client ports start at `first_port`.
 
     `auth` also generates credentials. Raises ConfigError if a file cannot be written, or exists and may be in use.
     """
-    paths = [directory / f"{node}.yaml" for node in NODES]
+    paths = [directory / f"n{number}.yaml" for number in range(1, size + 1)]
     for path in paths:
         if path.exists():
             raise ConfigError(f"{path} already exists; remove it or choose another directory")
@@ -55,8 +57,8 @@ def write_configs(directory: Path, first_port: int = FIRST_PORT, auth: bool = Fa
             from zraft.auth.directory import create  # deferred, because pyzmq is slow to import
 
             create(directory / AUTH_DIRECTORY)
-        for node, path in zip(NODES, paths, strict=True):
-            path.write_text(_render(node, first_port) + _AUTH_SETTINGS * auth, encoding="utf-8")
+        for number, path in enumerate(paths, 1):
+            path.write_text(_render(number, size, first_port) + _AUTH_SETTINGS * auth, encoding="utf-8")
     except OSError as error:
         raise ConfigError(f"{error.filename}: cannot write this file: {error.strerror}") from error
     return paths

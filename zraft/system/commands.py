@@ -64,6 +64,12 @@ def _working_directory() -> str:
         return ""
 
 
+def members_add(node: str, addresses: tuple[str, str] | None) -> str:
+    """Return the arguments of zraft-cli that add a node, with its client and peer addresses if they are known."""
+    client, peer = addresses or ("ADDR", "ADDR")
+    return shlex.join(["members", "add", node, "--peer", peer, "--client", client])
+
+
 def runnable(text: str) -> str:
     """Rewrite the commands in backticks for this installation, and shorten their paths."""
 

@@ -49,7 +49,7 @@ def test_the_first_election_logs_missing_members(lines):
     for _ in range(60):
         scene.tick(50)
         scene.peers_say(("n2", VoteResponse(1, True, True)))
-    assert_logged(lines, "first election ... n3")
+    assert_logged(lines, "first election ... n3 ... join: true")
 
 
 def causes(scene):
@@ -174,3 +174,10 @@ def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
         scene.sync()
     pass_time(scene, 3000, "n2")
     assert_logged(lines, "n1 ... leader ... no leader", "n2 ... reachable again", "n3 ... unreachable ... 2 of 3")
+
+
+def test_a_joining_node_without_advertised_addresses_names_the_required_options(lines):
+    scene = Scene(size=0)
+    for _ in range(60):
+        scene.tick(50)
+    assert_logged(lines, "members add n1 --peer ADDR --client ADDR")

@@ -23,15 +23,17 @@ from zraft.client.endpoints import DEFAULT_ENDPOINTS
 from zraft.errors import ConfigError
 from zraft.local import process as processes
 from zraft.local.cluster import Cluster
-from zraft.local.configs import NODES
-from zraft.local.ports import PortReservation
+from zraft.local.ports import PortReservation, gateway_urls
 from zraft.local.process import NodeProcess, Signals, stop_all
 from zraft.node.config import load_config
+from zraft.protocol.limits import MAX_MEMBERS
 from zraft.system.commands import how_to_run
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
+NODES = ("n1", "n2", "n3")
+OUR_ID, OTHER_ID, NO_ID = "a" * 16, "b" * 16, "0" * 16
 
 SLEEPS = "import time; print('up', flush=True); time.sleep(60)"
 FAILS = "import sys; print('log line', flush=True); sys.exit('zraft-node: port 7101 is in use')"
@@ -105,6 +107,29 @@ def test_init_and_the_checkout_have_the_same_files(node, configs):
     assert (ROOT / "configs" / f"{node}.yaml").read_text() == generated
 
 
+@pytest.mark.parametrize("size", [1, 5, pytest.param(MAX_MEMBERS, marks=pytest.mark.thorough)])
+def test_init_writes_any_size_with_distinct_ports(tmp_path, monkeypatch, size):
+    monkeypatch.setattr("zraft.local.ports.is_free", lambda port: port < 65536)
+    assert run("--init", tmp_path, "--nodes", str(size), "--port", "65000").exit_code == 0
+    configs = _load([tmp_path])
+    assert [set(config.cluster) for config in configs] == [{config.node for config in configs}] * size
+    addresses = [address for config in configs for address in (config.bind_client, config.bind_peer, config.json)]
+    addresses += gateway_urls(configs, None).values()
+    assert len({address.split(":")[-1] for address in addresses}) == 4 * size
+
+
+@pytest.mark.parametrize("size", ["0", "-1", "five", str(MAX_MEMBERS + 1)])
+def test_a_bad_size_writes_nothing(tmp_path, size):
+    assert_error(run("--init", tmp_path, "--nodes", size), 2, "zraft-cluster: ... --nodes")
+    assert not list(tmp_path.iterdir())
+
+
+def test_nodes_does_not_resize_a_cluster(configs):
+    assert_error(run("--configs", configs, "--nodes", "5"), 2, "zraft-cluster: --nodes ... --init")
+    assert_error(run("--init", configs, "--nodes", "5"), 2, "zraft-cluster: ... n1.yaml already exists")
+    assert len(list(configs.iterdir())) == 3
+
+
 def test_missing_configs_suggest_init(tmp_path, monkeypatch):
     monkeypatch.setattr("zraft.cli.cluster.CHECKOUT", tmp_path)
     monkeypatch.chdir(tmp_path)
@@ -145,20 +170,21 @@ class Running:
         self.started = []
         self.members = [{**member(number), "active": True} for number in (1, 2, 3)]
         self.others = []
+        self.changes = {"n1": {"role": "leader"}}
         self.polls = 0
         running = self
 
-        def status(_self, timeout):
+        def status(_self, all_members, timeout):
             running.polls += 1
             on_poll(running.polls)
             if running.polls == polls:
                 os.kill(os.getpid(), signal.SIGINT)
             own = [
-                report(node.name, int(node.name[1:]), pid=node.pid, members=self.members)
+                report(node.name, int(node.name[1:]), pid=node.pid, members=self.members, cluster_id=OUR_ID)
                 for node in running.started
                 if node.is_running
             ]
-            return [{**each, "role": "leader"} if each["node"] == "n1" else each for each in own] + running.others
+            return [each | self.changes.get(each["node"], {}) for each in own] + running.others
 
         start = NodeProcess.start
 
@@ -214,9 +240,64 @@ def test_members_have_changed_since_the_configurations_were_written(configs, scr
     assert [node.name for node in running.started] == ["n1", "n2", "n3", "n4"]
     assert len(re.findall(facts("n2 was removed ... stopping"), result.stdout)) == 1
     assert "n2 killed by" not in result.stdout and "n1 was removed" not in result.stdout
-    assert len(re.findall(facts("n5 ... member ... not running ... start ... remove"), result.stdout)) == 1
+    assert (
+        len(
+            re.findall(
+                facts("n5 ... member ... not running ... start ... -c ... n1.yaml members remove n5"), result.stdout
+            )
+        )
+        == 1
+    )
     assert "n5: not running\n" in result.stdout
     assert result.stdout.endswith("zraft-cluster: stopping n1, n4\nzraft-cluster: ended\n")
+
+
+def test_an_added_member_is_shown_and_counts_as_the_leader(configs, scripts, client, monkeypatch):
+    """n3 was removed, and n5 runs, but is cut off from the leader. In the end, only the added members respond."""
+
+    def on_poll(poll):
+        if poll == 5:
+            running.started.clear()
+            running.others[0]["term"] = 4
+
+    running = Running(client, monkeypatch, polls=5, on_poll=on_poll)
+    running.members = [{**member(number), "active": number != 5} for number in (1, 2, 4, 5)]
+    running.changes = {}
+    running.others = [report(f"n{number}", number, members=running.members, cluster_id=OUR_ID) for number in (4, 5)]
+    running.others[0]["role"] = "leader"
+    stdout = run("--configs", configs).stdout
+    assert "n4: role leader, term 3, commit 12, pid 104, started elsewhere\n" in stdout
+    assert mentions(stdout, "The cluster serves ... n4") and "kill -9" not in stdout
+    assert "n3 was removed" in stdout and "n4: role leader, term 4" in stdout
+    assert "n5: role follower" in stdout and "members remove" not in stdout
+
+
+@pytest.mark.parametrize(
+    ("leaders_id", "its_id", "last_index"), [(OUR_ID, NO_ID, 0), (NO_ID, NO_ID, 0), (OUR_ID, OTHER_ID, 12)]
+)
+def test_a_node_that_was_never_a_member(configs, scripts, client, monkeypatch, leaders_id, its_id, last_index):
+    running = Running(client, monkeypatch, polls=3)
+    running.changes["n1"] |= {"members": running.members[:2], "cluster_id": leaders_id}
+    running.changes["n3"] = {"cluster_id": its_id, "last_index": last_index, "leader": None}
+    stdout = run("--configs", configs).stdout
+    assert stdout.count("n3 is not a member") == 1 and "was removed" not in stdout
+    assert "n1.yaml members add n3 --peer tcp://127.0.0.1:7203 --client tcp://127.0.0.1:7103\n" in stdout
+
+
+def test_a_joining_node_and_a_separate_cluster_keep_running(configs, scripts, client, monkeypatch):
+    running = Running(client, monkeypatch, polls=3)
+    running.members = [member(1)]
+    running.changes |= {"n2": {"members": []}, "n3": {"members": [member(3)], "cluster_id": OTHER_ID}}
+    stdout = run("--configs", configs).stdout
+    assert "stopping it" not in stdout and "stopping n1, n2, n3\n" in stdout
+
+
+def test_nodes_without_a_cluster_id_do_not_count_as_one_cluster(configs, scripts, client, monkeypatch):
+    running = Running(client, monkeypatch, polls=2)
+    running.changes = {"n1": {"cluster_id": NO_ID}}
+    running.others = [report("n4", 4, role="leader", members=[member(4)], cluster_id=NO_ID)]
+    stdout = run("--configs", configs).stdout
+    assert "n1: role follower" in stdout and "n4: " not in stdout
 
 
 @pytest.mark.thorough
@@ -439,6 +520,14 @@ def test_the_table_is_redrawn_in_place_on_a_terminal(monkeypatch, capsys):
     assert drawn[3] == "n1    leader  3     13      101  starte\x1b[K"
     assert drawn[4] == "text"
     assert drawn[5].startswith("NODE"), "a new table starts below the text"
+
+
+def test_the_row_of_a_removed_member_is_erased(monkeypatch, capsys):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    screen = Screen()
+    for names in (NODES, NODES[:2]):
+        screen.show([Row(name, "follower", "3", "12", "101", "") for name in names])
+    assert capsys.readouterr().out.splitlines()[7:] == ["\x1b[K"]
 
 
 def test_without_a_terminal_only_changes_are_printed(capsys):

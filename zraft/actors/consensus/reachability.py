@@ -7,9 +7,10 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from zraft.actors.consensus.status import role_of
 from zraft.messages import Inbound
-from zraft.raft import Membership, RaftRole
+from zraft.raft import Address, Membership, RaftRole
 from zraft.raft.leader import Leader
 from zraft.raft.view import RaftView
+from zraft.system.commands import members_add
 
 SILENT_MS = 1000
 """A member counts as unreachable after this time, or after two election timeouts if that is longer."""
@@ -23,11 +24,12 @@ log = logging.getLogger(__name__)
 class Reachability:
     """Tracks which members are reachable from this node and which warning was logged last.
 
-    `start_commands` has the command that starts each member, where it is known.
+    `start_commands` has the command that starts each member, and `address` is this node's, where they are known.
     """
 
-    def __init__(self, start_commands: Mapping[str, str]) -> None:
+    def __init__(self, start_commands: Mapping[str, str], address: Address | None) -> None:
         self.start_commands = start_commands
+        self.address = address
         self.cause = ""  # why this node has no leader, for clients
         self.checked_ms = 0
         self.heard_ms: dict[str, int] = {}  # when each member was last heard from
@@ -105,10 +107,13 @@ class Reachability:
         if raft.is_wiped:
             text = f"the data directory is empty: mount its volume, or run `zraft-cli members replace {raft.id}`"
         elif not raft.membership.voters:
-            text = f"waiting to be added to a cluster: run `zraft-cli members add {raft.id}`"
+            command = f"zraft-cli {members_add(raft.id, self.address)}"
+            text = f"waiting to be added to a cluster: run `{command}` with the endpoints of that cluster"
         elif self.silent and not raft.log.last_index:
             text = f"the first election needs all members, and {_subject(self.silent)} not reachable yet"
             text += self.how_to_start()
+            # A running cluster ignores a node that only the configuration files list, which looks the same from here.
+            text += "; to join an existing cluster instead, set join: true"
         elif not raft.membership.is_quorum(reachable):
             text = f"no quorum: {_subject(self.silent)} unreachable; requests fail here until a majority is back"
             text += self.how_to_start()

@@ -127,7 +127,7 @@ class Running:
         self.changes = MemberChanges(context, self.responder)
         # After each batch, `advance` is called on each of these that has pending requests.
         self.advancing = (self.proposals, self.watchers, self.transfers, self.hand_over, self.changes)
-        self.reachability = Reachability(parts.start_commands)
+        self.reachability = Reachability(parts.start_commands, parts.addresses.overrides.get(parts.node))
         self.round_trips = RoundTrips(context.now_ms)
         self.patience = Patience(context.now_ms, parts.settings.heartbeat_ms)
         self.stalls = Stalls(context)
