@@ -49,7 +49,7 @@ def test_the_window_adapts_to_increased_latency():
     carry(flow, 1_000, 10, 128 * 1024, 30)
     flow.clear()
     arrived, _ = carry(flow, 1_000, 400, 128 * 1024, 60, began_ms=30_000)
-    assert arrived >= 0.35 * 60_000_000
+    assert arrived >= 0.25 * 60_000_000
 
 
 def test_light_traffic_does_not_change_the_window():

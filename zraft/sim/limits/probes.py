@@ -225,7 +225,7 @@ def _replay(raft: Raft, applied: int, *_: Any) -> Reached:
 
 @_before(PeerWindow, "has_room")
 def _peer_messages(window: PeerWindow, min_bytes: int = 0) -> Reached:
-    is_full = window.in_flight_bytes >= min_bytes and 2 * window._bytes > window.size_bytes
+    is_full = window.in_flight_bytes >= min_bytes and 2 * window.in_flight_bytes > window.size_bytes
     return {
         "MAX_PEER_MESSAGES": len(window) >= limits.MAX_PEER_MESSAGES,
         "MIN_PEER_ENTRY_BYTES": is_full and 2 * min_bytes > window.size_bytes,
