@@ -39,6 +39,14 @@ async def test_a_free_lock_is_not_reported_as_taken_if_connecting_outlasts_the_t
     assert await AsyncLock(node.client, "a").acquire(blocking=False)
 
 
+@pytest.mark.parametrize("level", [4])
+@in_virtual_time
+async def test_a_taken_lock_is_reported_as_taken_even_if_that_outlasts_the_ttl(node, level, monkeypatch):
+    assert await AsyncLock(node.client, "a", ttl=60).acquire()
+    monkeypatch.setattr(virtual_node, "LATENCY_US", 600_000)  # the lease and the key take one request each
+    assert not await AsyncLock(node.client, "a", ttl=1).acquire(blocking=False)
+
+
 @at_level_5
 @pytest.mark.parametrize(("timeout", "seconds"), [(0, 2), (0.5, 2.5), (3, 4)])
 @in_virtual_time
