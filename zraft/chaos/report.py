@@ -37,13 +37,17 @@ def render(result: ChaosResult) -> str:
         f'<div class="pair">{_operations(result)}{_faults(result)}</div>',
         _rerun_hint(result),
     ]  # fmt: skip
-    return page(f"zraft-chaos: {LABELS[result.holds]}{result.caveat}", body, {**result.as_json(), "end_s": end_s})
+    return page(f"zraft-chaos: {_label(result)}", body, {**result.as_json(), "end_s": end_s})
+
+
+def _label(result: ChaosResult) -> str:
+    return LABELS[result.holds] + (f" ({result.caveat})" if result.caveat else "")
 
 
 def _header(result: ChaosResult) -> str:
     plan = result.plan
     about = f"{len(result.nodes)} nodes, {plan.duration_s:g} s, seed {plan.seed}, faults: {', '.join(plan.kinds)}"
-    badge = f'<span class="badge {CLASSES[result.holds]}">{LABELS[result.holds]}{result.caveat}</span>'
+    badge = f'<span class="badge {CLASSES[result.holds]}">{_label(result)}</span>'
     return f"<header><h1>zraft-chaos</h1>{badge}<p>{escape(about)}</p></header>"
 
 

@@ -32,9 +32,9 @@ class ChaosResult:
 
     @property
     def caveat(self) -> str:
-        """What follows the overall verdict, if that does not cover every row."""
+        """Names the rows that the overall verdict does not cover, if any."""
         titles = ", ".join(row.title for row in self.rows if row.holds is Holds.NOT_CHECKED)
-        return f" (not checked: {titles})" if titles else ""
+        return f"not checked: {titles}" if titles else ""
 
     @property
     def operations(self) -> list[RecordedOperation]:

@@ -41,7 +41,9 @@ def test_a_passing_run_shows_what_was_not_checked_in_every_format(capsys):
     assert '<td>no crashes</td><td class="unchecked">not checked</td>' in html
     assert "no crashes, faults took effect)</span>" in html
     _print(result, as_json=False)
-    assert "verdict: all holds (not checked: linearizable, " in capsys.readouterr().out
+    *_, caveat, last = capsys.readouterr().out.splitlines()
+    assert caveat.startswith("not checked: linearizable, ")
+    assert last == "verdict: all holds", "scripts compare this line"
 
 
 def test_a_crash_fails_the_run():

@@ -258,7 +258,10 @@ def _print(result: ChaosResult, as_json: bool) -> None:
     echo("")
     for line in align([("CHECK", "VERDICT", ""), *((row.title, row.holds.value, row.text) for row in result.rows)]):
         echo(line)
-    echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}{result.caveat}")
+    echo("")
+    if result.caveat:
+        echo(result.caveat)  # on its own line, because scripts compare the last one
+    echo(f"verdict: {'all holds' if result.holds is Holds.YES else result.holds.value}")
 
 
 @cli.command("check", params=session_options(*JSON))
