@@ -158,3 +158,23 @@ def test_a_held_renewal_may_get_its_response_before_it_leaves():
     (token,) = scene.actor.pending.by_token
     scene.actor.respond(token, UNKNOWN)
     assert wake(scene) == [token]
+
+
+@pytest.mark.parametrize(("held_ms", "first"), [(0, READ), (47, COMMAND)])
+def test_waiting_reads_and_renewals_each_keep_their_deadline(held_ms, first):
+    scene = fleet()
+    scene.ask(*[(number, READ, b"") for number in range(8)])
+    assert not renew(scene, 100)
+    scene.context.clock.now_ms += held_ms
+    assert not forwarded(scene.ask((8, READ, b"")))
+    assert [scene.actor.pending.by_token[token].kind for token in wake(scene)] == [first]
+    assert len(wake(scene)) == 1
+
+
+def test_the_wait_of_a_write_beside_a_held_renewal_counts_as_latency():
+    scene = fleet()
+    scene.ask(*[(number, WRITE, b"") for number in range(8)])
+    assert not renew(scene, 100)
+    assert not forwarded(scene.ask((8, WRITE, b"")))
+    apply(scene, wake(scene))
+    assert scene.actor.pending.times[WRITE, OK].report()["sum_ms"] == limits.MAX_GROUP_DELAY_MS

@@ -140,3 +140,13 @@ def leader(log):
     assert raft.role is RaftRole.LEADER
     raft.take_output()
     return raft
+
+
+def test_a_restart_of_the_log_writer_clears_a_full_disk():
+    """The new log writer has never seen a full disk, so it will not report that there is space again."""
+    raft = follower()
+    raft.on_disk_full(True)
+    assert not raft.is_fit_to_lead()
+    raft.on_log_writer_lost()
+    raft.on_log_writer_restarted(RaftLog([(1, 1)], 10, ENTRIES[7:]))
+    assert raft.is_fit_to_lead()

@@ -201,6 +201,21 @@ def main(job):
 
 
 @pytest.mark.thorough
+def test_a_nested_worker_in_a_pool_may_serve_the_same_name_in_another_namespace(run):
+    script = """
+import concurrent.futures, sys, zraft.recipes
+pool = concurrent.futures.ThreadPoolExecutor(1)
+pool.submit(int)
+def main(job):
+    with zraft.Client(sys.argv[1], 30) as client:
+        parts = zraft.recipes.Queue(client.namespace("parts/"), "jobs")
+        pool.submit(parts.work, print, isolate=True, until_empty=True).result()
+    print("ran")
+"""
+    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
+
+
+@pytest.mark.thorough
 def test_a_thread_of_a_job_may_serve_the_queue_of_the_outer_worker(run):
     script = """
 import concurrent.futures
