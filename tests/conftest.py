@@ -7,32 +7,32 @@ import os
 import signal
 import sys
 from collections import Counter
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import pytest
 
 from tests.event_loops import loop_kind, pytest_generate_tests  # noqa: F401 (a fixture and a hook)
-
-LACKS_MODULE = "the tests need the module {}: run bin/test, or first pip install -e '.[test]'"
+from tests.missing_packages import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401 (hooks)
+from tests.sampling import configure_hypothesis
 
 try:
     import pytest_timeout  # noqa: F401 (setup.cfg has its settings)
     import zmq  # noqa: F401 (missing if zraft is not installed)
-    from hypothesis import HealthCheck, settings
 
     from tests.compatibility.repetitions import mark_older_releases
     from tests.forking import close_servers, forking_nodes
     from tests.patience import patient_clients, patient_close, stall_free_clock  # noqa: F401 (fixtures)
     from zraft.system.open_files import raise_limit
 except ModuleNotFoundError as error:
-    sys.exit(LACKS_MODULE.format(error.name))
+    sys.exit(f"the tests need the module {error.name}: run bin/test, or first pip install -e '.[test]'")
 
 TESTS = Path(__file__).parent
 NO_PROXY_VARIABLES = ("no_proxy", "NO_PROXY")
 TEST_VARIABLES = ("ZRAFT_TEST_", "ZRAFT_REQUIRE_ALL", "ZRAFT_REWRITE_SCENARIOS", "ZRAFT_IN_USER_NAMESPACE")
 LOOPBACK_HOSTS = "localhost,127.0.0.1,::1"
 CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop", "web")
+USUAL_TIER = "not (cluster and not essential) and not thorough and not (long or repetition)"
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored, and the tests' child processes would inherit that.
@@ -51,9 +51,14 @@ if (direct := next(filter(None, map(os.environ.get, NO_PROXY_VARIABLES)), "")) !
 
 raise_limit()  # macOS allows only 256 open files by default
 
-# Use the same examples in every run, and do not fail just because the machine is busy.
-settings.register_profile("zraft", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("zraft")
+
+def pytest_configure(config):
+    """Without a path, -k or -m, select the same tests as bin/test."""
+    has_markers = any(str(word).startswith("-m") for word in config.invocation_params.args)
+    if config.args_source is not config.ArgsSource.ARGS and not config.option.keyword and not has_markers:
+        config.option.markexpr = USUAL_TIER
+    with suppress(ModuleNotFoundError):  # its tests are then skipped
+        configure_hypothesis(is_thorough="not thorough" not in config.option.markexpr)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -67,13 +72,6 @@ def pytest_collection():
         gc.freeze()
         gc.set_threshold(10_000)
         gc.enable()
-
-
-def pytest_exception_interact(call):
-    """Stop at the first test file that imports a missing package, instead of printing a traceback for each."""
-    error = call.excinfo.value.__cause__ or call.excinfo.value
-    if call.when == "collect" and isinstance(error, ModuleNotFoundError) and error.name and "." not in error.name:
-        pytest.exit(LACKS_MODULE.format(error.name))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -123,4 +121,6 @@ def pytest_terminal_summary(terminalreporter):
     """Print one line for each reason why tests were skipped."""
     reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
     for reason, count in sorted(reasons.items()):
-        terminalreporter.write_line(f"{reason} ({count} {'test' if count == 1 else 'tests'})", yellow=True)
+        terminalreporter.write_line(
+            f"{reason} ({count} {'test or file' if count == 1 else 'tests or files'})", yellow=True
+        )

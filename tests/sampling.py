@@ -1,7 +1,6 @@
 """Splits the cases of an exhaustive test between the default tier, --all and --long."""
 
 import pytest
-from hypothesis import settings
 
 ALL_EXAMPLES = 100
 """Hypothesis's default number of examples."""
@@ -23,13 +22,23 @@ def repetitions(cases):
 
 def examples(count):
     """Return `count` for Hypothesis's `max_examples`, reduced like its default if the thorough tests are excluded."""
+    from hypothesis import settings  # most users of this module run without it
+
     return count * settings().max_examples // ALL_EXAMPLES
 
 
-def sample_examples():
-    """Make Hypothesis try fewer examples in the test modules that are imported from now on."""
-    settings.register_profile("sampled", settings(), max_examples=USUAL_EXAMPLES)
-    settings.load_profile("sampled")
+def configure_hypothesis(is_thorough):
+    """Use the same examples in every run, and do not fail just because the machine is busy."""
+    from hypothesis import HealthCheck, settings
+
+    settings.register_profile(
+        "zraft",
+        max_examples=ALL_EXAMPLES if is_thorough else USUAL_EXAMPLES,
+        deadline=None,
+        derandomize=True,
+        suppress_health_check=[HealthCheck.too_slow],
+    )
+    settings.load_profile("zraft")
 
 
 def _marked(case, mark):

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.missing_packages import needs
 from zraft.local.cluster import eventually
 from zraft.testing import Cluster, NotInTime
 
@@ -138,7 +139,7 @@ def test_link_faults_tolerate_joining_and_removed_nodes():
 
 
 def test_ruff_keeps_the_imports_of_the_documented_conftest():
-    pytest.importorskip("ruff")
+    needs("ruff")
     command = [sys.executable, "-m", "ruff", "check", "--isolated", "--fix", "--stdin-filename", "conftest.py"]
     assert subprocess.run(command, input=CONFTEST, capture_output=True, text=True, timeout=60).stdout == CONFTEST
 

@@ -4,8 +4,6 @@ import asyncio
 
 import pytest
 
-pytest.importorskip("google.protobuf")
-
 from tests.compatibility.released import CURRENT_CODE, Cluster
 from tests.unit.etcd.memory_client import api_of, call
 from tests.unit.etcd.watch_client import watching

@@ -4,8 +4,6 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-pytest.importorskip("google.protobuf")
-
 from tests.compatibility.released import CURRENT_CODE, Cluster, cli, releases_since
 from tests.compatibility.warehouse_data import PASSWORD, gateway, log_in, post
 from zraft.auth import directory

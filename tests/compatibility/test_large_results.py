@@ -77,7 +77,6 @@ def test_each_transaction_is_applied_once(releases, monkeypatch, version, has_lo
 
 @pytest.mark.parametrize("version", [CURRENT, "0.6.0"])
 def test_the_callers_of_a_gateway_do_not_block_each_other(releases, version):
-    pytest.importorskip("google.protobuf")
     from tests.unit.etcd.memory_client import api_of, call
 
     async def scenario(client):

@@ -6,8 +6,6 @@ from contextlib import suppress
 
 import pytest
 
-pytest.importorskip("google.protobuf")
-
 from tests.cluster.haproxy import balanced_cluster
 from tests.cluster.hidden import Hidden
 from tests.unit.etcd.memory_client import api_of, call

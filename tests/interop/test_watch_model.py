@@ -4,8 +4,6 @@ import asyncio
 
 import pytest
 
-pytest.importorskip("google.protobuf")
-
 from tests.cluster.cluster import Cluster
 from tests.cluster.restoring import wipe_and_restore
 from tests.unit.etcd.watch_model import KEYS, Model, small_limits  # noqa: F401

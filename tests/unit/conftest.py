@@ -5,13 +5,6 @@ from contextlib import ExitStack
 import pytest
 import zmq
 
-from tests.sampling import sample_examples
-
-
-def pytest_configure(config):
-    if "not thorough" in config.getoption("markexpr"):
-        sample_examples()
-
 
 @pytest.fixture
 def context():

@@ -7,12 +7,8 @@ from threading import Thread
 import pytest
 
 from tests.leaks import check_tasks, no_leaks  # noqa: F401
-
-for package in ("aiohttp", "grpclib", "google.protobuf", "ngh2", "prometheus_client"):
-    pytest.importorskip(package)
-
-from tests.unit.etcd.memory_client import MemoryClient  # noqa: E402
-from zraft.etcd.gateway import Gateway  # noqa: E402
+from tests.unit.etcd.memory_client import MemoryClient
+from zraft.etcd.gateway import Gateway
 
 
 @pytest.fixture(autouse=True)

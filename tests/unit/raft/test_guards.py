@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import zraft
+from tests.missing_packages import needs
 from tests.unit.raft.cluster_harness import elected_cluster
 from zraft.errors import ImpossibleState
 from zraft.messages import RequestVote, VoteResponse
@@ -70,7 +71,7 @@ def test_only_the_setters_assign_them():
 @pytest.mark.thorough
 @pytest.mark.timeout(300)
 def test_mypy_rejects_every_misspelled_field_of_a_peer_message(tmp_path):
-    pytest.importorskip("mypy")
+    needs("mypy")
     command, planted = [sys.executable, "-m", "mypy", f"--cache-dir={tmp_path}"], set()
     paths = [*SOURCE.glob("raft/*.py"), SOURCE / "actors/consensus/running.py", SOURCE / "actors/consensus/repair.py"]
 

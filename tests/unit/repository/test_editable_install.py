@@ -8,12 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.missing_packages import needs
+
 ROOT = Path(__file__).resolve().parents[3]
 
 
 @pytest.mark.slow
 def test_an_editable_install_is_a_plain_path_entry(tmp_path):
     """An import hook would hide zraft from mypy, and from a program that is saved beside the clone."""
+    needs("setuptools.command.bdist_wheel")  # since version 70.1
     for name in ("setup.cfg", "pyproject.toml", "README.md", "LICENSE", "zraft/__init__.py", "zraft/version.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)

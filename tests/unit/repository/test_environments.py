@@ -39,15 +39,50 @@ def test_the_tests_ignore_the_variables_of_the_users_cluster():
     assert "ZRAFT_REQUIRE_ALL" in kept and own.keys().isdisjoint(kept)
 
 
-@pytest.mark.parametrize("module", ["hypothesis", "pytest_timeout", "flask"])
-def test_plain_pytest_names_the_command_that_installs_a_missing_package(tmp_path, module):
-    (tmp_path / "test_application.py").write_text("import flask")
-    arguments = ["-q", "-p", "tests.conftest", "-p", "no:cacheprovider", "--rootdir", str(tmp_path), str(tmp_path)]
-    program = f"import sys, pytest; sys.modules[{module!r}] = None; sys.exit(pytest.main({arguments}))"
-    done = python(program, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
-    output = done.stdout + done.stderr
-    assert done.returncode != 0 and "Traceback" not in output
-    assert mentions(output, f"{module} ... bin/test ... pip install -e '.[test]'")
+def plain_pytest(*arguments, without="flask", **variables):
+    arguments = ["-q", "-p", "no:cacheprovider", *map(str, arguments)]
+    program = f"import sys, pytest; sys.modules[{without!r}] = None; sys.exit(pytest.main({arguments}))"
+    variables = {"ZRAFT_REQUIRE_ALL": "", "ZRAFT_TEST_ALL_PACKAGES": "", **variables}
+    done = python(program, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", **variables)
+    return done.returncode, done.stdout + done.stderr
+
+
+def test_plain_pytest_names_the_command_that_installs_a_required_package():
+    status, output = plain_pytest(without="pytest_timeout")
+    assert status != 0 and "Traceback" not in output
+    assert mentions(output, "pytest_timeout ... bin/test ... pip install -e '.[test]'")
+
+
+def test_plain_pytest_says_in_one_line_how_to_get_the_other_packages():
+    files = [f"tests/unit/raft/test_{name}.py" for name in ("progress", "log", "check_quorum")]
+    status, output = plain_pytest("-p", "pytest_timeout", *files, without="hypothesis")
+    assert status == 0 and mentions(output, "passed, 2 skipped")
+    assert output.count("pip install -e '.[test]'") == 1
+
+
+@pytest.mark.parametrize(
+    ("module", "variables", "outcome"),
+    [
+        ("flask", {}, "3 skipped"),
+        ("flask", {"ZRAFT_TEST_ALL_PACKAGES": "1"}, "1 failed, 2 errors"),
+        ("flask", {"ZRAFT_REQUIRE_ALL": "1"}, "1 failed, 2 errors"),
+        ("zraft.misspelled", {}, "1 failed, 2 errors"),
+    ],
+)
+def test_only_plain_pytest_skips_and_only_for_another_package(tmp_path, module, variables, outcome):
+    (tmp_path / "directory").mkdir()
+    (tmp_path / "directory/conftest.py").write_text(f"import {module}")
+    (tmp_path / "test_file.py").write_text(f"import {module}")
+    (tmp_path / "test_function.py").write_text(f"def test_it(): import {module}")
+    options = "-p", "tests.missing_packages", "--continue-on-collection-errors", "-c", os.devnull, "--rootdir", tmp_path
+    assert outcome in plain_pytest(*options, tmp_path, **variables)[1]
+
+
+@pytest.mark.parametrize("selection", [[], ["-k", "mypy"], ["-m", "thorough"], ["tests/unit/raft/test_guards.py"]])
+def test_plain_pytest_runs_thorough_tests_only_if_they_are_selected(selection):
+    options = "-p", "pytest_timeout", "--collect-only", "-o", "testpaths=tests/unit/raft/test_guards.py"
+    status, output = plain_pytest(*options, *selection)
+    assert status == 0 and ("test_mypy_rejects" in output) == bool(selection)
 
 
 def test_mypy_checks_for_linux_on_macos_too(monkeypatch):

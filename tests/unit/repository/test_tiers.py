@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from bin import checkout_files
-from tests.conftest import CLUSTER_DIRECTORIES
+from tests.conftest import CLUSTER_DIRECTORIES, USUAL_TIER
 
 BIN = Path(__file__).resolve().parents[3] / "bin"
 NO_TESTS = 5
@@ -95,6 +95,10 @@ def test_exclusive_tests_share_the_machine_only_with_the_simulation_at_idle_prio
     assert run.selected() == [UNIT - {"simulation"}, CLUSTER, {"exclusive"}, {"installing"}, {"simulation"}]
     assert ["-n" in options for options in run.pytest] == [True, True, False, False]
     assert "output of idle" in capsys.readouterr().out
+
+
+def test_plain_pytest_has_the_default_tier(run):
+    assert run.program.TIERS["usual"] == USUAL_TIER
 
 
 def test_long_tests_have_the_machine_alone(run):

@@ -220,7 +220,7 @@ def test_a_timeout_replaces_the_thread_of_a_hung_job(client, caplog):
 
 
 def test_a_handler_is_located_in_a_greenlet(queue, monkeypatch):
-    greenlet = pytest.importorskip("greenlet")
+    import greenlet
 
     def wait_for_the_service(item):
         greenlet.getcurrent().parent.switch(callers[0].locate)

@@ -3,12 +3,11 @@
 from dataclasses import dataclass, field
 from enum import Enum
 
+import pydantic
 import pytest
 
 from zraft.recipes import command
 from zraft.recipes.replicated.machine.model import Model
-
-pydantic = pytest.importorskip("pydantic", reason="pydantic is not installed")
 
 
 class Kind(Enum):

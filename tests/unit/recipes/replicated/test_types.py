@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.missing_packages import needs
+
 PROGRAM = """
 import zraft
 from zraft.recipes import AsyncReplicated, Replicated, command, query
@@ -33,7 +35,7 @@ async def main() -> None:
 
 @pytest.mark.thorough
 def test_mypy_reports_exactly_the_wrong_calls(tmp_path):
-    pytest.importorskip("mypy")
+    needs("mypy")
     (program := tmp_path / "program.py").write_text(PROGRAM)
     arguments = [sys.executable, "-m", "mypy", "--warn-unused-ignores", str(program)]
     result = subprocess.run(arguments, cwd=Path(__file__).parents[4], capture_output=True, text=True, check=False)
