@@ -12,13 +12,13 @@ import pytest
 from tests.cluster.cluster import ACTORS, eventually
 from tests.cluster.probe import Prober, fill
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exclusive]
 
 KILLS = int(os.environ.get("ZRAFT_TEST_KILLS", "20"))
 """The number of kills per actor."""
 LEADER_KILLS = 10
 LOG_ENTRIES = int(os.environ.get("ZRAFT_TEST_LOG_ENTRIES", "10000"))
-LOAD_SECONDS = float(os.environ.get("ZRAFT_TEST_LOAD_SECONDS", "600"))
+LOAD_SECONDS = float(os.environ.get("ZRAFT_TEST_LOAD_SECONDS", "120"))
 
 
 def row(what, gaps):

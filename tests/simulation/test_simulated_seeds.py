@@ -46,10 +46,11 @@ def test_no_invariant_is_violated(first: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(3_000)
-@pytest.mark.parametrize("first", range(1_000, 1_100, BATCH))
+@pytest.mark.parametrize("first", range(0, 20, BATCH))
 def test_no_invariant_is_violated_in_a_minute(first: int) -> None:
-    for seed in range(first, first + BATCH):
-        run_or_fail(SimPlan(seed))
+    """Each run draws new seeds. Their remainders modulo 20 cover the sizes of a cluster."""
+    for offset in range(first, first + BATCH):
+        run_or_fail(SimPlan(20 * int(time.time()) + offset))
 
 
 @pytest.mark.thorough

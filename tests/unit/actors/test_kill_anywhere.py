@@ -22,15 +22,17 @@ from tests.unit.actors.simulated import (
     process_of,
     tiny_chunks,
 )
+from zraft.actors.election_timer import ElectionTimer
 from zraft.client import requests
 from zraft.flow import limits
+from zraft.messages import Arm, CpuSample
 from zraft.sim.network import SimNetwork
 
 pytestmark = pytest.mark.slow
 
 THOROUGH = pytest.mark.thorough
 REPETITION = pytest.mark.repetition
-LONG = (pytest.mark.long, pytest.mark.timeout(1800))  # a case for the timer takes ten minutes on half a core
+LONG = (pytest.mark.long, pytest.mark.timeout(1800))
 SERVES_AGAIN_MS = 1_000
 ROLES = ("leader", "follower")
 ALL_ONCE = dict.fromkeys(ACTORS, 1)
@@ -64,7 +66,7 @@ def kill_under_load(role, name, kill_points):
     scene = Scene(f"{name} {role} {kill_points}").begin()
     machine = scene.pick(role)
     process_of(machine).ask_kill(name, kill_points)
-    # A follower's timer passes one kill point every 50 ms, so the kill itself can be seconds away.
+    # Some actors rarely pass a kill point, so the kill itself can be seconds away.
     scene.run_until(lambda: is_back(machine, name), within_ms=max(5_000, 60 * kill_points))
     serve_and_check(scene)
     assert incarnations(machine) == {**ALL_ONCE, name: 2}
@@ -77,7 +79,6 @@ def kill_under_load(role, name, kill_points):
         (3,),
         pytest.param((0, 6), marks=THOROUGH),
         pytest.param((1, 2, 4, 5, 7, 8, 13, 29, 47), marks=REPETITION),
-        *(pytest.param(range(first, 250, 8), marks=LONG) for first in range(10, 18)),  # split to fit the timeout
     ],
 )
 @pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
@@ -85,6 +86,38 @@ def kill_under_load(role, name, kill_points):
 def test_kill_at_kill_points_under_load(name, role, places):
     for kill_points in places:
         kill_under_load(role, name, kill_points)
+
+
+@pytest.mark.parametrize("first", [pytest.param(first, marks=LONG) for first in range(10, 18)])  # to fit the timeout
+@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("name", [name for name in ACTORS if name != "election_timer"])
+def test_kill_at_later_kill_points_under_load(name, role, first):
+    for kill_points in range(first, 250, 8):
+        kill_under_load(role, name, kill_points)
+
+
+@THOROUGH
+@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize(("method", "kind"), [("send", CpuSample), ("on_arm", Arm)])
+def test_kill_the_timer_at_its_rare_kill_points(role, method, kind, monkeypatch):
+    """All its other kill points precede a Tick, so counting them would simulate minutes to repeat one case."""
+    original, victim = getattr(ElectionTimer, method), None
+
+    def die_before(timer, *arguments):
+        if timer is victim and isinstance(arguments[-1], kind):
+            timer.context.kill(0)
+            timer.context.kill_point()
+        original(timer, *arguments)
+
+    monkeypatch.setattr(ElectionTimer, method, die_before)
+    scene = Scene(f"{method} {role}").begin()
+    machine = scene.pick(role)
+    victim = actor(machine, "election_timer")
+    actor(machine, "consensus").phase.tick_ms = 0  # so it sends Arm after the next tick
+    scene.run_until(lambda: is_back(machine, "election_timer"))
+    serve_and_check(scene)
+    assert incarnations(machine) == {**ALL_ONCE, "election_timer": 2}
+    assert scene.longest_gap_ms() < SERVES_AGAIN_MS
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,7 @@ def test_plain_pytest_has_the_default_tier(run):
     assert run.program.TIERS["usual"] == USUAL_TIER
 
 
-def test_long_tests_have_the_machine_alone(run):
+def test_long_exclusive_tests_have_the_machine_alone(run):
     run("--long")
     assert run.idle == []
 
@@ -213,7 +213,7 @@ def test_the_linters_are_pinned():
         (["tests/cluster/test_crash.py::test_x"], [UNIT | CLUSTER | {"exclusive", "installing"}]),
         (
             ["--long", "tests/cluster"],
-            [CLUSTER | {"repeated cluster"}, {"exclusive", "long cluster"}, {"installing", "installing cluster"}],
+            [CLUSTER | {"repeated cluster", "long cluster"}, {"exclusive"}, {"installing", "installing cluster"}],
         ),
         (["tests"], [UNIT | {"installing"}, CLUSTER, {"exclusive"}]),
     ],

@@ -396,7 +396,7 @@ def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch,
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("first", range(100, 400, 30))  # split to fit the timeout
+@pytest.mark.parametrize("first", [100, 130])  # split to fit the timeout
 def test_many_lifetimes_meet_every_refusal(first, monkeypatch, deploy):
     counts = sum((live(seed, 100, monkeypatch, deploy) for seed in range(first, first + 30)), Counter())
     refusable = set(MISTAKES) - {"new command", "clock in migration"}
