@@ -166,9 +166,10 @@ class Configurations:
     def _check_promotion(self, raft: Raft, node: str, before: Membership, after: Membership, now_us: int) -> None:
         """Check that a new voter has every entry that the leader had two catch-up rounds ago (learner-before-voter).
 
-        Each takes at most an election timeout, or `disk_stall_ms` for a repaired voter.
+        Each takes at most an election timeout, or `disk_stall_ms` for a repaired voter, plus the disk allowance.
         """
         round_ms = raft.settings.disk_stall_ms if node in before.returning else raft.settings.election_timeout_ms[0]
+        round_ms += raft.slowness.disk_allowance_ms
         then_ms = raft.now_ms - 2 * round_ms - raft.settings.heartbeat_ms
         known = max([index for at_ms, index in self._grown.get(raft.id, ()) if at_ms <= then_ms], default=0)
         disk = self.disk_of(node, after)
