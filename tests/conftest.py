@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from tests.event_loops import loop_kind, pytest_generate_tests  # noqa: F401 (a fixture and a hook)
-from tests.missing_packages import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401 (hooks)
 from tests.sampling import configure_hypothesis
 
 try:
@@ -54,6 +53,7 @@ raise_limit()  # macOS allows only 256 open files by default
 
 def pytest_configure(config):
     """Without a path, -k or -m, select the same tests as bin/test."""
+    config.pluginmanager.import_plugin("tests.missing_packages")  # hooks in this file would miss a failing conftest.py
     has_markers = any(str(word).startswith("-m") for word in config.invocation_params.args)
     if config.args_source is not config.ArgsSource.ARGS and not config.option.keyword and not has_markers:
         config.option.markexpr = USUAL_TIER

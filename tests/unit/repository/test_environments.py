@@ -60,6 +60,11 @@ def test_plain_pytest_says_in_one_line_how_to_get_the_other_packages():
     assert output.count("pip install -e '.[test]'") == 1
 
 
+def test_plain_pytest_skips_a_directory_whose_fixtures_need_another_package():
+    others = [f"--ignore={path}" for path in (ROOT / "tests").iterdir() if path.name != "web"]
+    assert "1 skipped in" in plain_pytest("-p", "pytest_timeout", *others, without="playwright")[1]
+
+
 @pytest.mark.parametrize(
     ("module", "variables", "outcome"),
     [
