@@ -86,7 +86,9 @@ class Slowness:
     # --- measuring
 
     def on_write(self, took_ms: int) -> None:
-        self.disk_allowance_ms = min(max(4 * took_ms, 7 * self.disk_allowance_ms // 8), MAX_ALLOWANCE_MS)
+        # Syncs vary, so earlier ones still count, unless this one is so much faster that the disk must have recovered.
+        earlier_ms = min(7 * self.disk_allowance_ms // 8, 32 * took_ms)
+        self.disk_allowance_ms = min(max(4 * took_ms, earlier_ms), MAX_ALLOWANCE_MS)
         self._writes += 1
         self._writes_ms += took_ms
 

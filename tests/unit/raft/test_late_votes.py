@@ -129,7 +129,8 @@ def test_the_timeout_allows_for_the_disk_until_it_counts_as_stalled(message, syn
 
 
 @pytest.mark.parametrize(
-    ("writes_ms", "limit_ms"), [([], 300), ([200, 0], 1_000), ([900], 1_800), ([900] + 50 * [0], 300)]
+    ("writes_ms", "limit_ms"),
+    [([], 300), ([200, 50], 1_000), ([900], 1_800), ([900, 0], 300), ([900] + 20 * [50], 500)],
 )
 def test_a_transfer_allows_for_the_recent_writes(writes_ms, limit_ms):
     cluster = elected_cluster()
