@@ -223,6 +223,16 @@ class Injector:
 
     # --- actors
 
+    async def make_up_for_lost_kills(self) -> None:
+        """Repeat a few kills if no actor has died yet. In a short run, the other faults can prevent all of them."""
+        kills = [fault for fault in self._schedule if fault.kind == "actors"]
+        for fault in kills[: len(self._watches)]:
+            if any(any(watch.deaths.values()) for watch in self._watches.values()):
+                return
+            (node,) = await self._select_nodes(fault._replace(whom="leader"))
+            await self._kill_actor(fault._replace(whom=node))
+            await asyncio.sleep(2 * POLL_SECONDS)
+
     async def _kill_actor(self, fault: Fault) -> None:
         """Kill an actor, and retry the kills that were deferred because their node was down."""
         turns, self._deferred_kills = [*self._deferred_kills, fault], []

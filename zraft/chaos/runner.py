@@ -177,6 +177,7 @@ class ChaosRun:
             first_write = partial(first_write_after, self._recorder.operations, seen.healed_seconds)
             await self._until(lambda: first_write() is not None, SERVE_SECONDS, monitoring + working)
             seen.served_after_s = first_write()
+            await self._injector.make_up_for_lost_kills()
             for worker in self._workers:
                 worker.stop()
             await asyncio.wait(working, timeout=2 * TIMEOUT_SECONDS)
