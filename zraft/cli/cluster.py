@@ -109,7 +109,7 @@ def cli(
         echo(f"wrote {', '.join(map(str, paths))}; next: {command}")
         return
     if nodes is not None:
-        raise click.UsageError("--nodes requires --init; to grow an existing cluster, see docs/guides/membership.md")
+        raise click.UsageError("--nodes requires --init DIR; to grow a cluster instead, see docs/guides/membership.md")
     if port is not None:
         raise click.UsageError("--port requires --init; an existing cluster's ports are in its configuration files")
     if auth or keys:
