@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
@@ -229,8 +229,8 @@ class Injector:
         for fault in kills[: len(self._watches)]:
             if any(any(watch.deaths.values()) for watch in self._watches.values()):
                 return
-            (node,) = await self._select_nodes(fault._replace(whom="leader"))
-            await self._kill_actor(fault._replace(whom=node))
+            (node,) = await self._select_nodes(replace(fault, whom="leader"))
+            await self._kill_actor(replace(fault, whom=node))
             await asyncio.sleep(2 * POLL_SECONDS)
 
     async def _kill_actor(self, fault: Fault) -> None:
