@@ -227,11 +227,16 @@ class Injector:
         """Repeat a few kills if no actor has died yet. In a short run, the other faults can prevent all of them."""
         kills = [fault for fault in self._schedule if fault.kind == "actors"]
         for fault in kills[: len(self._watches)]:
-            if any(any(watch.deaths.values()) for watch in self._watches.values()):
+            if any(map(self._has_confirmed_kill, self._watches)):
                 return
             (node,) = await self._select_nodes(replace(fault, whom="leader"))
             await self._kill_actor(replace(fault, whom=node))
             await asyncio.sleep(2 * POLL_SECONDS)
+
+    def _has_confirmed_kill(self, node: str) -> bool:
+        """Only the victims count, because a repair restarts actors too."""
+        deaths = self._watches[node].deaths
+        return any(deaths.get(each.what) for each in self.injected if each.kind == "actors" and each.nodes == (node,))
 
     async def _kill_actor(self, fault: Fault) -> None:
         """Kill an actor, and retry the kills that were deferred because their node was down."""
@@ -240,7 +245,7 @@ class Injector:
             watch = self._watches[turn.whom]
             actor = choose_victim(str(turn.parameters["actor"]), self._killable, watch.deaths)
             # An idle actor may not reach a later kill point in a short run, which needs at least one death.
-            kill_point = int(turn.parameters["boundary"]) if any(watch.deaths.values()) else 0
+            kill_point = int(turn.parameters["boundary"]) if self._has_confirmed_kill(turn.whom) else 0
             now_seconds = self._clock()
             requested = Injected("actors", actor, (turn.whom,), now_seconds, now_seconds)
             self.injected.append(requested)  # first, because the run may end while it waits for a lost response

@@ -97,12 +97,12 @@ async def test_kills_are_immediate_until_an_actor_has_died_and_count_without_a_r
     watch.deaths["applier"] = 1
     with pytest.raises(asyncio.CancelledError):
         await injector._kill_actor(kill)
-    assert [call.args[1] for call in kill_actor.call_args_list] == [0, 4, 4]
+    assert [call.args[1] for call in kill_actor.call_args_list] == [0, 0, 4]
     assert len(injector.injected) == 2
 
 
-@pytest.mark.parametrize(("deaths", "do_kills_work", "expected"), [(1, True, 0), (0, True, 1), (0, False, 2)])
-async def test_lost_kills_are_repeated_on_the_leader_until_an_actor_dies(monkeypatch, deaths, do_kills_work, expected):
+@pytest.mark.parametrize(("do_kills_work", "expected"), [(True, 1), (False, 2)])
+async def test_lost_kills_are_repeated_on_the_leader_until_an_actor_dies(monkeypatch, do_kills_work, expected):
     async def kill_actor(actor, kill_point):
         leader.deaths[actor] += do_kills_work
         return True
@@ -110,7 +110,7 @@ async def test_lost_kills_are_repeated_on_the_leader_until_an_actor_dies(monkeyp
     monkeypatch.setattr("zraft.chaos.injector.POLL_SECONDS", 0.001)
     monkeypatch.setattr("zraft.chaos.injector.leader_of", lambda watches: SimpleNamespace(node="n2"))
     leader = SimpleNamespace(fresh_report={"pid": 1}, deaths={"applier": 0}, kill_actor=kill_actor)
-    watches = {"n1": SimpleNamespace(fresh_report=None, deaths={"applier": deaths}), "n2": leader}
+    watches = {"n1": SimpleNamespace(fresh_report=None, deaths={"applier": 1}), "n2": leader}  # from a repair
     kill = Fault(0.0, 0.0, "actors", "kill-actor", "n1", 1, {"actor": "applier", "boundary": 4})
     injector = Injector(RunningNodes(REPORTS, {}), watches, 5 * [kill], lambda: 0.0)
     await injector.make_up_for_lost_kills()
