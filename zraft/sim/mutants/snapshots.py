@@ -69,7 +69,7 @@ def _unsynced_snapshot(original: Any, self: SnapshotStore, kind: Any) -> Any:
 
 @mutant("trusts-snapshots", "cut-only-torn-tails")
 @instead_of(SnapshotStore, "_check")
-def _trusts_snapshots(original: Any, self: SnapshotStore, index: int, on_progress: Any) -> SnapshotInfo:
+def _trusts_snapshots(original: Any, self: SnapshotStore, index: int) -> SnapshotInfo:
     """Uses a snapshot file without verifying its integrity."""
     parser = SnapshotParser()
     handle = self._disk.open(self._path(index))
