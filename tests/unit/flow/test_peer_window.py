@@ -38,6 +38,25 @@ def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms)
     assert peak / bytes_a_ms <= delay_ms + 200, "the queuing delay is bounded"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("bytes_a_ms", "delay_ms"), [(1_000, 10), (2_500, 2), (2_500, 20)])
+def test_a_long_election_timeout_does_not_lengthen_the_queue_of_a_short_link(bytes_a_ms, delay_ms):
+    flow = PeerWindow(3_000)
+    flow.start_slowly()
+    _, peak = carry(flow, bytes_a_ms, delay_ms, 60_000, 90)
+    assert peak / bytes_a_ms <= delay_ms + 200
+
+
+def test_a_slow_start_measures_the_link_again():
+    flow = PeerWindow(1_000)
+    carry(flow, 100_000, 1, 1024 * 1024, 1)
+    flow.clear()
+    flow.start_slowly()
+    flow.sent(1, MIN_PEER_WINDOW, 1_000)
+    flow.acknowledged(1, 1_150)
+    assert flow.size_bytes > MIN_PEER_WINDOW
+
+
 def test_a_fast_link_gets_the_maximum_window():
     flow = PeerWindow()
     carry(flow, 100_000, 1, 1024 * 1024, 2)
@@ -71,12 +90,20 @@ def test_a_message_larger_than_the_window_is_sent_alone():
 
 
 @pytest.mark.parametrize(
-    ("timeout_ms", "disk_ms", "limit_ms"), [(50, 0, 100), (150, 0, 100), (1_000, 0, 666), (150, 300, 400)]
+    ("timeout_ms", "rtt_ms", "disk_ms", "limit_ms"),
+    [
+        (50, 80, 0, 100),
+        (150, 80, 0, 100),
+        (1_000, 0, 0, 100),
+        (1_000, 80, 0, 320),
+        (1_000, 200, 0, 666),
+        (150, 0, 300, 400),
+    ],
 )
-def test_the_tolerated_delay_follows_the_election_timeout_and_the_disk(timeout_ms, disk_ms, limit_ms):
+def test_the_tolerated_delay_follows_the_election_timeout_the_link_and_the_disk(timeout_ms, rtt_ms, disk_ms, limit_ms):
     flow = PeerWindow(timeout_ms)
     for end, delay_ms in enumerate((0, limit_ms, limit_ms + 1), 1):
         before = flow.size_bytes
         flow.sent(end, before, 1_000 * end)
-        flow.acknowledged(end, 1_000 * end + delay_ms, disk_ms)
+        flow.acknowledged(end, 1_000 * end + rtt_ms + delay_ms, disk_ms)
         assert (flow.size_bytes < before) == (delay_ms > limit_ms)
