@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.recipes import virtual_node
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft import OutcomeUnknown, Unavailable
+from zraft import OutcomeUnknown
 from zraft.recipes import AsyncElection, AsyncLock, AsyncReadWriteLock, AsyncSemaphore
 
 KINDS = {
@@ -34,15 +34,16 @@ async def test_a_new_client_gets_a_free_turn(node, far, kind, level):
 @at_level_5
 @in_virtual_time
 async def test_a_free_lock_is_not_reported_as_taken_if_connecting_outlasts_the_ttl(node, far, level):
-    with pytest.raises(Unavailable, match="ttl of 1 s"):
+    with pytest.raises(OutcomeUnknown):
         await AsyncLock(node.client, "a", ttl=1).acquire(blocking=False)
     assert await AsyncLock(node.client, "a").acquire(blocking=False)
 
 
 @pytest.mark.parametrize("level", [4])
+@pytest.mark.parametrize("held", ["a", "another"])
 @in_virtual_time
-async def test_a_taken_lock_is_reported_as_taken_even_if_that_outlasts_the_ttl(node, level, monkeypatch):
-    assert await AsyncLock(node.client, "a", ttl=60).acquire()
+async def test_timely_responses_that_together_outlast_the_ttl_are_not_an_outage(node, level, held, monkeypatch):
+    assert await AsyncLock(node.client, held, ttl=60).acquire()
     monkeypatch.setattr(virtual_node, "LATENCY_US", 600_000)  # the lease and the key take one request each
     assert not await AsyncLock(node.client, "a", ttl=1).acquire(blocking=False)
 
