@@ -31,7 +31,8 @@ def sabotaged_run(cluster, monkeypatch, tmp_path):
         monkeypatch.setattr(runner.ChaosRun, step, sabotaged)
         result = run_chaos("-e", cluster.endpoints[0], "run", "--duration", "1", "--faults", "actors", "-o", "json")
         assert result.exit_code == 1, result.output
-        return {row["name"]: row["holds"] for row in json.loads(result.stdout)["rows"]}
+        rows = json.loads(result.stdout)["rows"]
+        return {row["name"]: row["holds"] if row["checked"] else "not checked" for row in rows}
 
     monkeypatch.setattr(NodeMonitor, "kill_actor", AsyncMock(return_value=True))
     return run

@@ -64,10 +64,11 @@ def check_all_holds(done, kinds, not_checked=()):
     # pytest would shorten any message but a string, and cut out the row that failed.
     assert done.returncode == 0, f"{verdict.get('rows')}\n{verdict.get('explanation')}\n{done.stderr[-3000:]}"
     rows = (*ROWS, "damage repaired") if "damage" in kinds else ROWS
-    expected = dict.fromkeys(rows, "holds") | dict.fromkeys(not_checked, "not checked")
+    assert {row["name"]: row["holds"] for row in verdict["rows"]} == dict.fromkeys(rows, "holds")
+    expected = set(not_checked)
     if any(row["detail"].startswith("0 transfers") for row in verdict["rows"]):  # a short run on a busy machine
-        expected["transfers"] = "not checked"
-    assert {row["name"]: row["holds"] for row in verdict["rows"]} == expected
+        expected.add("transfers")
+    assert {row["name"] for row in verdict["rows"] if not row["checked"]} == expected
     faults = verdict["faults"]
     assert isinstance(faults, dict) and all(sum(faults[kind].values()) for kind in kinds)
     return verdict

@@ -68,7 +68,7 @@ class ChaosResult:
         outcomes = Counter(operation.outcome for operation in self.operations)
         return {
             "verdict": self.holds.value,
-            "rows": [{"name": row.name, "holds": row.holds.value, "detail": row.detail} for row in self.rows],
+            "rows": [row.as_json() for row in self.rows],
             "plan": {**self.plan._asdict(), "nodes": len(self.nodes)},
             "operations": len(self.operations),
             "outcomes": {outcome: outcomes[outcome] for outcome in ("ok", "unknown", "fail")},

@@ -50,6 +50,12 @@ class CheckResult(NamedTuple):
         """Return this result, or "not checked" if it holds only because there was nothing to check."""
         return self._replace(holds=Holds.NOT_CHECKED) if self.holds is Holds.YES and not observations else self
 
+    def as_json(self) -> dict[str, str | bool]:
+        """Scripts take any other value than "holds" for a failure, so "not checked" is a separate field."""
+        is_checked = self.holds is not Holds.NOT_CHECKED
+        holds = self.holds if is_checked else Holds.YES
+        return {"name": self.name, "holds": holds.value, "checked": is_checked, "detail": self.detail}
+
 
 _TITLES = {"changes told": "watch delivery", "serves again": "recovery", "no bug met": "no crashes"}
 

@@ -36,7 +36,8 @@ def test_a_passing_run_shows_what_was_not_checked_in_every_format(capsys):
     result = result_of("drop")
     data = result.as_json()
     assert data["verdict"] == "holds"
-    assert [row["holds"] for row in data["rows"] if row["name"] == "no bug met"] == ["not checked"]
+    assert {row["holds"] for row in data["rows"]} == {"holds"}, "scripts take any other value for a failure"
+    assert [row["name"] for row in data["rows"] if row["checked"]] == ["serves again"]
     html = render(result)
     assert '<td>no crashes</td><td class="unchecked">not checked</td>' in html
     assert "no crashes, faults took effect)</span>" in html
