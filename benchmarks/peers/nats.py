@@ -29,7 +29,8 @@ class Nats(Peer):
                 "server_name": name,
                 "listen": client,
                 "jetstream": {"store_dir": str(self.directory / name), "sync_interval": "always"},
-                "cluster": {"name": "benchmark", "listen": peer, "routes": [f"nats://{each}" for each in peers]},
+                # The first server introduces the others, so that no two of them connect to each other at once.
+                "cluster": {"name": "benchmark", "listen": peer, "routes": [f"nats://{peers[0]}"]},
             }
             path = self.directory / f"{name}.conf"
             path.write_text(json.dumps(settings, indent=2))
