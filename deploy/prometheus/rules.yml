@@ -25,7 +25,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has restarted more than 3 times in an hour: read its log."
       # Either the leader misses more members than ZraftNodeDown explains, or a node misses the leader. The excluded
-      # roles are problems of their own.
+      # roles are problems of their own. So is a full disk, with which a node cannot store a new term and stays silent.
       - alert: ZraftMemberCutOff
         expr: |
           max by (job, peer) (
@@ -35,6 +35,8 @@ groups:
               and on (job, instance) zraft_has_leader == 0 and on (job) zraft_is_leader == 1
           ) unless on (job, peer)
             label_replace(zraft_info{role=~"recovering|damaged|joining|removed"}, "peer", "$1", "node", "(.*)")
+          unless on (job, peer)
+            label_replace(zraft_info and on (job, instance) zraft_disk_full == 1, "peer", "$1", "node", "(.*)")
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -202,7 +202,7 @@ def delay_one_member(cluster: Cluster) -> None:
 
 
 def fill_a_disk(cluster: Cluster) -> None:
-    cluster.full_disk("n1")
+    cluster.full_disk(cluster.wait_for_leader())  # it cannot store the next term, so it also stops responding
 
 
 def slow_a_disk(cluster: Cluster) -> None:
