@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -124,7 +125,20 @@ class Copy:
         with zraft.Client([self.endpoint]) as client:
             return client.status()[0]["pid"]
 
+    def wait_for_both_workers(self):
+        responses = set()
+
+        def have_both_responded():
+            responses.add(self.request("GET", "/started"))
+            with socket.create_connection(("127.0.0.1", self.port)):  # occupies one worker
+                responses.add(self.request("GET", "/started"))
+            return sum(status == 200 for status, _ in responses) == 2
+
+        eventually("both workers have loaded the application", have_both_responded, 60)
+
     def reload(self):
+        if "--lazy-apps" in self.process.args:
+            self.wait_for_both_workers()  # one that is still loading would miss the signal
         sent = time.time()
         self.process.send_signal(signal.SIGHUP)
 
