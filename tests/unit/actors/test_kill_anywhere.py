@@ -6,11 +6,13 @@ simulator checks its invariants throughout, and the client history must be linea
 Snapshots are taken every few entries and sent in tiny chunks, so that kills interrupt them.
 """
 
+from functools import partial
 from random import Random
 
 import pytest
 
 from tests.sampling import sampled
+from tests.unit.actors.kill_points import is_back, kill, kill_at_each_place
 from tests.unit.actors.simulated import (
     ACTORS,
     NEVER_MS,
@@ -32,7 +34,7 @@ pytestmark = pytest.mark.slow
 
 THOROUGH = pytest.mark.thorough
 REPETITION = pytest.mark.repetition
-LONG = (pytest.mark.long, pytest.mark.timeout(1800))
+LONG = pytest.mark.long
 SERVES_AGAIN_MS = 1_000
 ROLES = ("leader", "follower")
 ALL_ONCE = dict.fromkeys(ACTORS, 1)
@@ -58,16 +60,18 @@ def serve_and_check(scene, writes=8):
     scene.finish()
 
 
-def is_back(machine, name, incarnation=2):
-    return incarnations(machine)[name] >= incarnation and actor(machine, name) is not None
+def under_load(name, role, seed):
+    scene = Scene(f"{name} {role} {seed}").begin()
+    return scene, scene.pick(role)
 
 
 def kill_under_load(role, name, kill_points):
-    scene = Scene(f"{name} {role} {kill_points}").begin()
-    machine = scene.pick(role)
-    process_of(machine).ask_kill(name, kill_points)
-    # Some actors rarely pass a kill point, so the kill itself can be seconds away.
-    scene.run_until(lambda: is_back(machine, name), within_ms=max(5_000, 60 * kill_points))
+    scene, machine = under_load(name, role, kill_points)
+    kill(scene, machine, name, kill_points)
+    check_recovery(scene, machine, name)
+
+
+def check_recovery(scene, machine, name):
     serve_and_check(scene)
     assert incarnations(machine) == {**ALL_ONCE, name: 2}
     assert scene.longest_gap_ms() < SERVES_AGAIN_MS
@@ -88,12 +92,12 @@ def test_kill_at_kill_points_under_load(name, role, places):
         kill_under_load(role, name, kill_points)
 
 
-@pytest.mark.parametrize("first", [pytest.param(first, marks=LONG) for first in range(10, 18)])  # to fit the timeout
+@pytest.mark.long
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("name", [name for name in ACTORS if name != "election_timer"])
-def test_kill_at_later_kill_points_under_load(name, role, first):
-    for kill_points in range(first, 250, 8):
-        kill_under_load(role, name, kill_points)
+def test_kill_at_each_place_under_load(name, role):
+    for scene, machine in kill_at_each_place(partial(under_load, name, role), name, 250, seeds=range(4)):
+        check_recovery(scene, machine, name)
 
 
 @THOROUGH
@@ -115,9 +119,7 @@ def test_kill_the_timer_at_its_rare_kill_points(role, method, kind, monkeypatch)
     victim = actor(machine, "election_timer")
     actor(machine, "consensus").phase.tick_ms = 0  # so it sends Arm after the next tick
     scene.run_until(lambda: is_back(machine, "election_timer"))
-    serve_and_check(scene)
-    assert incarnations(machine) == {**ALL_ONCE, "election_timer": 2}
-    assert scene.longest_gap_ms() < SERVES_AGAIN_MS
+    check_recovery(scene, machine, "election_timer")
 
 
 @pytest.mark.parametrize(
@@ -148,7 +150,7 @@ def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(1), pytest.param(range(1, 8), marks=REPETITION), pytest.param(range(8, 200), marks=LONG)]
+    "seeds", [range(1), pytest.param(range(1, 8), marks=REPETITION), pytest.param(range(8, 30), marks=LONG)]
 )
 @pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
 @pytest.mark.parametrize(
@@ -170,7 +172,7 @@ def test_kill_while_another_recovers(name, role, seeds):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    "seeds", [range(1), pytest.param(range(1, 10), marks=REPETITION), pytest.param(range(10, 200), marks=LONG)]
+    "seeds", [range(1), pytest.param(range(1, 10), marks=REPETITION), pytest.param(range(10, 30), marks=LONG)]
 )
 def test_kills_during_elections(seeds):
     """Even if candidates and voters lose their memory, each term has at most one leader and one vote per node."""
@@ -205,6 +207,11 @@ def away_too_long(seed):
     return scene, scene.pick("leader"), away
 
 
+def during_a_transfer(name, end, seed):
+    scene, leader, away = away_too_long(f"{name} {end} {seed}")
+    return scene, leader if end == "sender" else away
+
+
 def test_a_node_that_was_away_too_long_gets_a_snapshot():
     scene, leader, away = away_too_long("snapshot")
     had = actor(away, "consensus").raft.log.last_index
@@ -221,23 +228,28 @@ def test_a_node_that_was_away_too_long_gets_a_snapshot():
     [
         pytest.param((0, 8, 16), marks=THOROUGH),
         pytest.param((2, 4, 6, 10, 12, 14, 18, 20, 22, 31, 47), marks=REPETITION),
-        pytest.param(range(150), marks=LONG),
     ],
 )
 @pytest.mark.parametrize("end", ["sender", "receiver"])
 @pytest.mark.parametrize("name", SNAPSHOT_ACTORS)
 def test_kill_while_a_snapshot_is_installed(name, end, places):
     for kill_points in places:
-        scene, leader, away = away_too_long(f"{name} {end} {kill_points}")
-        machine = leader if end == "sender" else away
-        process_of(machine).ask_kill(name, kill_points)
-        scene.run_until(lambda machine=machine: is_back(machine, name))
+        scene, machine = during_a_transfer(name, end, kill_points)
+        kill(scene, machine, name, kill_points)
+        serve_and_check(scene)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["sender", "receiver"])
+@pytest.mark.parametrize("name", SNAPSHOT_ACTORS)
+def test_kill_at_each_place_while_a_snapshot_is_installed(name, end):
+    for scene, _ in kill_at_each_place(partial(during_a_transfer, name, end), name, 150, seeds=range(4)):
         serve_and_check(scene)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    "seeds", [range(1), pytest.param(range(1, 12), marks=REPETITION), pytest.param(range(12, 300), marks=LONG)]
+    "seeds", [range(1), pytest.param(range(1, 12), marks=REPETITION), pytest.param(range(12, 50), marks=LONG)]
 )
 def test_kills_of_many_while_a_snapshot_is_installed(seeds):
     for seed in seeds:

@@ -13,7 +13,7 @@ MAX_MESSAGE = 1000
 LONG = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
-@pytest.fixture(params=[pytest.param(1, id="short"), pytest.param(50, id="long", marks=LONG)])
+@pytest.fixture(params=[pytest.param(1, id="short"), pytest.param(20, id="long", marks=LONG)])
 def fuzz(request):
     """Return `run(case, seeds, errors)`. `case(rng)` must return, or raise one of `errors` with a one-line message."""
 

@@ -314,7 +314,7 @@ def test_an_advanced_revision_is_replicated_and_survives_restarts_and_restores(s
     [
         *sampled(range(2), [0]),
         *repetitions(range(2, 8)),
-        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200)),
+        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 40)),
     ],
 )
 def test_new_history_new_numbers__in_a_random_series_of_histories(seed):

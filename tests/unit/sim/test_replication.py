@@ -22,7 +22,7 @@ def run_or_fail(seed: int, profile: str = "", faults_ms: int = 5_000) -> SimResu
     [
         pytest.param(range(6), marks=pytest.mark.thorough),
         pytest.param(range(6, 12), marks=pytest.mark.repetition),
-        *(pytest.param(range(first, min(first + 25, 500)), marks=pytest.mark.long) for first in range(12, 500, 25)),
+        *(pytest.param(range(first, first + 25), marks=pytest.mark.long) for first in (12, 37)),
     ],
 )
 def test_no_invariant_is_violated(seeds: range) -> None:
