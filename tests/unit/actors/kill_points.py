@@ -45,7 +45,7 @@ def kill_at_each_place(prepare, name, kill_points, seeds):
 
 @contextmanager
 def _recorded_places():
-    """Yield the places from the request for a kill on. Start the actors in this block, because some keep the method."""
+    """Record each place while a kill is pending. Start actors inside this block: some bind `kill_point` at startup."""
     places, kill_point = [], Incarnation.kill_point
 
     def record(incarnation):
