@@ -179,6 +179,7 @@ def test_the_script(copies):
     subprocess.run([sys.executable, "-c", SCRIPT + "    assert client.get('greeting')"], cwd=copy.folder, check=True)
 
 
+@pytest.mark.exclusive  # new workers must import the application in the 5 s for which the node waits
 @pytest.mark.parametrize(
     "command",
     [GUNICORN, PRELOAD, UWSGI, UWSGI_PRELOAD, UVICORN_WORKERS],
