@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import Counter
 from contextlib import suppress
+from itertools import pairwise
 
 import pytest
 
@@ -13,7 +14,9 @@ from zraft.recipes import AsyncLock, AsyncQueue
 
 TTL_SECONDS = 2.0
 LATE_SECONDS = 15.0
-"""How late a lease may expire while the cluster fails and recovers."""
+"""How late a lease may expire while the cluster fails and recovers, not counting outages."""
+OUTAGE_SECONDS = 3.0
+"""A longer time between two acknowledged writes is an outage."""
 
 
 class Workload:
@@ -55,6 +58,12 @@ class Workload:
         async for change in await client.watch("ends/", prefix=True, since=0):
             if change.value is None:
                 self.ended[change.key] = time.monotonic()
+
+    def outage_seconds(self, start, end):
+        """Return how much of this period the outages took. A TTL pauses while there is no leader."""
+        responses = [answered for _, answered in self.leases.values() if answered]
+        outages = [(last, first) for last, first in pairwise(responses) if first - last > OUTAGE_SECONDS]
+        return sum(max(0, min(end, first) - max(start, last)) for last, first in outages)
 
     async def add_jobs(self, client):
         job = b"%d" % time.monotonic_ns()
@@ -142,6 +151,8 @@ def test_nothing_is_held_twice_or_lost(make_cluster, seed, seconds):
     assert workload.tokens == sorted(workload.tokens), "a write with an older token took effect after one with a newer"
     for key, (asked, answered) in workload.leases.items():
         if answered:
-            assert asked + TTL_SECONDS <= workload.ended[key] <= answered + TTL_SECONDS + LATE_SECONDS, key
+            ended = workload.ended[key]
+            due = answered + TTL_SECONDS + workload.outage_seconds(answered, ended)
+            assert asked + TTL_SECONDS <= ended <= due + LATE_SECONDS, key
     assert max(workload.confirmed.values()) == 1, "a job was confirmed by two workers"
     assert workload.added <= {*workload.confirmed, *workload.perhaps_confirmed}, "a job was lost"
