@@ -1,5 +1,6 @@
 """Fixtures for the tests of zraft-etcd."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -64,3 +65,15 @@ def secured(pki: Pki) -> Iterator[Gateways]:
         cluster.start()
         with Gateways(cluster, cluster.credentials, [*pki.options, f"--credentials-dir={folder}"]) as gateways:
             yield gateways
+
+
+@pytest.fixture(scope="session")
+def postgresql() -> None:
+    """Skip the test unless PostgreSQL can run. It refuses root, which cannot switch users under `.ci/run`."""
+    if not list(Path("/usr/lib/postgresql").glob("*/bin")):
+        pytest.skip("needs PostgreSQL")
+    if os.geteuid() == 0:
+        try:
+            subprocess.run(["true"], user="postgres", group="postgres", extra_groups=[], check=True)
+        except PermissionError:
+            pytest.skip("PostgreSQL needs an ordinary user, or the capability to switch users; run bin/test directly")

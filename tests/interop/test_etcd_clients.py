@@ -55,7 +55,7 @@ def test_python_clients(gateways: Gateways, python: str, client: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not list(Path("/usr/lib/postgresql").glob("*/bin")), reason="needs PostgreSQL")
+@pytest.mark.usefixtures("postgresql")
 @pytest.mark.parametrize("is_all_at_once", [False, True])
 def test_patroni_fails_over(gateways: Gateways, python: str, is_all_at_once: bool) -> None:
     """Failover also works if zraft's leader and a gateway are killed together with the PostgreSQL primary."""
@@ -73,7 +73,7 @@ def test_etcdctl_over_mutual_tls(secured: Gateways, pki: Pki) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not list(Path("/usr/lib/postgresql").glob("*/bin")), reason="needs PostgreSQL")
+@pytest.mark.usefixtures("postgresql")
 def test_patroni_over_mutual_tls_within_its_prefix(secured: Gateways, pki: Pki, python: str) -> None:
     certificate, key = pki.issue("patroni")
     options = {"PROTOCOL": "https", "CACERT": pki.ca, "CERT": certificate, "KEY": key}

@@ -90,7 +90,7 @@ def test_clients_that_log_in_only_once(python: str, pki: Pki, package: str) -> N
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not list(Path("/usr/lib/postgresql").glob("*/bin")), reason="needs PostgreSQL")
+@pytest.mark.usefixtures("postgresql")
 def test_patroni_fails_over_with_expiring_tokens(python: str) -> None:
     login = {"PATRONI_ETCD3_USERNAME": "patroni", "PATRONI_ETCD3_PASSWORD": PASSWORD}
     with with_passwords(3, "--auth-token-ttl=10") as gateways:
