@@ -4,11 +4,14 @@ import json
 import re
 import shlex
 import socket
+from itertools import permutations
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.cluster import HOST
+from tests.cluster.cluster import HOST, eventually
+from tests.cluster.tracing import has_excerpt, lines_in, tracing
+from tests.patience import PATIENT_SECONDS
 
 pytestmark = pytest.mark.unforked  # zraft-chaos finds a node by its command line
 
@@ -39,6 +42,18 @@ def test_the_quick_start(cluster):
     assert [typed(cluster, command) for command in commands][-1] == "v\n"
     cluster.restart_node("n3")
     cluster.wait_converged()
+
+
+def test_the_trace_of_a_write(cluster):
+    excerpt = re.search(r"^    \$ bin/zraft-chaos trace\n((?:    .*\n)+)", README, re.MULTILINE)[1]
+
+    def is_shown():
+        lines = lines_in(trace.printed)
+        return any(has_excerpt(lines, excerpt, {"n1": a, "n2": b}) for a, b in permutations(cluster.nodes, 2))
+
+    with tracing(cluster) as trace:
+        typed(cluster, "bin/zraft-cli set k v")
+        eventually("the trace has the lines of the README", is_shown, PATIENT_SECONDS)
 
 
 def test_single_faults(cluster):

@@ -23,9 +23,10 @@ from zraft.protocol.rejections import classify
 from zraft.protocol.wire.clients import ResponseStatus, split_condition, unpack_chunk
 
 LOG_EVERY_MS = 1_000
-MAX_BACKUPS = 64  # beyond this many unfinished backups, the oldest is logged again if it continues
+MAX_BACKUPS = 64  # beyond this many unfinished backups, the oldest is logged again if it continues; likewise traces
 
 _SHOWN_BYTES = 8_192
+_TRACE = "a trace"
 _SUCCEEDED = "succeeded"
 
 log = logging.getLogger(__name__)
@@ -46,10 +47,11 @@ class Attempt(NamedTuple):
 
 
 class AttemptLog:
-    """Logs administrative requests and their outcomes. A backup is logged as a whole, not for each chunk."""
+    """Logs administrative requests and their outcomes. A backup or trace is logged as a whole, not per request."""
 
     def __init__(self) -> None:
         self._backups: dict[bytes, bool] = {}  # the connections that are in the middle of one, oldest first
+        self._traces: dict[bytes, bool] = {}  # the connections that have started one, oldest first
 
     def begin(self, name: str, connection: bytes, kind: RequestKind, body: bytes) -> list[Attempt]:
         """Log an administrative request, or each history compaction in a command. Pass the result to `finish`."""
@@ -59,10 +61,14 @@ class AttemptLog:
                 Attempt(connection, who, kind, "history compaction", f"revision {revision}", position)
                 for position, revision in _compactions_in(body)
             ]
+        elif kind is RequestKind.CHAOS and (poll := _json_object(body)).get("op") == "trace":
+            if connection in self._traces and poll.get("id"):
+                return []
+            attempts = [Attempt(connection, who, kind, _TRACE, _quoted(body))]
         else:
             attempts = [Attempt(connection, who, kind, kind.audit, _quoted(body))]
         if kind is RequestKind.SNAPSHOT:
-            if connection in self._backups and _is_later_chunk(body):
+            if connection in self._backups and _json_object(body).get("offset"):
                 return attempts
             self._backups.pop(connection, None)
         for attempt in attempts:
@@ -76,16 +82,19 @@ class AttemptLog:
             if attempt.kind is RequestKind.SNAPSHOT:
                 was_started = self._backups.pop(attempt.connection, False)
                 if status == ResponseStatus.OK and not _is_last_chunk(body):
-                    self._remember_backup(attempt.connection)
+                    _remember(self._backups, attempt.connection)
                     if was_started:
                         continue
                     outcome = "started"
+            elif attempt.what == _TRACE and status == ResponseStatus.OK:
+                _remember(self._traces, attempt.connection)
             log.info("audit: outcome of %s by %s: %s: %s", attempt.what, attempt.who, attempt.arguments, outcome)
 
-    def _remember_backup(self, connection: bytes) -> None:
-        self._backups[connection] = True
-        if len(self._backups) > MAX_BACKUPS:
-            del self._backups[next(iter(self._backups))]
+
+def _remember(connections: dict[bytes, bool], connection: bytes) -> None:
+    connections[connection] = True
+    if len(connections) > MAX_BACKUPS:
+        del connections[next(iter(connections))]
 
 
 def _outcome(attempt: Attempt, status: int, body: bytes) -> str:
@@ -123,11 +132,13 @@ def _compactions_in(body: bytes) -> list[tuple[int | None, int]]:
     return [(position, each[1]) for position, each in commands if each[:-1] == (Op.FORGET,) and type(each[1]) is int]
 
 
-def _is_later_chunk(body: bytes) -> bool:
+def _json_object(body: bytes) -> dict[str, object]:
+    """Return the fields of a request, or none if it is not a JSON object."""
     try:
-        return bool(json.loads(body)["offset"])
-    except (ValueError, KeyError, TypeError, RecursionError):
-        return False
+        fields = json.loads(body)
+    except (ValueError, RecursionError):
+        return {}
+    return fields if isinstance(fields, dict) else {}
 
 
 def _is_last_chunk(response: bytes) -> bool:

@@ -10,7 +10,8 @@ import sys
 import pytest
 
 from tests.cluster.cluster import eventually
-from tests.cluster.tutorials.page import ROOT, SECONDS, Command, File, Reader, matches, steps
+from tests.cluster.tracing import has_excerpt, lines_in, wait_until_traced
+from tests.cluster.tutorials.page import ROOT, SECONDS, Command, File, Output, Reader, matches, steps
 
 pytestmark = pytest.mark.unforked  # zraft-chaos finds a node by its command line
 
@@ -52,10 +53,17 @@ class Student:
         self.last_index = 0  # in the latest table
         self.either_may_lead = False
         self.log_lines = set()
+        self.trace = None
+        self.trace_read = 0  # the number of its lines that precede the latest excerpt's command
 
     def follow(self, step):
         if isinstance(step, File):
             self.reader.write(step)
+        elif isinstance(step, Output):
+            self.read_trace(step)
+        elif step.text == "bin/zraft-chaos trace":
+            self.trace, self.trace_read = self.reader.start(step), 0
+            self.wait_for_trace()
         elif step.text == "bin/zraft-cluster":
             self.cluster.leader()
         elif started := re.fullmatch(r"bin/zraft-node configs/(n\d)\.yaml >>var/\1\.log 2>&1 &", step.text):
@@ -75,6 +83,19 @@ class Student:
         else:
             self.reader.run(step, status=3 if step.output.startswith("zraft-cli:") else 0)
 
+    def wait_for_trace(self):
+        wait_until_traced(self.trace, [node.name for node in self.cluster.running])
+        self.trace_read = len(lines_in(self.trace.printed))
+
+    def read_trace(self, step):
+        def is_shown():
+            lines = lines_in(self.trace.printed)[self.trace_read :]
+            return any(has_excerpt(lines, step.text, names) for names in ({}, {"n2": "n3", "n3": "n2"}))
+
+        eventually(f"the trace has the lines under {step.heading!r}", is_shown, SECONDS)
+        if step.heading == "Kill an actor":
+            self.trace.interrupt()
+
     def start_node(self, name):
         if name in self.cluster.nodes:
             self.cluster.nodes[name].start()
@@ -85,6 +106,7 @@ class Student:
     def kill_node(self, step):
         victim = self.cluster.nodes[step.output.split()[1]]
         victim.ended_on_purpose = True
+        self.wait_for_trace()
         self.reader.run(step)
         victim.wait()
         self.either_may_lead = step.text.endswith("leader")

@@ -10,6 +10,7 @@ from zraft.auth import audit
 from zraft.auth.connection import connection_of
 from zraft.auth.files import AccessEntry, AccessList
 from zraft.messages import AccessListUpdate, ClientRights, Responses, SnapshotRead, Stalled
+from zraft.node.faults.state import parse_fault
 from zraft.protocol.codec import Op, ResultCode, encode_result, pack_batch
 from zraft.protocol.kinds import RequestKind, Role
 from zraft.protocol.permissions import MARKER
@@ -105,6 +106,29 @@ def test_a_backup_is_logged_as_a_whole_wherever_it_starts(scene, caplog, first_o
         read_chunk(scene, offset)
     requested, started, ended = caplog.messages
     assert "requested a backup" in requested and started.endswith(": started") and ended.endswith(": succeeded")
+
+
+def chaos(scene, status=OK, **fields):
+    scene.actor.node.parse_fault = parse_fault
+    scene.ask((1, RequestKind.CHAOS, json.dumps(fields).encode()), client=ROOT)
+    respond(scene, status)
+
+
+@pytest.mark.parametrize("first_id", [0, 7])
+def test_a_trace_is_logged_once_however_it_starts(scene, caplog, first_id):
+    for trace_id in (first_id, 7, 7):
+        chaos(scene, op="trace", id=trace_id)
+    requested, outcome = caplog.messages
+    assert "requested a trace" in requested and outcome.endswith(": succeeded")
+
+
+def test_a_trace_hides_no_other_request_of_its_connection(scene, caplog):
+    chaos(scene, REFUSED, op="trace", id=7)
+    chaos(scene, op="trace", id=7)
+    chaos(scene, op="trace", id=0)
+    chaos(scene, op="heal", id=7)
+    scene.ask((1, RequestKind.CHAOS, b'["trace"]'), client=ROOT)
+    assert sum(" requested " in line for line in caplog.messages) == 5
 
 
 def test_abandoned_backups_are_forgotten(scene, caplog):

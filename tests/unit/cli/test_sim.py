@@ -34,6 +34,22 @@ def test_a_seed_ends_with_one_line_and_the_hash_of_all_events() -> None:
     assert "wall time" in result.stderr
 
 
+def test_bus_adds_the_messages_between_actors_and_changes_nothing_else() -> None:
+    arguments = ("--seed", "2", "--seconds", "1", "--nodes", "3")
+    lines, plain = (invoke(*arguments, option).stdout.splitlines() for option in ("--bus", "--transcript"))
+    on_bus = re.compile(r" *[\d.]+  n\d +\w+ -> ")
+    assert [line for line in lines if not on_bus.match(line)] == plain
+    added = "\n".join(filter(on_bus.match, lines))
+    assert re.search(r"consensus -> applier +Apply \d+:SET", added) and re.search("thread +StartActor", added)
+    assert "cannot be described" not in added and not re.search("Tick$", added, re.MULTILINE)
+
+
+@pytest.mark.parametrize("arguments", [("--seeds", "0:2"), ("--seed", "0", "--scenario", "naive")])
+def test_bus_needs_one_run_of_the_actors(arguments: tuple[str, ...]) -> None:
+    result = invoke(*arguments, "--bus")
+    assert result.exit_code == 2 and "--bus" in result.stderr
+
+
 def test_a_violation_prints_the_transcript_and_replay_command() -> None:
     arguments = ("--seed", "0", "--seconds", "2", "--mutant", "ack-before-durable")
     result = invoke(*arguments, "--lines", "20")

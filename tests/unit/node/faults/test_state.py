@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.wording import facts, mentions
 from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.errors import InvalidRequest
-from zraft.messages import KillRequest, SetFaults
+from zraft.messages import KillRequest, SetFaults, TraceRequest
 from zraft.node.faults.state import HEALTHY_DISK, HEALTHY_LINK, MAX_DELAY_MS, DiskRule, Faults, LinkRule, parse_fault
 
 CUT = {"drop": 1}
@@ -41,6 +41,8 @@ def test_each_op_is_parsed():
     assert parsed({"op": "disk", "slow_ms": [1, 2.5], "full": True, "fail_sync": True}) == SetFaults(
         0, {"disk": {"slow_ms": [1, 2.5], "full": True, "fail_sync": True}}
     )
+    assert parsed({"op": "trace"}) == TraceRequest(0, False, 0, 0)
+    assert parsed({"op": "trace", "all": True, "id": 7, "start": 9}) == TraceRequest(0, True, 7, 9)
     assert parsed({"op": "disk"}) == SetFaults(0, {"disk": {}})
     assert parsed({"op": "links", "rules": {}}) == SetFaults(0, {"links": {}})
     assert parsed({"op": "heal"}) == SetFaults(0, {"links": {}, "disk": {}}, end_stalls=True)
@@ -68,6 +70,10 @@ def test_empty_rule_exempts_a_peer_from_the_wildcard():
         ({}, "op: ... kill-actor, stall-actor, links, disk ... heal ... None"),
         ({"op": "burn"}, "op: ... kill-actor, stall-actor, links, disk ... heal ... 'burn'"),
         ({"op": "heal", "node": "n1"}, "a fault: unknown field 'node' ... op"),
+        ({"op": "trace", "all": 1}, "trace ... true or false for all"),
+        ({"op": "trace", "id": "7"}, "trace ... integers for id and start"),
+        ({"op": "trace", "start": -1}, "trace ... integers for id and start"),
+        ({"op": "trace", "start": 1 << 64}, "trace ... integers for id and start"),
         ({"op": "links"}, "rules: ... JSON object ... None"),
         ({"op": "links", "rules": {"n2": CUT}}, "rules.n2: unknown field 'drop' ... in, out"),
         ({"op": "links", "rules": {"n2": {"in": 1}}}, "rules.n2.in: ... JSON object ... 1"),

@@ -1,0 +1,35 @@
+"""How `zraft-chaos trace` merges the lines of several nodes."""
+
+from zraft.chaos.trace import HOLD_SECONDS, Merger
+
+
+def response(complete_us, *times_us, lost=0):
+    return {"complete_us": complete_us, "lost": lost, "lines": [[at_us, f"at {at_us}"] for at_us in times_us]}
+
+
+def taken(merger, now):
+    return [line.split(maxsplit=1)[1] for line in merger.take(now)]
+
+
+def test_a_line_waits_until_all_nodes_have_reported_up_to_its_time():
+    merger = Merger(["n1", "n10"])
+    merger.add("n1", response(40, 30, 10), 0)
+    assert taken(merger, 0) == []
+    merger.add("n10", response(20, 20, 5), 0)
+    assert taken(merger, 0) == ["n10 at 5", "n1  at 10", "n10 at 20"]
+
+
+def test_a_silent_node_delays_the_others_only_for_a_while():
+    merger = Merger(["n1", "n2"])
+    merger.add("n1", response(10, 10), 0)
+    merger.add("n1", response(20, 5, 20), 1)
+    assert taken(merger, HOLD_SECONDS - 0.1) == []
+    assert taken(merger, HOLD_SECONDS) == ["n1 at 5", "n1 at 10"]
+
+
+def test_lost_lines_are_counted_where_they_are_missing():
+    merger = Merger(["n1"])
+    merger.add("n1", response(30, 20, lost=7), 0)
+    merger.add("n1", response(40, lost=8), 0)
+    first, kept, second = taken(merger, 0)
+    assert "omitted 7" in first and kept == "n1 at 20" and "omitted 8" in second
