@@ -1,6 +1,8 @@
 """How `zraft-chaos trace` merges the lines of several nodes."""
 
-from zraft.chaos.trace import HOLD_SECONDS, Merger
+import asyncio
+
+from zraft.chaos.trace import HOLD_SECONDS, Merger, Tracer
 
 
 def response(complete_us, *times_us, lost=0):
@@ -25,6 +27,14 @@ def test_a_silent_node_delays_the_others_only_for_a_while():
     merger.add("n1", response(20, 5, 20), 1)
     assert taken(merger, HOLD_SECONDS - 0.1) == []
     assert taken(merger, HOLD_SECONDS) == ["n1 at 5", "n1 at 10"]
+
+
+def test_the_lines_that_still_wait_are_shown_at_the_end():
+    shown = []
+    tracer = Tracer({"n1": "tcp://127.0.0.1:1"}, shown.append, shown.append)
+    tracer._merger.add("n1", response(0, 10), now=1e18)
+    asyncio.run(tracer.run(False, None, is_over=lambda: True))  # before the first poll
+    assert len(shown) == 1 and shown[0].endswith("n1 at 10")
 
 
 def test_lost_lines_are_counted_where_they_are_missing():
