@@ -25,6 +25,7 @@ class Reason(Enum):
     # The node is older than the request, or its feature level is lower.
     UNKNOWN_REQUEST = auto()
     UNKNOWN_MEMBERSHIP_CHANGE = auto()
+    UNKNOWN_FAULT = auto()
     UNKNOWN_WATCH_FIELD = auto()  # a 0.2.0 node, asked for `offset` or `established`
     NO_AUTO_REVOKE = auto()  # a grant below feature level 3
     NO_PROCESS = auto()  # a grant at feature level 3
@@ -70,6 +71,7 @@ _PATTERNS = {
     Reason.CREDENTIALS_UNKNOWN: "the client's credentials are not in|this node does not know the key",  # or 0.2.0
     Reason.UNKNOWN_REQUEST: "no request of kind |unknown query |(leases|contenders) takes 2 arguments",
     Reason.UNKNOWN_MEMBERSHIP_CHANGE: "not a (membership change|change of the members) that this version knows",
+    Reason.UNKNOWN_FAULT: "op: expected kill-actor",
     Reason.UNKNOWN_WATCH_FIELD: "changes takes since",
     Reason.NO_AUTO_REVOKE: "a grant takes 2 arguments",
     Reason.NO_PROCESS: "a grant takes a lease or 0, ttl_ms and optionally",

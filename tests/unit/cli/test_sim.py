@@ -40,7 +40,7 @@ def test_bus_adds_the_messages_between_actors_and_changes_nothing_else() -> None
     on_bus = re.compile(r" *[\d.]+  n\d +\w+ -> ")
     assert [line for line in lines if not on_bus.match(line)] == plain
     added = "\n".join(filter(on_bus.match, lines))
-    assert re.search(r"consensus -> applier +Apply \d+:SET", added) and re.search("thread +StartActor", added)
+    assert re.search(r"consensus -> applier +Apply \d+:CONFIG", added) and re.search("thread +StartActor", added)
     assert "cannot be described" not in added and not re.search("Tick$", added, re.MULTILINE)
 
 

@@ -114,6 +114,7 @@ def test_an_unknown_membership_change(change):
         ("unknown query 7; known are 1 (GET), 2 (RANGE), 3 (WATCH)", Reason.UNKNOWN_REQUEST),
         ("not a change of the members that this version knows: 'finalize-upgrade'", Reason.UNKNOWN_MEMBERSHIP_CHANGE),
         ("changes takes since, start, end, and for previous, keys_only true or false", Reason.UNKNOWN_WATCH_FIELD),
+        ("op: expected kill-actor, stall-actor, links, disk or heal, got 'trace'", Reason.UNKNOWN_FAULT),
         ("cannot list the 9 keys of lease 7 (1048576 bytes at most): ", Reason.TOO_LARGE),
         ("a lease has 4096 keys at most, and 4194304 bytes of keys and values", Reason.TOO_LARGE),
         ("5000000 bytes; the limit is 4194304", Reason.TOO_LARGE),
