@@ -86,6 +86,7 @@ class SimDisk:
         self.elapsed_us = 0  # disk time used by the current actor handler; the host resets it
         self.factor = 1  # how many times slower than usual
         self.extra_sync_us = 0  # the mean of a lasting delay, to which `factor` does not apply
+        self.bytes_per_second = 1_000_000_000  # of writes
         self.capacity_bytes = 0  # the size of the volume; 0 means unlimited and unknown
         self.stalled_until_us = 0
         self.full_until_us = 0
@@ -186,7 +187,7 @@ class SimDisk:
         file = self._handles[handle]
         data = b"".join(parts)
         issued_us = self.now_us
-        self.elapsed_us += WRITE_US + len(data) // 1_000
+        self.elapsed_us += WRITE_US + len(data) * 1_000_000 // self.bytes_per_second
         growth = offset + len(data) - len(file.view)
         if self.capacity_bytes and growth > 0 and growth > self.free_bytes(""):
             self._counts["full-disk"] += 1

@@ -16,7 +16,14 @@ from zraft.flow.admission import UnsentLimit
 from zraft.flow.tunnel import ItemKind, Tunnel
 from zraft.messages import LeaderChanged, TunnelPacket
 from zraft.protocol.kinds import LOCAL_KINDS, RequestKind
-from zraft.protocol.wire.clients import LEADER_ONLY, ResponseStatus, WireRequest, pack_requests, unpack_responses
+from zraft.protocol.wire.clients import (
+    LEADER_ONLY,
+    WHAT_IS_PENDING,
+    ResponseStatus,
+    WireRequest,
+    pack_requests,
+    unpack_responses,
+)
 from zraft.protocol.wire.values import WireError
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
@@ -30,13 +37,14 @@ REPORTED_BYTES = limits.SMALL_QUEUE_BYTES // 2  # the leader does not count less
 
 OVERLOADED = b"too many bytes are waiting to be forwarded to the leader"
 _QUEUE_LIMIT = UnsentLimit(limits.MAX_FORWARDING_BYTES, limits.MAX_FORWARDING_PER_CONNECTION)
+_FOR_THE_LEADER = (RequestKind.STATUS, LEADER_ONLY), (RequestKind.PING, WHAT_IS_PENDING)
 
 log = logging.getLogger(__name__)
 
 
 def _is_local(request: WireRequest) -> bool:
     _, kind, body = request
-    return kind in LOCAL_KINDS and (kind, body) != (RequestKind.STATUS, LEADER_ONLY)
+    return kind in LOCAL_KINDS and (kind, body) not in _FOR_THE_LEADER
 
 
 class Uplink:
