@@ -32,8 +32,8 @@ STEP_US = 2_000
 class LoadedScene(SlowScene):
     """`offered` counts the calls that were started."""
 
-    def __init__(self, is_forwarded=False):
-        super().__init__(segment_bytes=1 << 20)
+    def __init__(self, is_forwarded=False, segment_bytes=1 << 20):
+        super().__init__(segment_bytes=segment_bytes)
         names = [f"c{number}" for number in range(CLIENTS)]
         if is_forwarded:
             self.cluster.shared.cut_from_leader.update(names)
@@ -94,12 +94,12 @@ def test_writes_recover(trigger, is_forwarded):
 
 
 def test_writes_enter_the_log_once_although_syncs_take_half_a_second():
-    scene = LoadedScene()
+    scene = LoadedScene(segment_bytes=1 << 22)  # the syncs of a new segment would cause an election
     scene.slow_down(sync_ms=500)
     first_index = scene.raft.log.last_index
-    scene.check_recovery(WRITE, per_second=10)
-    assert scene.raft.log.last_index - first_index <= scene.offered
-    assert not [error for client in scene.clients for _, error in client.answers if error]
+    scene.offer(WRITE, per_second=10, duration_ms=10_000)
+    scene.run_until(lambda: scene.successes() == CLIENTS + scene.offered)
+    assert scene.raft.log.last_index - first_index == scene.offered
 
 
 def test_long_reads_recover_from_a_burst(monkeypatch):

@@ -31,7 +31,7 @@ from zraft.messages import (
 from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.kinds import Role
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
-from zraft.protocol.wire.clients import LEADER_ONLY, cluster_text
+from zraft.protocol.wire.clients import LEADER_ONLY, WHAT_IS_PENDING, cluster_text, pack_ids
 from zraft.protocol.wire.clients import ResponseStatus as Status
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer
 
@@ -106,6 +106,14 @@ def test_the_leader_serves_a_forwarded_request_and_the_follower_the_local_ones(p
     pair.respond(b"value")
     assert pair.follower.answers(A) == [(4, Status.OK, b""), (1, Status.OK, b"value")]
     assert (pair.follower.actor.status()["client_forwarded"], pair.leader.actor.status()["client_tunneled"]) == (1, 1)
+
+
+def test_the_leader_says_which_forwarded_requests_are_pending(pair):
+    pair.ask((1, Kind.READ, b"q"))
+    pair.ask((2, Kind.READ, b"q"), client=B)
+    pair.ask((3, Kind.PING, WHAT_IS_PENDING))
+    pair.wait(50)
+    assert pair.follower.answers(A) == [(3, Status.OK, pack_ids([1]))]
 
 
 def test_a_request_is_forwarded_only_on_demand_and_in_its_own_cluster(pair):
