@@ -303,6 +303,7 @@ class SimCluster:
         """
         self.faults.end()
         self.poll()
+        healed_ms = {name: machine.now_ms() for name, machine in self.machines.items()}
         self.trace.event(self.scheduler.now_us, "all faults are healed")
         if self.options.has_small_limits:
             self._serve_with_bare_quorum()
@@ -348,6 +349,8 @@ class SimCluster:
         watches = [client.watch for client in self.clients.values() if client.watch is not None]
         while any(watch.delivered < len(self.invariants.reference.changes) for watch in watches):
             self._wait("every watch catches up", deadline_us)
+        while any(self._holds_request(name, time_ms) for name, time_ms in healed_ms.items()):
+            self._wait("every read and write gets a response", deadline_us)
         self.trace.event(self.scheduler.now_us, f"converged at {len(self.invariants.committed)} entries")
 
     def _serve_with_bare_quorum(self) -> None:
@@ -371,6 +374,12 @@ class SimCluster:
                 "liveness", f"expected within {self.options.calm_ms} ms of healing: {what}; {self.describe()}"
             )
         self.advance(self.wait_us)
+
+    def _holds_request(self, name: str, before_ms: int) -> bool:
+        """Return whether a node still holds an old read or write. Its client would wait instead of retrying it."""
+        frontend = self.machines[name].actor("frontend")
+        pending = () if frontend is None else frontend.pending.by_token.values()
+        return any(each.kind.uses_keys and not each.kind.is_watch and each.arrived_ms < before_ms for each in pending)
 
     def _is_changing(self) -> bool:
         """Return whether a membership change is in progress or there is no leader."""
