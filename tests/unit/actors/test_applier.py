@@ -130,9 +130,9 @@ def test_the_response_to_a_term_read_starts_with_its_condition(scene):
     assert responses.responses == ((70, *in_term), (71, *in_term), (72, ResponseStatus.OK, plain))
 
 
-def test_recover_drops_pending_reads(scene):
+def test_recover_rejects_pending_reads(scene):
     scene.say(entries(1, None), ReadAt(2, ((70, GET_K),)))
-    assert scene.say(Recover()) == [applied_response(1)]
+    assert scene.say(Recover()) == [applied_response(1), ("frontend", Responses(((70, ResponseStatus.BUSY, b""),)))]
     assert scene.say(entries(2, None)) == []
 
 

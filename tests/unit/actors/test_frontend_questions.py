@@ -22,7 +22,7 @@ def listed(scene, client=A):
 def test_a_connection_learns_of_its_own_queued_and_running_requests():
     scene = Scene()
     ((_, propose),) = scene.ask((1, WRITE, LARGE_WRITE), (2, WRITE, LARGE_WRITE))
-    scene.ask((3, WATCH, b""), (4, READ, b""))
+    scene.ask((3, WATCH, b""), (4, READ, b""), (6, READ_HERE, b""))
     scene.ask((5, READ, b""), client=B)
     assert scene.actor.writes.queued
     assert (listed(scene), listed(scene, B), listed(scene, b"idle")) == ([1, 2, 4], [5], [])
@@ -30,14 +30,14 @@ def test_a_connection_learns_of_its_own_queued_and_running_requests():
     assert listed(scene) == [2, 4]
 
 
-@pytest.mark.parametrize(("actor", "ids"), [("consensus", [2]), ("applier", [3]), ("log_writer", [1, 2, 3])])
+@pytest.mark.parametrize(("actor", "ids"), [("consensus", []), ("applier", [3]), ("log_writer", [1, 3])])
 def test_requests_that_need_a_late_actor_are_omitted_until_it_recovers(actor, ids):
     scene = Scene()
-    scene.ask((1, WRITE, LARGE_WRITE), (2, READ_HERE, b""), (3, TERM, b""))
+    scene.ask((1, WRITE, LARGE_WRITE), (3, TERM, b""))
     scene.say("supervisor", Late((actor,)))
     assert listed(scene) == ids
     scene.say("supervisor", Late(()))
-    assert listed(scene) == [1, 2, 3]
+    assert listed(scene) == [1, 3]
 
 
 def test_of_many_questions_at_once_only_the_last_gets_a_list():

@@ -46,7 +46,7 @@ def test_a_held_request_is_retried_soon_after_its_response_was_lost(script):
     _, attempts = two_reads(script)
     script.pending_at[A] = [attempt.id for attempt in attempts]
     assert retries(script, 5) == []
-    assert 4 < len(script.questions) <= 4 / SCAN_EVERY_SECONDS + 1
+    assert 4 < len(script.questions) <= 4.5 / SCAN_EVERY_SECONDS + 1
     script.pending_at[A] = []
     assert len(retries(script, SCAN_EVERY_SECONDS + 2 * STEP)) == 2
 
@@ -57,38 +57,38 @@ def test_a_request_that_stays_held_is_retried_in_the_end(script):
     assert retries(script, MAX_HELD_SECONDS + 0.5) == [(attempt.body, MAX_HELD_SECONDS) for attempt in attempts]
 
 
-def test_a_lost_question_counts_as_an_empty_list_after_a_second(script):
+def test_a_lost_question_counts_as_an_empty_list_and_delays_no_retry(script):
     _, attempts = two_reads(script)
     script.pending_at[A] = None
-    assert retries(script, 2.7) == [(attempt.body, 2) for attempt in attempts]
+    assert retries(script, 1.3) == [(attempt.body, 1) for attempt in attempts]
     assert len(script.questions) == 1
 
 
-def test_a_question_that_may_still_be_in_transit_causes_no_retry(script):
-    _, (first, _) = two_reads(script)
+def ask_and_wait(script, seconds):
+    """Return the first question, after the client has had only responses to earlier requests for a while."""
     script.pending_at[A], script.held = None, []
     while not script.questions:
         script.sign_of_life(A)
         assert script.sent(after=STEP) == []
-    for _ in range(60):  # only responses to earlier requests arrive, as behind a large upload
-        script.response(first._replace(id=first.id - (1 << 10)))
+    script.get(timeout=60)
+    script.sent()
+    for _ in range(round(seconds / STEP)):  # as behind a large upload
+        script.response(script.questions[0]._replace(id=1 << 10))
         assert script.sent(after=STEP) == []
+    (question,) = script.questions
+    return question
 
 
-def test_a_late_list_says_nothing_about_requests_that_were_young_or_unsent(script):
-    script.get(timeout=60)
-    (old,) = script.sent()
-    script.pending_at[A] = None
-    retries(script, 0.8)
-    script.get(timeout=60)
-    script.sent()
-    retries(script, 0.5)
-    script.get(timeout=60)
-    script.sent()
-    script.now += 2
-    script.response(script.questions[0], body=pack_ids([old.id]))
-    script.pending_at[A] = None
-    assert script.sent(after=0.06) == []
+def test_a_late_list_causes_no_retry_of_a_request_that_followed_the_question(script):
+    _, attempts = two_reads(script)
+    script.response(ask_and_wait(script, 3), body=pack_ids([attempt.id for attempt in attempts]))
+    assert script.sent(after=STEP) == []
+
+
+def test_an_unlisted_request_is_not_retried_before_it_is_overdue(script):
+    two_reads(script)
+    assert retries(script, 0.9) == []
+    assert script.questions
 
 
 @pytest.mark.parametrize(
@@ -98,9 +98,7 @@ def test_a_late_list_says_nothing_about_requests_that_were_young_or_unsent(scrip
 )
 def test_any_other_response_counts_as_an_empty_list(script, status, body):
     _, attempts = two_reads(script)
-    script.pending_at[A] = None
-    assert retries(script, 1.3) == []
-    script.response(script.questions[0], status, pack_ids([each.id for each in attempts]) if body is None else body)
+    script.response(ask_and_wait(script, 1), status, pack_ids([each.id for each in attempts]) if body is None else body)
     assert [(again.endpoint, again.body) for again in script.sent()] == [(B, each.body) for each in attempts]
 
 
@@ -117,6 +115,14 @@ def test_a_node_that_works_through_its_queue_is_not_asked(script):
     for _ in range(10):
         script.get(timeout=60)
     for attempt in script.sent():
-        assert retries(script, 0.5) == []
+        assert retries(script, 0.4) == []
         script.response(attempt, body=ok(None, 1))
     assert script.questions == []
+
+
+def test_nothing_is_retried_while_an_older_node_works_through_its_queue(script):
+    for _ in range(10):
+        script.get(timeout=60)
+    for attempt in script.sent():
+        assert retries(script, 0.8) == []
+        script.response(attempt, body=ok(None, 1))

@@ -490,7 +490,7 @@ def test_a_read_is_not_retried_while_its_large_response_may_be_in_transit(script
     for _ in range(pings):  # the leader is still confirming the read
         assert script.sent(0.101) == []
         script.sign_of_life(A)
-    script.held = []  # no other response can overtake the large one
+    script.held, script.pending_at[A] = [], None  # no other response can overtake the large one
     assert [each for each in script.sent(2.5) if each.body == attempt.body] == []
     script.response(attempt, body=ok((b"k", b"large", 1, 1, 1), 1))
     assert outcome.value == b"large"

@@ -128,8 +128,8 @@ def test_a_lost_watch_is_retried_under_load_too(script):
         script.get()
         attempts = script.sent(0.1)
         again += [attempt for attempt in attempts if attempt.kind == RequestKind.WATCH]
-        if unanswered:
-            script.reply_all([(attempt, OK, ok(None, 0)) for attempt in unanswered])
+        for attempt in unanswered:
+            script.response(attempt, OK, ok(None, 0))
         unanswered = [attempt for attempt in attempts if attempt.kind == RequestKind.READ]
     assert len(again) == 1
 

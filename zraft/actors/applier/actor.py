@@ -167,8 +167,8 @@ class Applier(Actor):
     # --- progress reports
 
     def on_recover(self, sender: str, message: Recover) -> None:
-        """Report the applied index after either actor has restarted, and drop the reads queued before the restart."""
-        self.reads.forget()
+        """Report the applied index after either actor has restarted, and reject the reads queued before that."""
+        self.reads.reject_all()
         self.outstanding += 1
         self.respond_to_consensus()
 

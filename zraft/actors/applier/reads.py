@@ -152,18 +152,21 @@ class Reads:
 
     def restart(self) -> None:
         """Release the state, which is about to be replaced. Unfinished reads start again on the new state."""
-        reads = [running.read for running in self._running.values()]
-        reads += [read for lane in self._queued.values() for read in lane.values()]
-        reads += [*self._ready.values(), *self.waiting]
-        self.forget()
-        self.waiting += reads
+        self.waiting += self._take_all()
 
-    def forget(self) -> None:
-        """Drop all reads after consensus has restarted. The frontend responds to them."""
+    def reject_all(self) -> None:
+        """Respond with BUSY after consensus has restarted. The frontend would not notice that stale reads are lost."""
+        self.responses += [(read.token, ResponseStatus.BUSY, b"") for read in self._take_all()]
+
+    def _take_all(self) -> list[PendingRead]:
+        taken = [running.read for running in self._running.values()]
+        taken += [read for lane in self._queued.values() for read in lane.values()]
+        taken += [*self._ready.values(), *self.waiting]
         for running in self._running.values():
             running.work.close()
         for reads in (self.waiting, self._ready, self._ready_turns, self._queued, self._running, self._running_turns):
             reads.clear()
+        return taken
 
     def _attempt(self, machine: StateMachine, read: PendingRead) -> None:
         token = read.token

@@ -305,7 +305,7 @@ def _index_outlives_state(patch: Any) -> None:
     original = Applier.end_batch
 
     def on_recover(self: Applier, sender: str, message: Any) -> None:
-        self.reads.forget()
+        self.reads.reject_all()
         reached_index = max(self.machine.last_applied, reached.get(_slot_of(self), 0))
         self.context.send(sender, Applied(reached_index, self.machine.log_time_ms, True))
 
