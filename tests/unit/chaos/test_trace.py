@@ -2,11 +2,14 @@
 
 import asyncio
 
-from zraft.chaos.trace import HOLD_SECONDS, Merger, Tracer
+import pytest
+
+from zraft.chaos.trace import HOLD_SECONDS, POLL_SECONDS, Merger, Tracer
 
 
-def response(complete_us, *times_us, lost=0):
-    return {"complete_us": complete_us, "lost": lost, "lines": [[at_us, f"at {at_us}"] for at_us in times_us]}
+def response(complete_us, *times_us, lost=0, now_us=0):
+    lines = [[at_us, f"at {at_us}"] for at_us in times_us]
+    return {"now_us": now_us, "complete_us": complete_us, "lost": lost, "lines": lines}
 
 
 def taken(merger, now):
@@ -29,11 +32,22 @@ def test_a_silent_node_delays_the_others_only_for_a_while():
     assert taken(merger, HOLD_SECONDS) == ["n1 at 5", "n1 at 10"]
 
 
-def test_the_lines_that_still_wait_are_shown_at_the_end():
+def test_lines_from_before_the_first_poll_are_not_shown():
+    merger = Merger(["n1"])
+    merger.add("n1", response(0, now_us=20), 0)
+    merger.add("n1", response(40, 10, 30, now_us=50), 0)
+    assert taken(merger, 0) == ["n1 at 30"]
+
+
+@pytest.mark.slow
+def test_the_lines_of_the_last_moment_are_shown_at_the_end():
+    class LateTracer(Tracer):
+        async def _follow(self, node, endpoint, with_routine):
+            await asyncio.sleep(2 * POLL_SECONDS)
+            self._merger.add(node, response(0, 10), now=1e18)
+
     shown = []
-    tracer = Tracer({"n1": "tcp://127.0.0.1:1"}, shown.append, shown.append)
-    tracer._merger.add("n1", response(0, 10), now=1e18)
-    asyncio.run(tracer.run(False, None, is_over=lambda: True))  # before the first poll
+    asyncio.run(LateTracer({"n1": ""}, shown.append, shown.append).run(False, None, is_over=lambda: True))
     assert len(shown) == 1 and shown[0].endswith("n1 at 10")
 
 
