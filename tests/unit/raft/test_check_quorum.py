@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, SETTINGS
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, SETTINGS, Cluster
 from zraft.raft import RaftRole
 
 
@@ -44,3 +44,18 @@ def test_a_pause_during_a_write_is_not_a_disk_stall(cluster):
     cluster.now_ms += 60_000
     cluster.tick(cluster["n1"])
     assert cluster["n1"].raft.is_fit_to_lead() and cluster["n1"].raft.role is RaftRole.LEADER
+
+
+def test_a_leader_retransmits_promptly_after_a_pause():
+    cluster = Cluster(2)
+    leader = cluster.elect("n1")
+    cluster.run(200)
+    cluster.propose(leader, b"before the pause")
+    cluster.deliver(*cluster.network)
+    cluster.complete(cluster["n2"])
+    cluster.now_ms += 60_000
+    leader.raft.link_ms = cluster.now_ms  # consensus reads the waiting acknowledgment before the tick
+    cluster.deliver(*cluster.network)
+    index = cluster.propose(leader, b"after the pause")
+    cluster.network.clear()
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: leader.raft.commit_index >= index)
