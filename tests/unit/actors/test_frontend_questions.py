@@ -3,12 +3,18 @@
 import pytest
 
 from tests.unit.actors.frontend_scene import DONE, OK, PING, READ, READ_HERE, TERM, WATCH, WRITE, A, B, Scene
-from zraft.messages import Late, Responses
+from zraft.messages import Late, LeaderChanged, Responses
 from zraft.protocol.codec import Op, pack_command
 from zraft.protocol.wire.clients import MAX_REQUESTS_PER_FRAME, WHAT_IS_PENDING, unpack_ids
 from zraft.protocol.wire.values import MAX_ARRAY
 
 LARGE_WRITE = pack_command(1, 1, 0, Op.SET, (b"k", bytes(500_000)))
+
+
+def leading():
+    scene = Scene()
+    scene.say("consensus", LeaderChanged("n1", True))
+    return scene
 
 
 def listed(scene, client=A):
@@ -20,7 +26,7 @@ def listed(scene, client=A):
 
 
 def test_a_connection_learns_of_its_own_queued_and_running_requests():
-    scene = Scene()
+    scene = leading()
     ((_, propose),) = scene.ask((1, WRITE, LARGE_WRITE), (2, WRITE, LARGE_WRITE))
     scene.ask((3, WATCH, b""), (4, READ, b""), (6, READ_HERE, b""))
     scene.ask((5, READ, b""), client=B)
@@ -32,7 +38,7 @@ def test_a_connection_learns_of_its_own_queued_and_running_requests():
 
 @pytest.mark.parametrize(("actor", "ids"), [("consensus", []), ("applier", [3]), ("log_writer", [1, 3])])
 def test_requests_that_need_a_late_actor_are_omitted_until_it_recovers(actor, ids):
-    scene = Scene()
+    scene = leading()
     scene.ask((1, WRITE, LARGE_WRITE), (3, TERM, b""))
     scene.say("supervisor", Late((actor,)))
     assert listed(scene) == ids
@@ -40,15 +46,23 @@ def test_requests_that_need_a_late_actor_are_omitted_until_it_recovers(actor, id
     assert listed(scene) == [1, 3]
 
 
+def test_a_former_leader_lists_nothing():
+    """A read can wait there for an entry that its hung disk never stores."""
+    scene = leading()
+    scene.ask((1, READ, b""))
+    scene.say("consensus", LeaderChanged("", False))
+    assert listed(scene) == []
+
+
 def test_of_many_questions_at_once_only_the_last_gets_a_list():
-    scene = Scene()
+    scene = leading()
     scene.ask(*((number, PING, WHAT_IS_PENDING) for number in range(100)))
     assert [request_id for request_id, _, _ in scene.answers()] == [99]
 
 
 @pytest.mark.slow
 def test_a_list_that_is_too_long_for_a_client_has_the_latest_ids():
-    scene, ids = Scene(), range(100, 100 + MAX_ARRAY + MAX_REQUESTS_PER_FRAME)
+    scene, ids = leading(), range(100, 100 + MAX_ARRAY + MAX_REQUESTS_PER_FRAME)
     for first in ids[::MAX_REQUESTS_PER_FRAME]:
         scene.ask(*((each, READ, b"") for each in range(first, first + MAX_REQUESTS_PER_FRAME)))
     assert listed(scene) == list(ids[-MAX_ARRAY:])
