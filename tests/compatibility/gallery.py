@@ -139,3 +139,27 @@ def keep_busy(replica):
     is_stopped, thread = threading.Event(), threading.Thread(target=repeat)
     thread.start()
     return lambda: is_stopped.set() or thread.join()
+
+
+@dataclass
+class Chunks:
+    chunks: list = field(default_factory=list)
+
+    @command
+    def add(self, *chunks):
+        self.chunks += chunks
+        return self.chunks
+
+    @command
+    def save(self, data):
+        self.chunks.append((len(self.chunks), data))
+        return self.chunks
+
+    @query
+    def show(self):
+        return repr(self.chunks)
+
+
+@dataclass
+class StartedChunks(Chunks):
+    chunks: list = field(default_factory=lambda: [(0, b"")])

@@ -157,3 +157,37 @@ def test_both_versions_open_and_close_beside_busy_replicas_of_the_other(pair):
         expected += 20
         assert running("stop(), replica.call.read()[0].count('b'), replica.error")[1:] == [expected, None]
         running("replica.close()")
+
+
+@pytest.mark.parametrize(
+    ("cls", "calls", "state"),
+    [
+        pytest.param("Chunks", "replica.call.add((0, b''), 'a')", "['a']", id="a shifted call"),
+        pytest.param("Chunks", "replica.call.save(b'')", "[(0, b'')]", id="in a result and a checksum"),
+        pytest.param(
+            "Chunks",
+            "replica.call.save(b''), replica.checkpoint(), g.error_of(replica.call.save, b'a')",
+            "()",
+            id="lost in a checkpoint",
+        ),
+        pytest.param("StartedChunks", "g.error_of(replica.call.save, b'a')", "()", id="lost from the start"),
+    ],
+)
+@pytest.mark.parametrize("programs", ["0.9.0"], indirect=True)
+def test_an_object_with_a_look_alike_of_the_tuple_mark_opens_as_it_was_left(pair, cls, calls, state):
+    old, new = pair
+    open_in(old, cls)
+    assert old(f"({calls},) and replica.call.show()") == state
+    old("replica.close()")
+    for _ in range(2):
+        open_in(new, cls)
+        assert new("replica.call.show(), replica.checkpoint(), replica.error, replica.close()") == [state, *[None] * 3]
+
+
+@pytest.mark.parametrize("programs", ["0.9.0"], indirect=True)
+def test_an_old_replica_reads_a_look_alike_that_a_new_one_has_stored(pair):
+    old, new = pair
+    open_in(new, "Chunks")
+    new("replica.call.add((0, b''), 'a'), replica.checkpoint(), replica.call.add((0, b''), 'b') and replica.close()")
+    open_in(old, "Chunks")
+    assert old("replica.call.show()") == "[(0, b''), 'a', (0, b''), 'b']"

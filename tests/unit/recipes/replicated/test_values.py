@@ -8,6 +8,7 @@ from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal, localcontext
 from functools import cached_property
 from pathlib import Path
+from random import Random
 from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, NewType, Optional, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo, available_timezones
@@ -106,6 +107,35 @@ def test_a_value_keeps_its_type_as_an_argument_a_field_and_a_result(value):
     model, state = Model(Box), Box()
     result = model.run(state, model.encode_call("put", [value], {})).unwrap()
     assert repr(result) == repr(state.value) == repr(stored(model, value)) == repr(value)
+
+
+LOOK_ALIKES = [
+    *((tag, b"") for tag in range(12)),  # `ExtType` is a named tuple
+    *((False, b""), (0.0, b""), (-0.0, b""), (True, b""), [0, b""], ((0, b""),)),
+    *(b"\xc1", b"\xc7\x00\x00", pack((1,)), b"", 0),
+]
+
+
+def random_value(rng, depth):
+    """Return nested look-alikes of the marks. Some contain a set, which selects the extended encoding."""
+    if not depth or rng.random() < 0.3:
+        return rng.choice([(0, b""), rng.choice(LOOK_ALIKES), rng.choice([*LOOK_ALIKES, {(0, b"")}])])
+    items = [random_value(rng, depth - 1) for _ in range(rng.randrange(3))]
+    return rng.choice([items, items, tuple(items), dict(zip([(0, b""), b"\xc1"], items, strict=False))])
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_look_alike_of_a_mark_survives_as_an_argument_a_field_and_a_result(seed):
+    rng, model = Random(seed), Model(Box)
+    for value in (random_value(rng, depth=3) for _ in range(200)):
+        state = Box()
+        result = model.run(state, model.encode_call("put", [value], {})).unwrap()
+        assert repr(result) == repr(state.value) == repr(stored(model, value)) == repr(value)
+
+
+@pytest.mark.parametrize("value", [[b""], [1, (0, b"")], ((0, b""),), [(1, b"")], [[0, b""]]])
+def test_other_values_with_empty_bytes_keep_the_basic_encoding(value):
+    assert not is_extended(Model(Box).encode(Box(value)))
 
 
 def test_the_extended_encoding_does_not_change():

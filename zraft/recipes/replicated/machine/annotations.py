@@ -21,6 +21,7 @@ from zraft.recipes.replicated.machine.classes import (
     is_pydantic_model,
     stored_class,
 )
+from zraft.recipes.replicated.machine.parsing import parse
 from zraft.recipes.replicated.machine.values import BUILT_IN
 
 _ABSTRACT_MODULES = ("typing", "typing_extensions", "collections.abc", "numbers", "types")
@@ -56,7 +57,7 @@ def _evaluated(annotation: str, namespace: Mapping[str, Any]) -> Iterable[object
     with suppress(Exception):
         return [eval(annotation, {}, namespace)]
     with suppress(SyntaxError):
-        nodes = ast.walk(ast.parse(annotation, mode="eval"))
+        nodes = ast.walk(parse(annotation, mode="eval"))
         return [ast.unparse(node) for node in nodes if isinstance(node, ast.Name | ast.Attribute)]
     return []
 

@@ -1,4 +1,10 @@
-"""Encodes the arguments, results and state of replicated objects, keeping types and dictionary order."""
+"""Encodes the arguments, results and state of replicated objects, keeping types and dictionary order.
+
+Up to 0.9.0, the decoder took a list that starts with `(0, b"")` for a tuple of its other items, because that plain
+tuple equals the mark. Stored calls and checkpoints must keep their meaning, or a replay would diverge from what callers
+were told. So `unpack_stored` still reads them that way, and `pack_stored` rejects such a list, which then takes the
+extended encoding. Results and checksums are only hashed or decoded locally, so they use `pack` and `unpack`.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +14,7 @@ import msgpack
 
 _TUPLE_MARK = msgpack.ExtType(0, b"")
 """The first item of an array that is a tuple."""
+_EMPTY_BYTES: bytes = msgpack.packb(b"")
 
 
 def pack(value: object) -> bytes:
@@ -21,6 +28,18 @@ def unpack(data: bytes) -> Any:
     return msgpack.unpackb(data, strict_map_key=False, list_hook=_restore_tuple)
 
 
+def pack_stored(value: object) -> bytes:
+    """Like `pack`, but also raise `ValueError` if `unpack_stored` would return another value."""
+    packed = pack(value)
+    if _EMPTY_BYTES in packed:
+        msgpack.unpackb(packed, strict_map_key=False, list_hook=_reject_look_alike)
+    return packed
+
+
+def unpack_stored(data: bytes) -> Any:
+    return msgpack.unpackb(data, strict_map_key=False, list_hook=_restore_tuple_or_look_alike)
+
+
 def _mark_tuple(value: object) -> list[object]:
     if type(value) is tuple:
         return [_TUPLE_MARK, *value]
@@ -28,4 +47,14 @@ def _mark_tuple(value: object) -> list[object]:
 
 
 def _restore_tuple(items: list[object]) -> object:
+    return tuple(items[1:]) if items and type(items[0]) is msgpack.ExtType and items[0] == _TUPLE_MARK else items
+
+
+def _restore_tuple_or_look_alike(items: list[object]) -> object:
     return tuple(items[1:]) if items and items[0] == _TUPLE_MARK else items
+
+
+def _reject_look_alike(items: list[object]) -> object:
+    if items and type(items[0]) is tuple and items[0] == _TUPLE_MARK:
+        raise ValueError("the first item of a list equals the mark of a tuple")
+    return _restore_tuple(items)

@@ -72,7 +72,9 @@ class Replica:
         self.is_extended = manifest.is_extended
         self.needs_extension = False
         if not manifest.position:
-            data = self.model.initial(is_basic_format=not self.is_extended)
+            data = self.model.initial()
+            if digest(data) != manifest.state_hash:
+                data = self.model.released_initial(is_basic_format=not self.is_extended)
             if digest(data) != manifest.state_hash:
                 raise VersionMismatch(
                     f"the initial state of {self.model.name} differs from the stored one: make its defaults "
@@ -115,7 +117,7 @@ class Replica:
     def checksum(self) -> Checksum:
         """Hash the results so far and the current state. This takes time in proportion to the size of the state."""
         try:
-            data = self.model.encode(self.state)
+            data = self.model.encode_for_hash(self.state)
             self.encoding_error = None
         except Exception as error:  # not fatal, so that a later command or an upgrade can repair the state
             data = b""

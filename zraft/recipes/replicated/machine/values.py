@@ -16,6 +16,7 @@ from contextlib import suppress
 from copy import copy
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
+from functools import cached_property
 from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -104,6 +105,14 @@ class Codec:
         self._classes = classes
         self._names = {stored.cls: name for name, stored in classes.items()}
         self._unrecorded = unrecorded
+        self._pack_basic, self._unpack_basic = basic_values.pack_stored, basic_values.unpack_stored
+
+    @cached_property
+    def for_hashes(self) -> Codec:
+        """The codec for results and checksums, whose bytes must be those of all releases. See `basic_values`."""
+        codec = copy(self)
+        codec._pack_basic, codec._unpack_basic = basic_values.pack, basic_values.unpack
+        return codec
 
     @property
     def layouts(self) -> Layouts:
@@ -135,7 +144,7 @@ class Codec:
         Without `keep_buffers`, a bytearray among basic types becomes bytes.
         """
         with suppress(TypeError, ValueError, OverflowError):
-            data = basic_values.pack(value)
+            data = self._pack_basic(value)
             if not keep_buffers or not _has_buffers(value):
                 return data
         try:
@@ -172,7 +181,7 @@ class Codec:
 
     def unpack(self, data: bytes) -> Any:
         if not is_extended(data):
-            return basic_values.unpack(data)
+            return self._unpack_basic(data)
         return msgpack.unpackb(memoryview(data)[1:], strict_map_key=False, list_hook=self._untagged)
 
     def _untagged(self, items: list[Any]) -> object:
