@@ -94,6 +94,7 @@ def test_a_trace_shows_an_election_and_resumes_after_a_restart(cluster):
 def test_a_node_that_is_down_at_the_start_is_traced_once_it_runs(cluster):
     down = cluster.followers()[0].name
     cluster.kill_node(down)
+    assert "nothing was traced" in cluster.run("zraft-chaos", "trace", down, "--for", "0.1", status=3).stderr
     with tracing(cluster) as trace:
         cluster.restart_node(down)
         wait_until_traced(trace, [down])
