@@ -75,7 +75,7 @@ class KeptLease(Validity):
         is_abandoned: Stops the renewals, so that the lease expires. Any thread may set this.
         abandon_at: From this time on, the next tick sets `is_abandoned`.
         watch_at: When to begin watching a guard that `is_deferred`. The watch still sees all earlier changes.
-        cleanup: For an abandoned lease, a request to send if the cluster can be reached before the lease expires.
+        cleanup: For an abandoned lease, a request that removes its key. See `adapters.clean_up`.
     """
 
     def __init__(
@@ -131,10 +131,13 @@ class KeptLeases:
 
     def add(self, lease: KeptLease) -> None:
         """Start to renew a lease. Add it again after giving it a new guard, or a cleanup request."""
-        if lease.is_reported:
+        # A new leader restarts every TTL, so the key of a timed-out lease can outlast an outage of any length. Without
+        # a guard no key is known to exist, and the cleanups of failed attempts must not pile up during the outage.
+        is_key_left = lease.loss is Loss.TIMED_OUT and lease.guard is not None
+        if lease.cleanup is not None and (is_key_left or not lease.is_reported):
+            self._submit(lease.cleanup, inf if is_key_left else lease.valid_until, lambda _response, _error: None)
             return
-        if lease.cleanup is not None:
-            self._submit(lease.cleanup, lease.valid_until, lambda _response, _error: None)
+        if lease.is_reported:
             return
         self._leases[lease] = None
         # A tick visits every lease, so an extra one that drops the abandoned runs only when their number has doubled.
