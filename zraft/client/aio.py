@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
 
 from zraft.client import leases as client_leases
 from zraft.client.administration import AllOperations
@@ -132,7 +132,24 @@ class AsyncClient(BaseClient):
 
     set = awaited(Operations.set)
     get = awaited(Operations.get)
-    get_text = awaited(Operations.get_text)
+    if TYPE_CHECKING:  # `awaited` cannot pass overloads on
+
+        @overload  # type: ignore[no-overload-impl]
+        async def get_text(
+            self, key: Data, default: str, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+        ) -> str: ...
+        @overload
+        async def get_text(
+            self,
+            key: Data,
+            default: None = None,
+            *,
+            revision: int = 0,
+            stale: bool = False,
+            timeout: Duration | None = None,
+        ) -> str | None: ...
+    else:
+        get_text = awaited(Operations.get_text)
     get_json = awaited(Operations.get_json)
     set_json = awaited(Operations.set_json)
     get_entry = awaited(Operations.get_entry)
@@ -406,6 +423,10 @@ class AsyncTransaction(Attempt):
         """
         return await self._client._run(self._get(key), self._deadline - asyncio.get_running_loop().time())
 
+    @overload
+    async def get_text(self, key: Data, default: str) -> str: ...
+    @overload
+    async def get_text(self, key: Data, default: str | None = None) -> str | None: ...
     async def get_text(self, key: Data, default: str | None = None) -> str | None:
         """Like `get`, but decode the value as `Client.get_text` does.
 

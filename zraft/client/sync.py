@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
 
 from zraft.client import leases as client_leases
 from zraft.client.administration import AllOperations
@@ -136,7 +136,24 @@ class Client(BaseClient):
 
     set = blocking(Operations.set)
     get = blocking(Operations.get)
-    get_text = blocking(Operations.get_text)
+    if TYPE_CHECKING:  # `blocking` cannot pass overloads on
+
+        @overload  # type: ignore[no-overload-impl]
+        def get_text(
+            self, key: Data, default: str, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+        ) -> str: ...
+        @overload
+        def get_text(
+            self,
+            key: Data,
+            default: None = None,
+            *,
+            revision: int = 0,
+            stale: bool = False,
+            timeout: Duration | None = None,
+        ) -> str | None: ...
+    else:
+        get_text = blocking(Operations.get_text)
     get_json = blocking(Operations.get_json)
     set_json = blocking(Operations.set_json)
     get_entry = blocking(Operations.get_entry)
@@ -403,6 +420,10 @@ class Transaction(Attempt):
         """
         return self._client._run(self._get(key), self._deadline - time.monotonic())
 
+    @overload
+    def get_text(self, key: Data, default: str) -> str: ...
+    @overload
+    def get_text(self, key: Data, default: str | None = None) -> str | None: ...
     def get_text(self, key: Data, default: str | None = None) -> str | None:
         """Like `get`, but decode the value as `Client.get_text` does.
 

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import contextmanager, suppress
 from itertools import groupby
-from typing import Any
+from typing import Any, overload
 
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
@@ -152,6 +152,10 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._check_readable()
         return self._size
 
+    @overload
+    def get_text(self, key: Data, default: str) -> str: ...
+    @overload
+    def get_text(self, key: Data, default: str | None = None) -> str | None: ...
     def get_text(self, key: Data, default: str | None = None) -> str | None:
         """Look up a key, and decode its value as `Client.get_text` does.
 
