@@ -14,7 +14,7 @@ from zraft import Client
 from zraft.auth import directory
 from zraft.local.cluster import Cluster
 from zraft.protocol.kinds import Role
-from zraft.recipes import Lock
+from zraft.recipes import Lock, Party
 
 
 @pytest.fixture
@@ -393,6 +393,14 @@ def test_locks_and_their_leases(page, console, client):
     button(page, "901").click()
     button(page.locator("dialog"), f"shared/{901:x}").click()
     expect(field(page)).to_have_value("writer")
+
+
+def test_a_note_explains_why_members_of_a_party_appear_as_waiters(page, console, client):
+    for _ in range(2):
+        Party(client, "party").join()
+    browse(page, console, "party", "locks")
+    expect(page.locator("#data .badge")).to_have_text(["Holder", "Waiter 1"])
+    expect(page.get_by_text("or a party, all holders or members but the first appear as waiters")).to_be_visible()
 
 
 def test_a_lock_shows_the_process_of_its_holder(page, console, client, monkeypatch):

@@ -132,6 +132,8 @@ def locks_command(session: CliSession, holders: int, stale: bool, prefix: str) -
     PROCESS is the HOST:PID that the contender has reported, from feature level 4 on. `zraft-cli lease show` prints the
     remaining time of a lease. The cluster does not store a semaphore's limit: pass it as --holders, or all holders but
     the first are shown as waiting. With --stale, PROCESS is unknown, and a holder's lease may have expired.
+
+    A party is listed like a lock: all its members but the first are shown as waiting, although they have joined.
     """
     with session.connect() as client, suggesting_stale(not stale):
         lines = _read_lines(client, os.fsencode(prefix), stale)

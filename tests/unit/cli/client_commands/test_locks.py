@@ -8,7 +8,7 @@ import zraft
 from tests.unit.cli.programs import run_cli
 from tests.unit.client.fake_node import FakeNode, Store
 from zraft.client import processes
-from zraft.recipes import Lock
+from zraft.recipes import Lock, Party
 
 
 @pytest.fixture
@@ -41,3 +41,10 @@ def test_it_shows_the_process_of_a_holder_as_text(node, user, monkeypatch):
         table = locks(node)
     assert (row["state"], row["host"], row["pid"]) == ("holds", "web\x1b[2J", 42)
     assert "[2J:42" in table and "\x1b" not in table
+
+
+def test_the_help_explains_why_members_of_a_party_are_shown_as_waiting(node, user):
+    for _ in range(3):
+        Party(user, "workers").join()
+    assert [row["state"] for row in json.loads(locks(node, "-o", "json"))] == ["holds", "waits", "waits"]
+    assert "party is listed like a lock: all its members but the first" in " ".join(locks(node, "--help").split())

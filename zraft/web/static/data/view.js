@@ -27,7 +27,7 @@ const TABS = {
     title: "Locks",
     table: lockTable,
     example: "zraft-cli lock backup -- sleep 60",
-    note: "Includes elections. A semaphore's limit is not stored, so its other holders appear as waiters.",
+    note: "Includes elections. In a semaphore or a party, all holders or members but the first appear as waiters.",
   },
   queues: {
     title: "Queues",
