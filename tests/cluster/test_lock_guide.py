@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -102,6 +103,60 @@ def test_a_job_that_has_lost_its_lock_cannot_write_or_release_the_next_one(clust
         (tmp_path / f"job-{second.token}").write_text("")
         assert scheduler.wait(60) == 0 and client.get("backup/finished")
         client.delete_prefix("locks/backup/")  # the signal may have interrupted the withdrawal of an attempt
+
+
+def wait_until_shared(client, workers):
+    """Wait until each shard has one contender, which works on it, and the workers have equal shares."""
+
+    def is_shared():
+        owners = []
+        for shard in range(16):
+            name = f"locks/shards/{shard}"
+            holders, work = Lock(client, name).holders(), client.get_entry(f"shards/{shard}")
+            if not holders or len(client.range(f"{name}/")) != 1 or work is None:
+                return False
+            (holder,) = holders
+            if work.mod_revision < max(since, holder.token) or work.value != f"{holder.host}:{holder.pid}".encode():
+                return False
+            owners.append(holder.pid)
+        shares = Counter(owners)
+        return shares.keys() == {each.pid for each in workers} and max(shares.values()) - min(shares.values()) <= 1
+
+    since = client.revision()
+    eventually(f"{len(workers)} workers share the shards", is_shared, 60)
+
+
+def test_workers_that_join_leave_and_crash_share_the_shards(cluster, start):
+    with cluster.client(timeout=30) as client:
+        first, second = start("shop.shards"), start("shop.shards")
+        wait_until_shared(client, [first, second])
+        third = start("shop.shards")
+        wait_until_shared(client, [first, second, third])
+        assert stop(first) == 0 and len(client.range("workers/")) <= 2
+        wait_until_shared(client, [second, third])
+        second.kill()
+        wait_until_shared(client, [third])
+        assert stop(third) == 0 and client.range("workers/") == client.range("locks/shards/") == []
+        assert "Traceback" not in first.log() + second.log() + third.log()
+
+
+def test_workers_share_the_shards_again_after_an_outage_and_an_empty_list(make_cluster, start):
+    cluster = make_cluster(1)
+    with cluster.client(timeout=30) as client:
+        workers = [start("shop.shards", ZRAFT_ENDPOINTS=cluster.endpoints[0]) for _ in range(2)]
+        wait_until_shared(client, workers)
+        cluster.kill_node("n1")
+        eventually("the locks are lost", lambda: all(each.log().count("lost the lock") >= 8 for each in workers), 60)
+        cluster.restart_node("n1")
+        wait_until_shared(client, workers)
+
+        client.set_quota("workers/", 1)  # prolongs the moment in which no member has rejoined
+        client.delete_prefix("workers/")
+        eventually("no shard has an owner", lambda: not client.range("locks/shards/"), 60)
+        client.remove_quota("workers/")
+        wait_until_shared(client, workers)
+        assert [stop(each) for each in workers] == [0, 0]
+        assert not any("Traceback" in each.log() or "ZeroDivisionError" in each.log() for each in workers)
 
 
 @pytest.mark.parametrize("server", SERVERS)
