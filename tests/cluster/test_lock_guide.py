@@ -22,6 +22,19 @@ SERVERS = {
     "flask": "gunicorn --threads 8 shop.views:app --bind 127.0.0.1:{port}",
 }
 
+PAUSABLE_REJOIN = """
+import os, time
+from zraft.recipes import Party
+
+def start_unless_paused(self, rejoin, start=Party._start):
+    while os.path.exists("paused"):
+        time.sleep(0.05)
+    start(self, rejoin)
+
+Party._start = start_unless_paused
+"""
+"""Prolongs the moment in which no member has rejoined, which is otherwise too short to be seen reliably."""
+
 
 @pytest.fixture
 def start(cluster, tmp_path):
@@ -140,7 +153,9 @@ def test_workers_that_join_leave_and_crash_share_the_shards(cluster, start):
         assert "Traceback" not in first.log() + second.log() + third.log()
 
 
-def test_workers_share_the_shards_again_after_an_outage_and_an_empty_list(make_cluster, start):
+def test_workers_share_the_shards_again_after_an_outage_and_an_empty_list(make_cluster, start, tmp_path):
+    script = tmp_path / "shop/shards.py"
+    script.write_text(PAUSABLE_REJOIN + script.read_text())
     cluster = make_cluster(1)
     with cluster.client(timeout=30) as client:
         workers = [start("shop.shards", ZRAFT_ENDPOINTS=cluster.endpoints[0]) for _ in range(2)]
@@ -150,10 +165,11 @@ def test_workers_share_the_shards_again_after_an_outage_and_an_empty_list(make_c
         cluster.restart_node("n1")
         wait_until_shared(client, workers)
 
-        client.set_quota("workers/", 1)  # prolongs the moment in which no member has rejoined
+        (paused := tmp_path / "paused").touch()
         client.delete_prefix("workers/")
         eventually("no shard has an owner", lambda: not client.range("locks/shards/"), 60)
-        client.remove_quota("workers/")
+        assert client.range("workers/") == []
+        paused.unlink()
         wait_until_shared(client, workers)
         assert [stop(each) for each in workers] == [0, 0]
         assert not any("Traceback" in each.log() or "ZeroDivisionError" in each.log() for each in workers)
