@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
+from zraft.diagnosis.mismatches import find_mismatches
 from zraft.diagnosis.survivors import (
     NO_CLUSTER_ID,
     damaged_members,
@@ -194,7 +195,7 @@ def unreachable(report: FailedReport, cluster: ClusterView) -> Finding:
     if cluster.best.get("role") == "follower" and cluster.best.get("leader") == name:
         return why, "check its log and the network; while it leads, the other nodes forward requests to it"
     if cluster.leader_hears(name):
-        return why, f"the leader has just heard from it, so check its log and the route to {report.endpoint}"
+        return why, f"the leader has just heard from it, so check that it listens on {report.endpoint}, and the route"
     return why, "start it, or check its log and the network"
 
 
@@ -296,7 +297,8 @@ def cut_off(node: Report, cluster: ClusterView) -> Finding:
     if node["node"] not in cluster.members:
         leader = cluster.leader["node"]
         return f"is not a member of the cluster that {leader} leads", "stop one of the two clusters"
-    return "has no working connection to the leader", "check the network between their peer ports"
+    remedy = "" if find_mismatches(cluster) else "check the network between their peer ports"
+    return "has no working connection to the leader", remedy
 
 
 @check("node", unready=True, symptom=True)

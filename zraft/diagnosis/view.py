@@ -11,7 +11,10 @@ from zraft.protocol.status import MemberStatus, NodeStatus, is_working
 
 NO_RESPONSE = "is not responding"
 NON_VOTING_ROLES = ("learner", "removed")
+SILENT_LINK_MS = 1_500
+"""A connected link that has delivered nothing for this long does not work."""
 
+Link = tuple[str, str]  # the sender and the receiver
 AnyReport = TypeVar("AnyReport", bound=Mapping[str, Any])
 
 
@@ -58,10 +61,12 @@ class ClusterView:
         members: The members, by id.
         voters: The ids of the members that vote.
         required_index: A committed entry that every node has had enough time to apply, or 0.
+        silent_links: What a `LinkWatch` has found, if there were several surveys.
     """
 
     def __init__(self, statuses: Sequence[Mapping[str, Any]], required_index: int = 0) -> None:
         self.required_index = required_index
+        self.silent_links: dict[Link, int] = {}
         self.statuses = statuses
         reports = [_typed(status) for status in statuses]
         self.responding = [report for report in reports if not isinstance(report, FailedReport)]
@@ -140,23 +145,29 @@ class ClusterView:
         """Return whether a member responds to the leader, although this client may be unable to reach it."""
         return name in self.members and bool(self.members[name].get("active"))
 
-    def missing_links(self, min_ms: int = 0) -> list[tuple[str, str]]:
-        """Return the pairs of running members in which the first has had no connection to the second for `min_ms`."""
+    def missing_links(self, min_ms: int = 0) -> list[Link]:
+        """Return the links between running members that have been unconnected for `min_ms`, or are silent.
+
+        A restart does not make a link silent, so `min_ms` counts only up to `SILENT_LINK_MS` for those.
+        """
         running = {report["node"]: report for report in self.responding_members}
-        return [
+        links = [
             (node, peer)
             for node, report in running.items()
             for peer, down_ms in report.get("unconnected_peers", {}).items()
             if down_ms >= min_ms and peer in running
-            if node in self.voters or peer in self.voters  # learners send each other nothing
         ]
+        links += [link for link, silent_ms in self.silent_links.items() if silent_ms >= min(min_ms, SILENT_LINK_MS)]
+        return [link for link in links if set(link) & set(self.voters)]  # learners send each other nothing
 
     def is_former(self, report: Report | FailedReport) -> bool:
         """Return whether an unresponsive endpoint belongs to no current member, as after a node was removed."""
         return isinstance(report, FailedReport) and bool(self.members) and not self.name_at(report.endpoint)
 
     def without_former(self) -> ClusterView:
-        return ClusterView([each for each in self.statuses if not self.is_former(_typed(each))], self.required_index)
+        view = ClusterView([each for each in self.statuses if not self.is_former(_typed(each))], self.required_index)
+        view.silent_links = self.silent_links
+        return view
 
 
 def _typed(status: Mapping[str, Any]) -> Report | FailedReport:

@@ -124,7 +124,7 @@ def test_one_failure_among_five_nodes_logs_no_quorum_warning(lines):
 def test_loss_and_recovery_of_quorum_are_logged(lines):
     scene = Scene().lead()
     pass_time(scene, 5000)
-    assert_logged(lines, "no quorum ... n2, n3 ... unreachable")
+    assert_logged(lines, "no quorum ... n2, n3 ... not responding")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
     pass_time(scene, 300)
     assert_logged(lines, "n2 ... leader ... no leader")
@@ -152,7 +152,7 @@ def test_unreachable_peers_stay_unreachable_after_a_pause(lines):
     for ms in (*[50] * 400, 5_000, *[50] * 100):
         scene.tick(ms)
         scene.sync()
-    assert_logged(lines, "no quorum ... n2, n3 ... unreachable")
+    assert_logged(lines, "no quorum ... n2, n3 ... not responding")
 
 
 def test_changes_of_the_leader_are_counted():

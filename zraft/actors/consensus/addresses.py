@@ -98,10 +98,12 @@ class AddressBook:
             if self.of(membership, node) == logged:
                 log.info("%s has moved to %s: ignoring its old address in the configuration", node, logged.peer)
             else:
+                differing = [pair for pair in zip(self.of(membership, node), logged, strict=True) if pair[0] != pair[1]]
+                used, overridden = map(" and ".join, zip(*differing, strict=True))
                 log.warning(
                     "the configuration has %s at %s, which overrides %s from the log: if %s has moved, run `zraft-cli "
                     "members move`, or correct the configuration",
-                    *(node, override.peer, logged.peer, node),
+                    *(node, used, overridden, node),
                 )
 
     def send_notices(self, raft: Raft) -> None:

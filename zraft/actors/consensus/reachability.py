@@ -115,8 +115,9 @@ class Reachability:
             # A running cluster ignores a node that only the configuration files list, which looks the same from here.
             text += "; to join an existing cluster instead, set join: true"
         elif not raft.membership.is_quorum(reachable):
-            text = f"no quorum: {_subject(self.silent)} unreachable; requests fail here until a majority is back"
-            text += self.how_to_start()
+            # A running node is silent too if its disk is full, or if it has a wrong address for this one.
+            text = f"no quorum: {_subject(self.silent)} not responding; requests fail here until a majority is back"
+            text += f"{self.how_to_start()}; `zraft-cli health` shows other causes, such as a full disk"
         elif raft.now_ms - self.leaderless_since_ms >= 5 * self.silence_timeout_ms(raft):
             text = "no leader, although a quorum is reachable: run `zraft-cli health`"
         else:
@@ -128,7 +129,7 @@ class Reachability:
         """Return what to do about the silent members."""
         them, they_are = ("them", "they are") if len(self.silent) > 1 else ("it", "it is")
         if not all(node in self.start_commands for node in self.silent):
-            return f"; start {them}, or check the network"
+            return f"; if {they_are} not running, start {them}, or else check the network"
         commands = " and ".join(f"`{self.start_commands[node]}`" for node in self.silent)
         return f"; if {they_are} not running, run {commands}"  # a partition looks the same
 

@@ -11,6 +11,8 @@ from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand, require_response
 from zraft.diagnosis import ClusterView, assess, diagnose, why_not_stop
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
+from zraft.diagnosis.links import LinkWatch
+from zraft.diagnosis.mismatches import link_mismatches
 from zraft.diagnosis.survivors import recommended_survivor
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.protocol.permissions import quoted
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
     from zraft.client.sync import Client
 
 POLL_SECONDS = 0.1
+LINK_SECONDS = 2.0  # peers try to reconnect twice a second
 
 
 @click.command("health", cls=SessionCommand)
@@ -51,16 +54,22 @@ def _survey(
 ) -> ClusterView:
     """Query all members, until they have applied the leader's first reported commit index or `seconds` have passed.
 
-    Unlike what a node says about itself, this comparison works with every version. The survey also waits for links
-    that have been down for `min_down_ms`, because peers take a moment to reconnect to a restarted node.
+    Unlike what a node says about itself, this comparison works with every version. The survey also waits for frames to
+    arrive over each link, and for links that have been down for `min_down_ms`, because peers take a moment to reconnect
+    to a restarted node.
     """
     cluster = session.survey(client, all_members=True)
     committed = cluster.leader.get("commit_index", 0)
-    deadline = time.monotonic() + seconds
+    watch, start = LinkWatch(), time.monotonic()
     while True:
+        waited = time.monotonic() - start
         cluster.required_index = committed
+        cluster.silent_links = watch.silent_links(cluster, int(1000 * waited))
         is_behind = any(problem.name == "behind" for problem in diagnose(cluster))
-        if time.monotonic() >= deadline or not (is_behind or cluster.missing_links(min_down_ms)):
+        # A link with two different addresses gets the whole time, because a proxy can be slow to reconnect.
+        may_fail = is_behind or link_mismatches(cluster)
+        has_doubtful_link = cluster.silent_links or cluster.missing_links(min_down_ms)
+        if not (may_fail and waited < seconds or has_doubtful_link and waited < LINK_SECONDS):
             return cluster
         time.sleep(POLL_SECONDS)
         cluster = session.survey(client, all_members=True)

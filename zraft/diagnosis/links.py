@@ -1,0 +1,58 @@
+"""Finds links that are connected, but do not lead to the intended member.
+
+A wrong address can lead to another member, to a client port or to another cluster. The sender sees a connection, and
+two followers exchange nothing until the next election. So a status request makes a node send an empty frame to each
+peer. The intended member counts it in `peer_frames_from`, and any other receiver drops it.
+
+`LinkWatch` compares these counts across the surveys of one command. A link is *unknown* until both of its nodes are in
+one survey, then *silent* until the count changes, and from then on it *works*. Invariant: a link is silent only while
+its sender is known to send on it, so an older or a loading node causes no alarm.
+"""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+from zraft.diagnosis.mismatches import address_mismatch
+from zraft.diagnosis.view import ClusterView, Link, Report
+
+LAST_WITHOUT_EMPTY_FRAMES = (0, 9)
+
+
+class LinkWatch:
+    """Remembers what the earlier surveys have shown about each link."""
+
+    def __init__(self) -> None:
+        self._first: dict[Link, tuple[int, int]] = {}  # the receiver's first count, and the time of that survey
+        self._watched_ms: dict[Link, int] = {}  # from that survey to the latest one
+
+    def silent_links(self, cluster: ClusterView, now_ms: int) -> dict[Link, int]:
+        """Add a survey, and return the silent links, each with the duration of its silence in milliseconds."""
+        silent = {}
+        for sender, receiver in permutations(cluster.responding_members, 2):
+            link = sender["node"], receiver["node"]
+            count = receiver.get("peer_frames_from", {}).get(sender["node"])
+            if count is None or not _needs_proof(sender, receiver, cluster):
+                self._first.pop(link, None)
+                self._watched_ms.pop(link, None)
+                continue
+            first_count, first_ms = self._first.setdefault(link, (count, now_ms))
+            if count == first_count:
+                # Up to the previous survey, because the frame that this one has caused may still be in flight.
+                silent[link] = self._watched_ms.get(link, 0)
+            self._watched_ms[link] = now_ms - first_ms
+        return silent
+
+
+def _needs_proof(sender: Report, receiver: Report, cluster: ClusterView) -> bool:
+    """Return whether frames should be arriving over a connected link, and nothing else shows that they do."""
+    ends = {sender["node"], receiver["node"]}
+    if receiver["node"] in sender.get("unconnected_peers", {}) or "term" not in receiver:  # loading or damaged
+        return False
+    if not (leader := sender.get("leader")):
+        # Requests for votes can be seconds apart, so their absence alone proves too little.
+        asks_for_vote = sender.get("role") in ("pre-candidate", "candidate") and receiver["node"] in cluster.voters
+        return asks_for_vote and bool(address_mismatch(sender, receiver, "peer"))
+    if leader in ends:  # heartbeats and their responses
+        return not all(map(cluster.leader_hears, ends))
+    return tuple(map(int, sender["version"].split(".")[:2])) > LAST_WITHOUT_EMPTY_FRAMES
