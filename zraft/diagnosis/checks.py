@@ -196,7 +196,7 @@ def unreachable(report: FailedReport, cluster: ClusterView) -> Finding:
         return why, "check its log and the network; while it leads, the other nodes forward requests to it"
     if cluster.leader_hears(name):
         return why, f"the leader has just heard from it, so check that it listens on {report.endpoint}, and the route"
-    return why, "start it, or check its log and the network"
+    return why, f"start it, or check its log, the network, and that it listens on {report.endpoint}"
 
 
 def _is_vacant(name: str, cluster: ClusterView) -> bool:

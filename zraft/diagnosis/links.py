@@ -29,7 +29,9 @@ class LinkWatch:
     def silent_links(self, cluster: ClusterView, now_ms: int) -> dict[Link, int]:
         """Add a survey, and return the silent links, each with the duration of its silence in milliseconds."""
         silent = {}
-        for sender, receiver in permutations(cluster.responding_members, 2):
+        names = [each["node"] for each in cluster.responding_members]
+        unambiguous = [each for each in cluster.responding_members if names.count(each["node"]) == 1]
+        for sender, receiver in permutations(unambiguous, 2):
             link = sender["node"], receiver["node"]
             count = receiver.get("peer_frames_from", {}).get(sender["node"])
             if count is None or not _needs_proof(sender, receiver, cluster):

@@ -87,6 +87,7 @@ class ClusterView:
         Up to 0.5.0, a learner keeps reporting a dead leader, so it counts only if that one was not queried.
         """
         deposed = {report.get("node") for report in self._without_strays if report.get("role", "leader") != "leader"}
+        deposed.discard(self.leader.get("node"))  # another node may have its name by mistake
         claims = [
             (report.get("term", 0), leader)
             for report in self.responding

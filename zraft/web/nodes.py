@@ -122,7 +122,8 @@ def link_view(sender: SampledNode, receiver: SampledNode, leader: str | None, no
     elif rate is None:
         state = "unknown"
     else:
-        state = "up" if rate else "idle"  # followers send each other nothing
+        # Followers send each other only the empty frames that the console's own status requests cause.
+        state = "up" if rate and sender.status.get("leader") in (None, sender.id, receiver.id) else "idle"
     rtt_ms = sent and sent.round_trip_ms(receiver.id)
     return {"from": sender.id, "to": receiver.id, "state": state, "rate": rate, "rtt_ms": rtt_ms}
 

@@ -209,13 +209,28 @@ def test_configured_addresses_override_those_in_the_log(caplog):
     for name in ("transport", "frontend", "frontend"):
         scene.restarted(name)
     (warning,) = caplog.messages
-    assert mentions(warning, "configuration ... n2 ... proxy p ... overrides peer 2")
+    assert mentions(warning, "configuration ... n2 ... proxy c and proxy p ... overrides client 2 and peer 2")
     taken = scene.taken()
     assert ("transport", Identity(9, 77, False, {"n2": ("proxy p", 0), "n3": ("peer 3", 0)})) in taken
     assert ("frontend", Endpoints(("client 1", "proxy c", "client 3"), 9)) in taken
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     ask(scene, ADD)
     assert scene.responses() == [(1, NOT_LEADER, b"proxy c")]
+
+
+@pytest.mark.parametrize(
+    ("override", "words"),
+    [
+        (Address("typo", "peer 2"), "n2 at typo, which overrides client 2 from"),
+        (Address("client 2", "typo"), "n2 at typo, which overrides peer 2 from"),
+    ],
+)
+def test_the_warning_about_an_override_names_the_address_that_differs(caplog, override, words):
+    scene = Scene(recovered=stored(5))
+    scene.actor.phase.addresses.overrides = {"n2": override}
+    scene.restarted("frontend")
+    (warning,) = caplog.messages
+    assert words in warning
 
 
 def test_responses_go_to_the_requesting_store_and_requests_to_the_configured_store():

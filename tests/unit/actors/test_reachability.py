@@ -76,7 +76,7 @@ def test_the_log_and_the_frontend_get_the_cause_and_what_to_run(lines, commands,
 def test_a_cause_does_not_outlast_the_next_leader():
     scene = Scene().lead()
     pass_time(scene, 5000)
-    assert "no quorum" in causes(scene)[-1]
+    assert mentions(causes(scene)[-1], "no quorum ... if they are not running ... zraft-cli health ... full disk")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
     for _ in range(16):  # until that leader is lost too, but no peer has timed out
         scene.tick(50)

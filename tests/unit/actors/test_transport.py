@@ -170,6 +170,23 @@ def test_only_members_are_reported_as_unconnected(scene):
     assert scene.actor.status()["unconnected_peers"].keys() == PEERS.keys()
 
 
+def test_a_status_request_tests_the_links_of_a_node_that_hears_its_cluster(scene):
+    scene.actor.status()
+    assert sent_to(scene) == []
+    assert scene.frames(frame()) == [], "consensus does not see an empty frame"
+    status = scene.actor.status()
+    assert (status["peer_frames_from"], status["peer_dropped_in"]) == ({"n2": 1, "n3": 0}, 0)
+    assert sent_to(scene) == [("n2", 22, ()), ("n3", 0, ())]
+    scene.actor.status()
+    assert sent_to(scene) == [], "it may have been removed since"
+
+
+def test_a_status_request_counts_no_drop_for_a_peer_that_is_down(scene):
+    scene.frames(frame())
+    scene.port.accepts = False
+    assert scene.actor.status()["peer_dropped_out"] == 0
+
+
 def test_surplus_parts_count_as_dropped(scene):
     scene.port.surplus_parts = 4
     assert scene.actor.status()["peer_dropped_in"] == 4

@@ -66,7 +66,7 @@ function linkLabel(link, from, to, size) {
 function describeLink({ directions, state, roundTrip }) {
   const lines = directions.map((link) => `${link.from} → ${link.to}: ${link.state}, ${compact(link.rate)} frames/s`);
   if (roundTrip != null) lines.push(`Round trip: ${milliseconds(roundTrip)}`);
-  if (state === "idle") lines.push("Followers exchange messages only during elections.");
+  if (state === "idle") lines.push("Outside elections, followers only test their links.");
   return lines.join("\n");
 }
 
