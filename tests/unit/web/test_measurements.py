@@ -62,13 +62,15 @@ def test_missing_fields_are_unknown_rather_than_zero():
         (5, "n2", {}, "up"),
         (0, "n2", {}, "down"),
         (0, "n3", {}, "idle"),
+        (2, "n3", {}, "idle"),
+        (2, None, {}, "up"),
         (0, "n3", {"in": {"drop": 1}}, "cut"),
         (5, "n2", {"out": {"drop": 1}}, "up"),
         (5, "n2", {"in": {"drop": 0.5}}, "degraded"),
     ],
 )
 def test_link_states(frames, leader, rule, state):
-    sender = sampled(status(0), status(0, node="n2"))
+    sender = sampled(status(0), status(0, node="n2", leader=leader))
     receiver = sampled(status(0), status(frames, faults={"links": {"*": rule}}))
     assert link_view(sender, receiver, leader, 1)["state"] == state
 

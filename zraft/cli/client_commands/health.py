@@ -123,7 +123,7 @@ def _check_health(session: CliSession) -> None:
             read_error = ""
         except (Unavailable, OutcomeUnknown) as error:
             read_error = str(error)
-        if not read_error and not cluster.leader:  # the read waited for an election, or found a route to the leader
+        if not cluster.leader:  # while the read waited, nodes may have started, or it may have found the leader
             cluster = _survey(session, client, MAX_LAG_MS / 1000)
         is_full = not read_error and any(problem.name == "quota_nearly_full" for problem in diagnose(cluster))
         notes = _largest_users(client, cluster.best["store_bytes"]) if is_full else []

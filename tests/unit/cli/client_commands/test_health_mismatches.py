@@ -9,6 +9,7 @@ from tests.unit.cli.fake_client import member, report
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
 from zraft.diagnosis.survivors import NO_CLUSTER_ID
+from zraft.errors import Unavailable
 
 OTHER = "tcp://elsewhere:1"
 WELL = "all is well: n1, n2, n3\n"
@@ -156,6 +157,16 @@ def test_two_nodes_with_one_name_are_named(three, client, name):
     text = health()[1]
     assert mentions(text, f"{original['endpoint']} and {OTHER} ... {name} ... `node`")
     assert "no leader" not in text and "note" not in text
+
+
+def test_a_node_that_loads_while_the_read_waits_is_compared(three, client):
+    for node in (three.n1, three.n2, three.n3):
+        node.update(NEW)
+    loading = {"node": "n2", "role": "recovering", "endpoint": three.n3["endpoint"]}
+    client.script[:] = [[three.n1, three.n2, loading], [three.n1, three.n2, {**three.n3, "node": "n2"}]]
+    client.failure = Unavailable("no leader")
+    status, text = health()
+    assert status == 3 and "`node`" in text
 
 
 def test_a_node_with_a_log_is_not_told_to_take_a_new_data_directory(three):
