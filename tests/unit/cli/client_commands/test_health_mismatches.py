@@ -164,7 +164,7 @@ def test_a_node_that_loads_while_the_read_waits_is_compared(three, client):
         node.update(NEW)
     loading = {"node": "n2", "role": "recovering", "endpoint": three.n3["endpoint"]}
     client.script[:] = [[three.n1, three.n2, loading], [three.n1, three.n2, {**three.n3, "node": "n2"}]]
-    client.failure = Unavailable("no leader")
+    client.error = Unavailable("no leader")
     status, text = health()
     assert status == 3 and "`node`" in text
 
