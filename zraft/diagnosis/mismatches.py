@@ -65,7 +65,7 @@ def address_mismatch(node: Report, member: Report, use: Use) -> str:
 
 
 def _address(node: Report, member: Report, use: Use) -> str:
-    return next((each[use] for each in node.get("members", ()) if each["id"] == member["node"]), "")
+    return next((each.get(use, "") for each in node.get("members", ()) if each["id"] == member["node"]), "")
 
 
 def _members(node: Report) -> str:
