@@ -23,8 +23,7 @@ class LinkWatch:
     """Remembers what the earlier surveys have shown about each link."""
 
     def __init__(self) -> None:
-        self._first: dict[Link, tuple[int, int]] = {}  # the receiver's first count, and the time of that survey
-        self._watched_ms: dict[Link, int] = {}  # from that survey to the latest one
+        self._seen: dict[Link, tuple[int, int, int]] = {}  # the first count, and the first and the latest survey's time
 
     def silent_links(self, cluster: ClusterView, now_ms: int) -> dict[Link, int]:
         """Add a survey, and return the silent links, each with the duration of its silence in milliseconds."""
@@ -35,14 +34,12 @@ class LinkWatch:
             link = sender["node"], receiver["node"]
             count = receiver.get("peer_frames_from", {}).get(sender["node"])
             if count is None or not _needs_proof(sender, receiver, cluster):
-                self._first.pop(link, None)
-                self._watched_ms.pop(link, None)
+                self._seen.pop(link, None)
                 continue
-            first_count, first_ms = self._first.setdefault(link, (count, now_ms))
+            first_count, first_ms, previous_ms = self._seen.get(link, (count, now_ms, now_ms))
+            self._seen[link] = first_count, first_ms, now_ms
             if count == first_count:
-                # Up to the previous survey, because the frame that this one has caused may still be in flight.
-                silent[link] = self._watched_ms.get(link, 0)
-            self._watched_ms[link] = now_ms - first_ms
+                silent[link] = previous_ms - first_ms  # the frame that this survey has caused may still be in flight
         return silent
 
 

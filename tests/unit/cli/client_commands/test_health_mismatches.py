@@ -152,7 +152,7 @@ def test_a_client_address_that_belongs_to_another_port_is_a_problem(three, owner
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_two_nodes_with_one_name_are_named(three, client, name):
     original = getattr(three, name)
-    client.reports.append({**original, **NEW, "endpoint": OTHER, "peer_frames_from": {}})
+    client.reports.append({**original, **NEW, "endpoint": OTHER, "peer_frames_from": {"n3": 0}})
     three.cut.add(("n3", name))
     text = health()[1]
     assert mentions(text, f"{original['endpoint']} and {OTHER} ... {name} ... `node`")
