@@ -76,7 +76,7 @@ def test_the_log_and_the_frontend_get_the_cause_and_what_to_run(lines, commands,
 def test_a_cause_does_not_outlast_the_next_leader():
     scene = Scene().lead()
     pass_time(scene, 5000)
-    assert "no quorum" in causes(scene)[-1]
+    assert mentions(causes(scene)[-1], "no quorum ... if they are not running ... zraft-cli health ... full disk")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
     for _ in range(16):  # until that leader is lost too, but no peer has timed out
         scene.tick(50)
@@ -124,7 +124,7 @@ def test_one_failure_among_five_nodes_logs_no_quorum_warning(lines):
 def test_loss_and_recovery_of_quorum_are_logged(lines):
     scene = Scene().lead()
     pass_time(scene, 5000)
-    assert_logged(lines, "no quorum ... n2, n3 ... unreachable")
+    assert_logged(lines, "no quorum ... n2, n3 ... not responding")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
     pass_time(scene, 300)
     assert_logged(lines, "n2 ... leader ... no leader")
@@ -152,7 +152,7 @@ def test_unreachable_peers_stay_unreachable_after_a_pause(lines):
     for ms in (*[50] * 400, 5_000, *[50] * 100):
         scene.tick(ms)
         scene.sync()
-    assert_logged(lines, "no quorum ... n2, n3 ... unreachable")
+    assert_logged(lines, "no quorum ... n2, n3 ... not responding")
 
 
 def test_changes_of_the_leader_are_counted():
