@@ -320,7 +320,8 @@ def abandon_when_dropped(lease: AnyLease) -> None:
 def clean_up(lease: AnyLease, request: Request) -> None:
     """Retry `request` in the background until the abandoned `lease` expires or the client is closed.
 
-    If the lease had timed out while it guarded a key, there is no time limit."""
+    If the lease had timed out while it guarded a key, there is no time limit.
+    """
     lease._kept.cleanup = full_request(lease._client.namespace_prefix, request)
     with suppress(ZraftError, RuntimeError):  # the client or its event loop is closed
         lease._keep()
