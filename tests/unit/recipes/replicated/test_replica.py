@@ -1,6 +1,6 @@
 """The parts of a replicated object that need no client: stored formats, the user's class, and the replica."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import product
 
@@ -164,6 +164,14 @@ def test_an_entry_is_verified_unless_the_object_is_recovering():
 def test_a_class_with_another_initial_state_is_rejected(state_hash):
     with pytest.raises(VersionMismatch):
         Replica({1: Model(Journal)}, Manifest(1, 1, 1, state_hash=state_hash), b"")
+
+
+def test_a_new_object_keeps_a_look_alike_of_the_tuple_mark_in_a_default():
+    @dataclass
+    class Chunks:
+        chunks: list = field(default_factory=lambda: [(0, b""), (1, b"a")])
+
+    assert new_replica(Chunks).state.chunks == [(0, b""), (1, b"a")]
 
 
 @pytest.mark.parametrize(("version", "advice"), [(1, "previous"), (3, "previous"), (5, "deploy")])
