@@ -161,5 +161,20 @@ class Chunks:
 
 
 @dataclass
+class Snapshots:
+    def snapshot(self):
+        return vars(self)
+
+    @classmethod
+    def restore(cls, data):
+        return cls(**data)
+
+
+@dataclass
+class InheritingChunks(Chunks, Snapshots):
+    pass
+
+
+@dataclass
 class StartedChunks(Chunks):
     chunks: list = field(default_factory=lambda: [(0, b"")])

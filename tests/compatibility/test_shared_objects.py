@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, releases_since
+from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter, releases_since
 from zraft.local.cluster import eventually
 
 
@@ -170,6 +170,7 @@ def test_both_versions_open_and_close_beside_busy_replicas_of_the_other(pair):
             "()",
             id="lost in a checkpoint",
         ),
+        pytest.param("InheritingChunks", "replica.call.save(b'')", "[(0, b'')]", id="with an inherited snapshot"),
         pytest.param("StartedChunks", "g.error_of(replica.call.save, b'a')", "()", id="lost from the start"),
     ],
 )
@@ -191,3 +192,22 @@ def test_an_old_replica_reads_a_look_alike_that_a_new_one_has_stored(pair):
     new("replica.call.add((0, b''), 'a'), replica.checkpoint(), replica.call.add((0, b''), 'b') and replica.close()")
     open_in(old, "Chunks")
     assert old("replica.call.show()") == "[(0, b''), 'a', (0, b''), 'b']"
+
+
+@pytest.mark.parametrize("programs", ["0.9.0"], indirect=True)
+def test_an_object_opens_whose_lossy_checkpoint_was_never_published(pair, tmp_path):
+    old, new = pair
+    checkpoints, dump = "import_module('zraft.recipes.replicated.runtime.checkpoints').Checkpointer", tmp_path / "dump"
+    old(f"(idle := import_module('unittest.mock').patch.object({checkpoints}, '_write')) and 0")
+    old("idle.start() and 0")
+    try:
+        open_in(old, "Chunks")
+        old("replica.call.save(b''), [replica.call.add(number) for number in range(4)], replica.close()")
+    finally:
+        old("idle.stop()")
+    assert new("len(client.range(name + '/live/log/'))") == 5
+    endpoints, name = new("client.status()[0]['endpoint'], name")
+    cli(CURRENT_CODE, "-e", endpoints, "objects", "dump", name, dump)
+    new(f"import_module('zraft.testing.determinism').check(g.Chunks, [], dump={str(dump)!r})")
+    open_in(new, "Chunks")
+    assert new("replica.call.show(), replica.checkpoint(), replica.error") == ["(0, 1, 2, 3)", None, None]

@@ -142,7 +142,7 @@ class AsyncClient(BaseClient):
         async def get_text(
             self,
             key: Data,
-            default: None = None,
+            default: str | None = None,
             *,
             revision: int = 0,
             stale: bool = False,

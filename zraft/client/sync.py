@@ -146,7 +146,7 @@ class Client(BaseClient):
         def get_text(
             self,
             key: Data,
-            default: None = None,
+            default: str | None = None,
             *,
             revision: int = 0,
             stale: bool = False,

@@ -195,7 +195,7 @@ def unreachable(report: FailedReport, cluster: ClusterView) -> Finding:
     if cluster.best.get("role") == "follower" and cluster.best.get("leader") == name:
         return why, "check its log and the network; while it leads, the other nodes forward requests to it"
     if cluster.leader_hears(name):
-        return why, f"the leader has just heard from it, so check that it listens on {report.endpoint}, and the route"
+        return why, f"the leader has just heard from it, so check its log, and that {report.endpoint} reaches it"
     return why, f"start it, or check its log, the network, and that it listens on {report.endpoint}"
 
 

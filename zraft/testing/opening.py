@@ -24,7 +24,10 @@ def check_dump(models: Iterable[Model], path: Path) -> None:
     by_version = {model.version: model for model in models}
     newest = by_version[max(by_version)]
     try:
-        replica = _replayed(by_version, dump)
+        try:
+            replica = _replayed(by_version, dump)
+        except Diverged:  # see `LogReader.load`
+            replica = _replayed(by_version, dump, as_released=True)
     except Exception as error:
         raise AssertionError(f"{newest.name} cannot open the object in {path}: {error}") from error
     if replica.model.version != newest.version:
@@ -34,13 +37,14 @@ def check_dump(models: Iterable[Model], path: Path) -> None:
             raise AssertionError(f"{newest.name} cannot upgrade the object in {path}: {error!r}") from error
 
 
-def _replayed(models: dict[int, Model], dump: Dump) -> Replica:
+def _replayed(models: dict[int, Model], dump: Dump, as_released: bool = False) -> Replica:
     schemas = {version: Schema.decode(data) for version, data in dump.schemas.items()}
     replica, checksum = (
         Replica(models, Manifest.decode(dump.manifest), dump.data, schemas),
         Checksum.decode(dump.checksum),
     )
     entries = [CommandEntry.decode(value) for _, value in dump.entries]
+    replica.as_released_until = replica.position + len(entries) if as_released else 0
     for position, entry in enumerate(entries, replica.position + 1):
         replica.skips.update(skipped_by(entry, position))
     last_code = b""

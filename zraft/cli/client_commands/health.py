@@ -123,7 +123,8 @@ def _check_health(session: CliSession) -> None:
             read_error = ""
         except (Unavailable, OutcomeUnknown) as error:
             read_error = str(error)
-        if not cluster.leader:  # while the read waited, nodes may have started, or it may have found the leader
+        # While the read waited, it may have found the leader, or further nodes may have started.
+        if not cluster.leader and (cluster.responding or not read_error):
             cluster = _survey(session, client, MAX_LAG_MS / 1000)
         is_full = not read_error and any(problem.name == "quota_nearly_full" for problem in diagnose(cluster))
         notes = _largest_users(client, cluster.best["store_bytes"]) if is_full else []

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.unit.cli.fake_client import member, report
+from tests.unit.cli.fake_client import member, report, silent
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
 from zraft.diagnosis.survivors import NO_CLUSTER_ID
@@ -167,6 +167,13 @@ def test_a_node_that_loads_while_the_read_waits_is_compared(three, client):
     client.error = Unavailable("no leader")
     status, text = health()
     assert status == 3 and "`node`" in text
+
+
+def test_a_cluster_that_is_down_is_surveyed_only_once(three, client):
+    client.script[:] = [[silent(1)], [silent(1)], [silent(1)]]
+    client.error = Unavailable("no node can be reached")
+    run("health", "-o", "json")
+    assert len(client.script) == 2
 
 
 def test_a_node_with_a_log_is_not_told_to_take_a_new_data_directory(three):

@@ -129,9 +129,9 @@ class Model:
         for enum in self._hidden:
             enums.allow_hiding(enum)
         self._codec = self._query_codec.restricted_to(schema.classes)
-        self._state, self._hashed_state = (
+        self._state, self._released_state = (
             SnapshotState(self.cls, codec) if self.has_snapshot else FieldState(self.cls, codec, schema.fields)
-            for codec in (self._codec, self._codec.for_hashes)
+            for codec in (self._codec, self._codec.as_released)
         )
 
     def restricted_to(self, schema: Schema) -> Model:
@@ -253,10 +253,10 @@ class Model:
         if kwargs and (renamed := self._recorded_names.get(name)):
             own_names = {recorded: own for own, recorded in renamed.items()}
             kwargs = {own_names.get(keyword, keyword): value for keyword, value in kwargs.items()}
-        codec = codec.for_hashes
         try:
             result = getattr(state, name)(*args, **kwargs)
-            return Outcome(codec.pack(result, f"{self.name}.{name} was executed, but its result"), codec=codec)
+            data = codec.as_released.pack(result, f"{self.name}.{name} was executed, but its result")
+            return Outcome(data, codec=codec)
         except LOCAL_FAILURES as error:
             if isinstance(error, _APPLICATION_ERRORS) and error.errno is None:
                 return Outcome(error=error)
@@ -270,15 +270,15 @@ class Model:
         """Return the encoded state of a new object."""
         return self._isolated(lambda: self._state.encode(self.cls()))
 
-    def released_initial(self, is_basic_format: bool) -> bytes:
+    def initial_as_released(self, is_basic_format: bool) -> bytes:
         """Return it as releases up to 0.9.0 have encoded it. 0.3.0 has stored a bytearray in it as bytes."""
-        return self._isolated(lambda: self._hashed_state.encode(self.cls(), keep_buffers=not is_basic_format))
+        return self._isolated(lambda: self._released_state.encode(self.cls(), keep_buffers=not is_basic_format))
 
     def encode(self, state: Any) -> bytes:
         return self._isolated(self._state.encode, state)
 
-    def encode_for_hash(self, state: Any) -> bytes:
-        return self._isolated(self._hashed_state.encode, state)
+    def encode_as_released(self, state: Any) -> bytes:
+        return self._isolated(self._released_state.encode, state)
 
     def decode(self, data: bytes) -> Any:
         return self._isolated(self._state.decode, data)

@@ -8,7 +8,7 @@ from copy import deepcopy
 from types import MemberDescriptorType
 from typing import Any, NamedTuple, TypeVar
 
-from zraft.recipes.replicated.machine.basic_values import pack
+from zraft.recipes.replicated.machine.basic_values import pack, unpack
 from zraft.recipes.replicated.machine.values import Codec, is_extended
 
 E = TypeVar("E", bound=BaseException)
@@ -34,7 +34,7 @@ class Outcome(NamedTuple):
     def unwrap(self) -> Any:
         if self.error is not None:
             raise self.error
-        return self.codec.unpack(self.value)
+        return self.codec.unpack(self.value) if is_extended(self.value) else unpack(self.value)
 
 
 def detached(error: E, seen: frozenset[int] = frozenset()) -> E:

@@ -57,6 +57,7 @@ class Replica:
         needs_extension: Whether the state cannot be stored in the basic format, in which the object still is.
         encoding_error: Why the last checksum could not encode the state, unless a checkpoint has succeeded since.
         publish_error: Why publishing the checkpoint last failed. A reload discards it with the checkpoint.
+        as_released_until: Up to this position, checkpoints are encoded as 0.9.0 has done (see `basic_values`).
     """
 
     def __init__(
@@ -71,10 +72,11 @@ class Replica:
         self.running_hash = manifest.running_hash
         self.is_extended = manifest.is_extended
         self.needs_extension = False
+        self.as_released_until = 0
         if not manifest.position:
             data = self.model.initial()
             if digest(data) != manifest.state_hash:
-                data = self.model.released_initial(is_basic_format=not self.is_extended)
+                data = self.model.initial_as_released(is_basic_format=not self.is_extended)
             if digest(data) != manifest.state_hash:
                 raise VersionMismatch(
                     f"the initial state of {self.model.name} differs from the stored one: make its defaults "
@@ -117,7 +119,7 @@ class Replica:
     def checksum(self) -> Checksum:
         """Hash the results so far and the current state. This takes time in proportion to the size of the state."""
         try:
-            data = self.model.encode_for_hash(self.state)
+            data = self.model.encode_as_released(self.state)
             self.encoding_error = None
         except Exception as error:  # not fatal, so that a later command or an upgrade can repair the state
             data = b""
@@ -180,7 +182,8 @@ class Replica:
             self.checkpoint_error = TypeError(f"{what} at position {position} failed: repair the state")
             return
         try:
-            data = self.model.encode(self.state)
+            encode = self.model.encode_as_released if position <= self.as_released_until else self.model.encode
+            data = encode(self.state)
             if is_extended(data) and not self.is_extended:  # 0.3.0 takes no checkpoint here either
                 self.needs_extension = True
                 return

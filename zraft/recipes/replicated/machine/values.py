@@ -105,13 +105,13 @@ class Codec:
         self._classes = classes
         self._names = {stored.cls: name for name, stored in classes.items()}
         self._unrecorded = unrecorded
-        self._pack_basic, self._unpack_basic = basic_values.pack_stored, basic_values.unpack_stored
+        self._pack_basic = basic_values.pack_stored
 
     @cached_property
-    def for_hashes(self) -> Codec:
-        """The codec for results and checksums, whose bytes must be those of all releases. See `basic_values`."""
+    def as_released(self) -> Codec:
+        """The codec that writes the bytes of 0.9.0 and earlier, which hashes cover. See `basic_values`."""
         codec = copy(self)
-        codec._pack_basic, codec._unpack_basic = basic_values.pack, basic_values.unpack
+        codec._pack_basic = basic_values.pack
         return codec
 
     @property
@@ -181,7 +181,7 @@ class Codec:
 
     def unpack(self, data: bytes) -> Any:
         if not is_extended(data):
-            return self._unpack_basic(data)
+            return basic_values.unpack_stored(data)
         return msgpack.unpackb(memoryview(data)[1:], strict_map_key=False, list_hook=self._untagged)
 
     def _untagged(self, items: list[Any]) -> object:

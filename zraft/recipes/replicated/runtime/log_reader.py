@@ -186,7 +186,13 @@ class LogReader:
         if loaded.status.position < self.verification.acknowledged:  # no checksum could ever cover those commands
             raise Restored("its log has become shorter")
         with self._updating(Phase.FOLLOWING):
-            self._replay(loaded, verify)
+            try:
+                self._replay(loaded, verify)
+            except Diverged:
+                if loaded.data is None:
+                    raise
+                # 0.9.0 may have taken a checkpoint in another encoding, and died before it could publish that.
+                self._replay(loaded, verify, as_released=True)
         self.watch = await self._client.watch(self._keys.live, prefix=True, since=loaded.status.revision)
 
     def stall(self, loaded: loading.Loaded, verify: bool, position: int) -> None:
@@ -262,12 +268,13 @@ class LogReader:
         position, revision = (self.replica.position, self.replica.revision) if self.is_valid else (None, 0)
         return await loading.load(self._client, self._keys, position, revision)
 
-    def _replay(self, loaded: loading.Loaded, verify: bool, until: float = inf) -> None:
+    def _replay(self, loaded: loading.Loaded, verify: bool, until: float = inf, as_released: bool = False) -> None:
         status = loaded.status
         self.head = max(self.head, status.position)
         self.probe, self.recovered = Probe(status.probed), status.recovered
         if loaded.data is not None:
             self.replica, self._checksum = Replica(self.models, status.manifest, loaded.data, status.schemas), None
+            self.replica.as_released_until = status.position if as_released else 0
             self.verification.restart(status.manifest.position)
         for version, schema in status.schemas.items():
             self.replica.add_schema(version, schema)
