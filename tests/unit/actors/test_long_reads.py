@@ -107,7 +107,7 @@ def test_a_restart_of_consensus_releases_running_reads(scene):
     read(scene, NEWEST, 1, 2)
     scene.say(Recover())
     scene.deliver()
-    assert (answered(scene), suspended(scene)) == ([], 0)
+    assert ([response[:2] for response in scene.responses()], suspended(scene)) == ([(1, BUSY), (2, BUSY)], 0)
 
 
 def test_abandoned_requests_are_dropped_unless_they_are_running(scene):

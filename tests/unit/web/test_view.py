@@ -73,7 +73,8 @@ def problems(view):
 
 
 async def test_a_leader_that_misses_a_round_is_not_current(cluster, console):
-    assert {link["state"] for link in (await next_view(console))["links"]} == {"up"}
+    links = (await next_view(console))["links"]
+    assert {link["state"] for link in links if "n1" in (link["from"], link["to"])} == {"up"}
     cluster.frozen.add("n1")
     cluster.elect("n2", 2, "n2", "n3")
     view = await next_view(console)

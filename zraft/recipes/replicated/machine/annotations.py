@@ -21,8 +21,8 @@ from zraft.recipes.replicated.machine.classes import (
     is_pydantic_model,
     stored_class,
 )
-from zraft.recipes.replicated.machine.parsing import parse
 from zraft.recipes.replicated.machine.values import BUILT_IN
+from zraft.system.parsing import parse
 
 _ABSTRACT_MODULES = ("typing", "typing_extensions", "collections.abc", "numbers", "types")
 

@@ -1,7 +1,7 @@
 """Parses Python source in one thread at a time.
 
 On Python 3.11.2, `ast.parse` raises `SystemError` if the garbage collector lets another thread call it meanwhile. The
-code id of a class would then depend on which objects a process opens together.
+code id of a replicated class would then depend on which objects a process opens together.
 """
 
 from __future__ import annotations
