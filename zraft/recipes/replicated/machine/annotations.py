@@ -22,7 +22,7 @@ from zraft.recipes.replicated.machine.classes import (
     stored_class,
 )
 from zraft.recipes.replicated.machine.values import BUILT_IN
-from zraft.system.parsing import parse
+from zraft.recipes.replicated.parsing import parse
 
 _ABSTRACT_MODULES = ("typing", "typing_extensions", "collections.abc", "numbers", "types")
 

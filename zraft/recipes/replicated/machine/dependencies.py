@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary
 from zraft.recipes.replicated.machine.annotations import annotated_classes
 from zraft.recipes.replicated.machine.classes import HookedClass, StoredClass
 from zraft.recipes.replicated.machine.code import CodeReader, hash_lines, is_generated, package_of
-from zraft.system.parsing import parse
+from zraft.recipes.replicated.parsing import parse
 
 _STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 _INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
