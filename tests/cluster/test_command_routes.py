@@ -39,7 +39,7 @@ COMMANDS = [
         0,
         "all is well: ... {other}",
         {DEAD: (1, "{dead} is not the address of a member")}
-        | dict.fromkeys(TUNNELS, (0, "all is well: ... {via} ... note: {other} is not responding ... route")),
+        | dict.fromkeys(TUNNELS, (0, "all is well: ... {via} ... note: {other} is not responding ... reaches it")),
     ),
     ("health", "--can-stop {via}", 0, "can be stopped", dict.fromkeys(TUNNELS, (1, "{other} is not responding"))),
     ("import", "{folder}/keys.jsonl", 0, "", {}),
