@@ -5,13 +5,17 @@ from functools import partial
 
 import pytest
 
+from tests.patience import PATIENT_SECONDS
 from tests.wording import mentions
 from zraft.protocol.levels import HIGHEST_LEVEL
+
+# On a busy machine, the largest transactions outlast the default timeout, so each retry would depose another leader.
+CLUSTER_SETTINGS = {"election_timeout_ms": [1500, 3000]}
 
 
 @pytest.fixture
 def run(cluster):
-    return partial(cluster.run, "zraft-cli")
+    return partial(cluster.run, "zraft-cli", "--timeout", str(PATIENT_SECONDS))
 
 
 def test_binary_values_round_trip(run):
