@@ -18,6 +18,7 @@ from peers.zraft import Zraft
 from rounds import (
     CPU,
     LATENCY,
+    LEADER_CPU,
     RATE,
     Benchmark,
     Results,
@@ -28,7 +29,7 @@ from rounds import (
     subset_option,
     undisturbed,
 )
-from workload import Cell, Loaded, measure
+from workload import Cell, Loaded, measure_with_leader
 
 STORES = {"zraft": Zraft, "etcd": Etcd}
 CALLERS = {"1-thread": 1, "64-threads": 64, "256-tasks": 256}
@@ -61,7 +62,7 @@ def main(
         need_module("pyetcd")
         need_module("aetcd")
     baselines = (ETCD_PYTHON, ETCD_GO) if against is None else (OtherZraft.name, ETCD_PYTHON, ETCD_GO)
-    results = Results(("operation", "callers", "client"), (RATE, *LATENCY, *CPU), baselines)
+    results = Results(("operation", "callers", "client"), (RATE, *LATENCY, LEADER_CPU, *CPU), baselines)
     for store in interleaved([STORES[name]() for name in stores] + others(against), rounds):
         with running(store):
             store.fill()
@@ -69,7 +70,8 @@ def main(
                 for kind in callers:
                     cell = Cell(operation, CALLERS[kind], seconds / 5, seconds)
                     for name, load in clients_of(store, kind.endswith("tasks")).items():
-                        results.add((operation, kind.replace("-", " "), name), undisturbed(measure, store, cell, load))
+                        sample = undisturbed(measure_with_leader, store, cell, load)
+                        results.add((operation, kind.replace("-", " "), name), sample)
     click.echo(results.table())
 
 

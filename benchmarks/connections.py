@@ -17,6 +17,7 @@ from peers.zraft import Zraft
 from rounds import (
     CPU,
     LATENCY,
+    LEADER_CPU,
     RATE,
     Benchmark,
     Results,
@@ -29,7 +30,7 @@ from rounds import (
     subset_option,
     undisturbed,
 )
-from workload import VALUE_BYTES, Cell, Loaded, measure, run_generator
+from workload import VALUE_BYTES, Cell, Loaded, measure_with_leader, run_generator
 
 
 class ZraftConnections(Zraft):
@@ -85,12 +86,12 @@ def main(
         if chart.suffix != ".svg" or not chart.parent.is_dir():
             raise click.BadParameter("expected an .svg file in an existing directory", param_hint="--chart")
         need_module("matplotlib")
-    results = Results(("operation", "connections", "store"), (RATE, *LATENCY, *CPU), baselines(against))
+    results = Results(("operation", "connections", "store"), (RATE, *LATENCY, LEADER_CPU, *CPU), baselines(against))
     subjects = [STORES[name]() for name in stores] + ([OtherConnections(against)] if against else [])
     with aged(subjects, age):
         for store in interleaved(subjects, rounds):
             for operation, count in product(operations, connections):
-                sample = undisturbed(measure, store, Cell(operation, count, seconds / 5, seconds))
+                sample = undisturbed(measure_with_leader, store, Cell(operation, count, seconds / 5, seconds))
                 results.add((operation, f"{count:,}", store.name), sample)
     click.echo(results.table())
     if chart:

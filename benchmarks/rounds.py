@@ -141,6 +141,7 @@ class Column(NamedTuple):
 
 RATE = Column("ops/s", "ops_per_s")
 LATENCY = (Column("p50, ms", "p50_us", 1e-3, 2), Column("p99, ms", "p99_us", 1e-3, 2, min_operations=100))
+LEADER_CPU = Column("leader CPU, µs/op", "leader_cpu_s_per_1000", 1000)
 CPU = (
     Column("server CPU, µs/op", "nodes_cpu_s_per_1000", 1000),
     Column("client CPU, µs/op", "client_cpu_s_per_1000", 1000),

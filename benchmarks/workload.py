@@ -66,6 +66,10 @@ class Store(Protocol):
     def load(self, cell: Cell) -> Loaded: ...
 
 
+class StoreWithLeader(Store, Protocol):
+    def leader_pid(self) -> int: ...
+
+
 def _cpu_of_children() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
@@ -92,6 +96,17 @@ def measure(peer: Store, cell: Cell, load: Callable[[Cell], Loaded] | None = Non
         "client_cpu_s_per_1000": None if loaded.client_cpu_s is None else client / thousands,
         "others_cores": max(0.0, busy - nodes - generator) / wall_seconds,
     }
+
+
+def measure_with_leader(
+    store: StoreWithLeader, cell: Cell, load: Callable[[Cell], Loaded] | None = None
+) -> dict[str, Any]:
+    """Like `measure`, but add the leader's own CPU time, which limits a cluster on separate machines."""
+    leader = store.leader_pid()
+    sample = measure(store, cell, load)
+    if store.leader_pid() == leader:  # otherwise no node has done all of a leader's work
+        sample["leader_cpu_s_per_1000"] = 1000 * sample["server_cpu_s"][leader] / max(sample["total"], 1)
+    return sample
 
 
 def mark() -> None:

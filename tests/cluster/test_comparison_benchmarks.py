@@ -105,6 +105,25 @@ def test_server_cpu_excludes_connecting_and_disconnecting(tmp_path):
     assert float(subprocess.check_output([sys.executable, "-c", ACCOUNTING, clock], cwd=BENCHMARKS)) == 3
 
 
+LEADER = """
+import sys, types, workload
+from rounds import CPU, LEADER_CPU, RATE, Results
+loaded = workload.Loaded(2000, 0, 0, 0, 0, errors=0, total=4000, client_cpu_s=1, server_cpu_s={1: 3, 2: 2, 3: 1})
+leaders = map(int, sys.argv[1:])
+store = types.SimpleNamespace(name="store", pids=list, load=lambda cell: loaded, leader_pid=lambda: next(leaders))
+results = Results(("store",), (RATE, LEADER_CPU, *CPU))
+results.add(("store",), workload.measure_with_leader(store, workload.Cell("put", 1, 0, 2)))
+print(results.table())
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
+@pytest.mark.parametrize(("before", "after", "shown"), [("2", "2", "500"), ("2", "1", "-")])
+def test_leader_cpu_is_that_of_the_node_that_led_throughout(before, after, shown):
+    output = subprocess.check_output([sys.executable, "-c", LEADER, before, after], cwd=BENCHMARKS, text=True)
+    assert output.splitlines()[2].endswith(f"| {shown} | 1,500 | 250 |")
+
+
 REPEAT = """
 import sys
 from rounds import undisturbed
