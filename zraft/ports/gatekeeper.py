@@ -6,6 +6,10 @@ message and no ROUTER.
 A new connection can send nothing until it is admitted. That takes the authenticator's consent, if there is one, and a
 sign from the port's actor that it has read what closed connections left behind. So a client cannot get around the
 input limit by reconnecting, and a stalled actor gets no new clients.
+
+libzmq asks for admission by the ZeroMQ Authentication Protocol (ZAP), and its socket monitor reports each connection's
+descriptor. A *sweep* reads the kernel's byte counters of those descriptors. While the process uses almost no CPU time,
+no input can be piling up, so sweeps are less frequent.
 """
 
 from __future__ import annotations

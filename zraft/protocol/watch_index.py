@@ -35,6 +35,9 @@ class WatchIndex(Generic[Token]):
 
     Ranges are grouped by their enclosing prefix. A changed key costs one lookup for each length of those prefixes, and
     only the groups that it falls into are compared with it.
+
+    For example, a change to `app/a` is compared with the ranges within `app/`, but not with those within `web/`. A
+    range without an end has the empty prefix, and is compared with every change.
     """
 
     def __init__(self) -> None:

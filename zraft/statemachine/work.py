@@ -1,6 +1,8 @@
 """Work that can be suspended: a generator that yields the cost of each step and returns its result.
 
 Costs are in the work units of `zraft.flow.costs`.
+
+A slice of work is measured in cost and not by a clock, so that the simulator stays deterministic.
 """
 
 from __future__ import annotations

@@ -30,7 +30,10 @@ FORGET_MS = 2 * ROUND_TRIP_MS
 
 
 class WatchWindows:
-    """The large responses in flight. A `position` identifies the request that continues from one."""
+    """The large responses in flight. A `position` identifies the request that continues from one.
+
+    The largest window shrinks as more watches lag. Beyond 128 of them, no response grows.
+    """
 
     def __init__(self) -> None:
         self._sent: OrderedDict[Hashable, tuple[int, int]] = OrderedDict()  # (time, size), oldest first
