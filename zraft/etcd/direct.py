@@ -2,6 +2,9 @@
 
 A method describes such a call as a `Plan`. Only the usual course needs no task: if the store is not ready, the method's
 handler serves the call, and after an error or a restore a task finishes it.
+
+The get of one key and Kubernetes' conditional put also skip the transaction builders (`plain_get`, `plain_update`), and
+send the same bytes as the general translation.
 """
 
 from __future__ import annotations

@@ -65,6 +65,10 @@ class Logins:
     """Checks passwords in threads, within bounds on CPU time, memory and waiting requests.
 
     Hosts take turns, so one that keeps sending a wrong password delays the others by only one hash.
+
+    Each of the `MAX_HASHES` threads takes 16 MiB. The last `MAX_RESULTS` distinct attempts are remembered as keyed
+    SHA-256 hashes, in memory only. A repeated attempt skips scrypt, so clients that keep sending an old password do not
+    delay the others.
     """
 
     def __init__(self) -> None:
