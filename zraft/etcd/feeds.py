@@ -2,8 +2,6 @@
 
 A feed never waits for a client. It drops a subscription whose buffer is full, and that subscription resumes from the
 cluster's history once its client has caught up. Feeds of one selection merge when they meet.
-
-Feeds take turns with large batches, which keeps the event loop responsive.
 """
 
 from __future__ import annotations
