@@ -8,6 +8,8 @@ The *preferred quorum* consists of the fastest followers that form a quorum with
 
 If a preferred follower fails, the caller notices that it is late (`Leader.on_late`). The leader then contacts all
 followers until the next heartbeats replace it.
+
+A follower that is elected or chosen as a successor catches up at once.
 """
 
 from __future__ import annotations

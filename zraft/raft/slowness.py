@@ -4,6 +4,8 @@ Every response waits for the leader's own disk and CPU, whereas a quorum hides a
 long it waits for both, and followers report the result to their leader. The comparison needs reports from a quorum that
 does not include the leader, because otherwise the next leader would wait for this node too. Followers of 0.3.0 send
 none.
+
+`log_writer` measures the waits for the disk, and `election_timer` those for the CPU.
 """
 
 from __future__ import annotations

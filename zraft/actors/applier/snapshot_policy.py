@@ -67,6 +67,8 @@ class SnapshotPolicy(NamedTuple):
         """Return whether the store is much smaller than at the last snapshot, when it had `saved_store_bytes`.
 
         The size of the file cannot tell, because it includes sessions and history, which a new one would have too.
+
+        The store must have shrunk by half, and by at least 12 MiB. The snapshot still waits for the end of a cooldown.
         """
         return saved_store_bytes - store_bytes >= max(store_bytes, min(MIN_LOG_BYTES, self.bytes))
 

@@ -13,6 +13,8 @@ class Patience:
     """Allows twice as long as the last response took, so that a slow machine or link does not count as a failure.
 
     It allows at least a fifth of a heartbeat interval. After a whole one, the heartbeat goes to every follower anyway.
+
+    When a preferred follower fails, up to two requests wait this long before the leader uses the other followers.
     """
 
     def __init__(self, now_ms: Callable[[], int], heartbeat_ms: int) -> None:

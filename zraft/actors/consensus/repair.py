@@ -4,6 +4,14 @@ After a safety stop the data is intact, and only an operator can have it replace
 
 The node appears to its peers with the store id of the directory that will replace the damaged one. It sends nothing but
 `RepairRequest`, so it neither votes nor counts toward a quorum (replace-after-commit).
+
+A repair starts when an actor raises `DataDamaged`:
+
+1. The supervisor has `log_writer` record the damage and a new store id (`storage.repairs`).
+2. `consensus` enters this phase.
+3. The leader makes the node a learner with that id, and then allows it to set its files aside (`raft.repair`).
+4. The supervisor stops the actors that hold old state, `log_writer` sets the files aside, and the actors start again.
+5. The node catches up. A former voter then regains its vote.
 """
 
 from __future__ import annotations

@@ -28,7 +28,10 @@ _this_thread = native._local()
 
 
 class LogRelay:
-    """Relays what the current thread logs within the `with` block. `start` runs a function in a new native thread."""
+    """Relays what the current thread logs within the `with` block. `start` runs a function in a new native thread.
+
+    If that thread cannot start, the current thread runs the handlers itself.
+    """
 
     def __init__(self, start: Callable[[Callable[[], None]], None]) -> None:
         self._start = start
