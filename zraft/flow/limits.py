@@ -25,10 +25,11 @@ This is what goes wrong without each limit, and where that is checked:
 - Entries in memory: entries pile up while the applier is stalled (tests/unit/raft/test_paper_5_3_log_replication.py).
 - Unacknowledged bytes, per follower (`PeerWindow`): a slow link queues for seconds
   (tests/unit/flow/test_peer_window.py).
-- Parts of a large message: heartbeats queue behind it, which causes elections (tests/cluster/test_slow_links.py).
+- Parts of a large message, which wait in `transport`: heartbeats queue behind it, which causes elections
+  (tests/cluster/test_slow_links.py).
 - Batches of entries that were sent to the applier: a replay fills the applier's mailbox
   (tests/unit/raft/test_paper_5_3_log_replication.py).
-- Quota and limits per entry: the store outgrows the memory (tests/cluster/test_quota.py).
+- Quota and limits per entry, which every node enforces: the store outgrows the memory (tests/cluster/test_quota.py).
 - Unsent responses: slow readers fill the memory (tests/unit/actors/test_frontend_memory.py).
 """
 

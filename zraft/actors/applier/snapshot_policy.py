@@ -68,7 +68,8 @@ class SnapshotPolicy(NamedTuple):
 
         The size of the file cannot tell, because it includes sessions and history, which a new one would have too.
 
-        The store must have shrunk by half, and by at least 12 MiB. The snapshot still waits for the end of a cooldown.
+        The store must have shrunk by half, and by at least 12 MiB, or `bytes` if that is less. The snapshot still waits
+        for the end of a cooldown.
         """
         return saved_store_bytes - store_bytes >= max(store_bytes, min(MIN_LOG_BYTES, self.bytes))
 
