@@ -133,9 +133,12 @@ def _check_health(session: CliSession) -> None:
     health = assess(cluster, read_error)
     # Scripts rely on `-e` to check single nodes, and through a tunnel or a load balancer the others are unreachable.
     others = _not_named(session, cluster)
-    notes += [str(problem) for problem in health.problems if problem.node in others] + health.notices
+    # A mismatch has no node. Behind a proxy, any member that is cut off causes one, so it must not fail the rest.
+    mismatches = [problem for problem in health.problems if others and problem.name == "cut_off" and not problem.node]
+    noted = mismatches + [problem for problem in health.problems if problem.node in others]
+    notes += [*map(str, noted), *health.notices]
     troubled = {problem.node for problem in health.problems}
-    health = health._replace(problems=[problem for problem in health.problems if problem.node not in others])
+    health = health._replace(problems=[problem for problem in health.problems if problem not in noted])
     is_healthy = health.verdict == "healthy"
     messages = [str(problem) for problem in health.problems if str(problem) != health.outage]
     well = ", ".join(report["node"] for report in cluster.responding if report["node"] not in troubled)

@@ -192,3 +192,21 @@ def test_member_lists_are_compared_until_a_node_has_a_log(three):
     assert not troubles(), "it may lack the entry that added n2"
     three.n3.update(NEW)
     assert mentions(troubles(), "n3 has the members n1, n3, but n1 has n1, n2, n3 ... `cluster`")
+
+
+def test_a_member_that_is_cut_off_behind_a_proxy_does_not_fail_the_check_of_another(three):
+    for node in (three.n1, three.n2):
+        node["members"][2]["peer"] = OTHER
+        three.cut.add((node["node"], "n3"))
+    three.n1["members"][2]["active"] = False
+    results = [run("health", "-e", node["endpoint"]) for node in (three.n1, three.n2, three.n3)]
+    assert [result.exit_code for result in results] == [0, 0, 1]
+    assert mentions(results[0].stdout, f"note: n1 has no connection to n3 ... {OTHER}")
+
+
+def test_a_mismatch_fails_only_the_check_of_all_members(three):
+    three.n3["members"][1]["peer"] = OTHER
+    three.cut.add(("n3", "n2"))
+    one = run("health", "-e", three.n1["endpoint"])
+    assert one.exit_code == 0 and OTHER in one.stdout
+    assert run("health", "-e", ",".join(node["endpoint"] for node in three.client.reports)).exit_code == 1
