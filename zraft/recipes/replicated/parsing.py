@@ -19,5 +19,11 @@ def parse(source: str, mode: str = "exec") -> Any:
         return ast.parse(source, mode=mode)
 
 
-if hasattr(os, "register_at_fork"):  # or a child could inherit the lock without the thread that holds it
-    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
+def _after_fork() -> None:
+    """Replace the lock, because the child lacks the thread that may hold it."""
+    global _lock
+    _lock = threading.RLock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)  # a server that forks in C may run no other hook
