@@ -124,6 +124,19 @@ def test_leader_cpu_is_that_of_the_node_that_led_throughout(before, after, shown
     assert output.splitlines()[2].endswith(f"| {shown} | 1,500 | 250 |")
 
 
+GIVEN_LOAD = """
+import types, workload
+loaded = workload.Loaded(2000, 0, 0, 0, 0, errors=0, total=4000, client_cpu_s=1, server_cpu_s={1: 3})
+store = types.SimpleNamespace(name="store", pids=list, leader_pid=lambda: 1)
+print(workload.measure_with_leader(store, workload.Cell("put", 1, 0, 2), lambda cell: loaded)["leader_cpu_s_per_1000"])
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
+def test_leader_cpu_is_measured_with_the_given_client():
+    assert subprocess.check_output([sys.executable, "-c", GIVEN_LOAD], cwd=BENCHMARKS, text=True) == "0.75\n"
+
+
 REPEAT = """
 import sys
 from rounds import undisturbed

@@ -210,3 +210,10 @@ def test_a_mismatch_fails_only_the_check_of_all_members(three):
     one = run("health", "-e", three.n1["endpoint"])
     assert one.exit_code == 0 and OTHER in one.stdout
     assert run("health", "-e", ",".join(node["endpoint"] for node in three.client.reports)).exit_code == 1
+
+
+def test_other_problems_of_the_cluster_still_fail_the_check_of_one_member(three):
+    three.n1["prefix_quotas"] = [{"prefix": "shop/", "used_bytes": 99, "quota_bytes": 100}]
+    result = run("health", "-e", three.n1["endpoint"], "-o", "json")
+    assert result.exit_code == 1
+    assert [problem["name"] for problem in json.loads(result.stdout)["problems"]] == ["prefix_nearly_full"]
