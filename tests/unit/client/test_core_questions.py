@@ -5,7 +5,7 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, ok
 from zraft.client import requests
-from zraft.client.core.link import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
+from zraft.client.core.question import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
 from zraft.protocol.wire.clients import pack_ids
 
 STEP = 0.05

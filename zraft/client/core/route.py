@@ -13,7 +13,8 @@ from math import inf
 from typing import Protocol
 
 from zraft.client.core.endpoints import DEFAULT_ENDPOINTS, is_endpoint
-from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link, LinkState
+from zraft.client.core.link import Call, Link, LinkState
+from zraft.client.core.question import REPEATED_BYTES_A_SECOND
 from zraft.flow import limits
 from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.wire.clients import ResponseStatus
