@@ -22,8 +22,16 @@ def find_mismatches(cluster: ClusterView) -> list[tuple[str, str]]:
     """Return a message and a remedy for each difference that does harm now, or will after the next failure."""
     ours = cluster.best.get("cluster_id"), NO_CLUSTER_ID
     nodes = [each for each in cluster.responding if each.get("members") and each.get("cluster_id") in ours]
-    links = [(message, LINK_REMEDY) for message in link_mismatches(cluster, LASTING_DISCONNECT_MS).values()]
-    return [*_of_new_nodes(nodes, cluster.best), *links, *_of_client_addresses(nodes)]
+    return [*_of_new_nodes(nodes, cluster.best), *_of_links(cluster), *_of_client_addresses(nodes)]
+
+
+def _of_links(cluster: ClusterView) -> Iterator[tuple[str, str]]:
+    """If the leader's working links have two addresses too, a difference does not explain why a member is cut off."""
+    heard = [each for each in cluster.responding_members if cluster.leader_hears(each["node"])]
+    has_proxies = any(address_mismatch(*ends, "peer") for ends in permutations(heard, 2) if cluster.leader in ends)
+    for link, message in link_mismatches(cluster, LASTING_DISCONNECT_MS).items():
+        if not has_proxies or all(map(cluster.leader_hears, link)):
+            yield message, LINK_REMEDY
 
 
 def _of_new_nodes(nodes: Sequence[Report], best: Report) -> Iterator[tuple[str, str]]:

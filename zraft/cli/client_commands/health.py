@@ -49,14 +49,12 @@ def health_command(session: CliSession, node: str | None) -> None:
         _check_stop(session, node)
 
 
-def _survey(
-    session: CliSession, client: Client, seconds: float, min_down_ms: int = LASTING_DISCONNECT_MS
-) -> ClusterView:
+def _survey(session: CliSession, client: Client, seconds: float, needs_links: bool = False) -> ClusterView:
     """Query all members, until they have applied the leader's first reported commit index or `seconds` have passed.
 
     Unlike what a node says about itself, this comparison works with every version. The survey also waits for frames to
-    arrive over each link, and for links that have been down for `min_down_ms`, because peers take a moment to reconnect
-    to a restarted node.
+    arrive over each link, and for links that have been down for long, because peers take a moment to reconnect to a
+    restarted node. With `needs_links`, it waits for any link that is down.
     """
     cluster = session.survey(client, all_members=True)
     committed = cluster.leader.get("commit_index", 0)
@@ -67,9 +65,12 @@ def _survey(
         cluster.silent_links = watch.silent_links(cluster, int(1000 * waited))
         is_behind = any(problem.name == "behind" for problem in diagnose(cluster))
         # A link with two different addresses gets the whole time, because a proxy can be slow to reconnect.
-        may_fail = is_behind or link_mismatches(cluster)
-        has_doubtful_link = cluster.silent_links or cluster.missing_links(min_down_ms)
-        if not (may_fail and waited < seconds or has_doubtful_link and waited < LINK_SECONDS):
+        may_recover = link_mismatches(cluster) and waited < seconds
+        is_doubtful = cluster.silent_links or cluster.missing_links(0 if needs_links else LASTING_DISCONNECT_MS)
+        awaits_link = may_recover or is_doubtful and waited < LINK_SECONDS
+        if awaits_link and not needs_links and _other_is_cut_off(session, cluster):
+            awaits_link = False  # the links would yield only notes, and a probe may have a short timeout
+        if not (is_behind and waited < seconds or awaits_link):
             return cluster
         time.sleep(POLL_SECONDS)
         cluster = session.survey(client, all_members=True)
@@ -78,7 +79,7 @@ def _survey(
 def _check_stop(session: CliSession, node: str) -> None:
     with session.connect() as client:
         client.revision()  # until it can serve a read, a new leader's commit index may be too low
-        cluster = _survey(session, client, CAUGHT_UP_MS / 1000, min_down_ms=0)
+        cluster = _survey(session, client, CAUGHT_UP_MS / 1000, needs_links=True)
     if not cluster.leader or not cluster.required_index:
         raise Failure(f"cannot tell whether {node} can be stopped: no leader responded", ExitStatus.UNAVAILABLE)
     # Any node that is not a member could be stopped, but a misspelled name must not pass the check.
@@ -111,6 +112,11 @@ def _not_named(session: CliSession, cluster: ClusterView) -> set[str]:
     named = [report["node"] for report in cluster.responding if report["endpoint"] in endpoints]
     named += [cluster.name_of(report) for report in cluster.failed if report.endpoint in endpoints]
     return {cluster.name_of(report) for report in cluster.reports}.difference(named)
+
+
+def _other_is_cut_off(session: CliSession, cluster: ClusterView) -> bool:
+    """Return whether the leader does not hear a member that `-e` omits."""
+    return any(cluster.members.get(name, {}).get("active") is False for name in _not_named(session, cluster))
 
 
 def _check_health(session: CliSession) -> None:

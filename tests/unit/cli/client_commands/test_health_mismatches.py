@@ -194,14 +194,49 @@ def test_member_lists_are_compared_until_a_node_has_a_log(three):
     assert mentions(troubles(), "n3 has the members n1, n3, but n1 has n1, n2, n3 ... `cluster`")
 
 
-def test_a_member_that_is_cut_off_behind_a_proxy_does_not_fail_the_check_of_another(three):
-    for node in (three.n1, three.n2):
-        node["members"][2]["peer"] = OTHER
-        three.cut.add((node["node"], "n3"))
+def isolate_n3(three, behind_proxy=()):
+    for node in three.client.reports:
+        for other in node["members"]:
+            if other["id"] != node["node"] and other["id"] in behind_proxy:
+                other["peer"] = OTHER
+    three.cut |= {("n1", "n3"), ("n2", "n3"), ("n3", "n1"), ("n3", "n2")}
     three.n1["members"][2]["active"] = False
-    results = [run("health", "-e", node["endpoint"]) for node in (three.n1, three.n2, three.n3)]
-    assert [result.exit_code for result in results] == [0, 0, 1]
-    assert mentions(results[0].stdout, f"note: n1 has no connection to n3 ... {OTHER}")
+    three.n3.update(role="pre-candidate", leader=None)
+
+
+@pytest.mark.parametrize("behind_proxy", [(), ("n3",), ("n1", "n2", "n3")], ids=["no proxy", "one proxy", "proxies"])
+def test_a_member_that_is_cut_off_neither_fails_nor_delays_the_check_of_another(three, behind_proxy):
+    isolate_n3(three, behind_proxy)
+    for node in (three.n1, three.n2):
+        result = run("health", "-e", node["endpoint"])
+        assert (result.exit_code, three.seconds) == (0, 0)
+        assert mentions(result.stdout, "note: n3 has no working connection ... network") and OTHER not in result.stdout
+    assert run("health", "-e", three.n3["endpoint"]).exit_code == 1
+
+
+def test_the_check_of_a_member_that_is_cut_off_waits_to_name_its_address(three):
+    isolate_n3(three, ["n3"])
+    assert OTHER in run("health", "-e", three.n3["endpoint"]).stdout
+
+
+def test_the_check_for_a_stop_waits_for_links_although_a_member_is_cut_off(three):
+    isolate_n3(three)
+    run("health", "-e", three.n1["endpoint"], "--can-stop", "n3")
+    assert three.seconds > 0
+
+
+@pytest.mark.parametrize("unconnected", [{}, {"n3": 5_000}])
+def test_no_file_is_blamed_for_a_cut_if_the_working_links_have_proxies_too(three, unconnected):
+    isolate_n3(three, ["n1", "n2", "n3"])
+    three.n1["unconnected_peers"] = unconnected
+    status, text = health()
+    assert status == 1 and mentions(text, "n3 has no working connection ... network") and OTHER not in text
+
+
+def test_a_broken_link_between_followers_is_named_although_the_working_links_have_proxies(three):
+    three.n1["members"][1]["peer"] = three.n3["members"][1]["peer"] = OTHER
+    three.cut.add(("n3", "n2"))
+    assert mentions(troubles(), f"n3 has no connection to n2 ... {OTHER}")
 
 
 def test_a_mismatch_fails_only_the_check_of_all_members(three):
