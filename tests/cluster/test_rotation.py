@@ -14,7 +14,7 @@ from zraft import AsyncClient, Client, PermissionDenied
 from zraft.auth import directory
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
-from zraft.recipes import Lock, Party, Queue
+from zraft.recipes import Lock, Mirror, Party, Queue
 from zraft.testing import Cluster
 
 
@@ -202,6 +202,26 @@ def test_an_async_client_switches_and_then_fails_promptly_when_it_is_revoked(sit
                 await asyncio.wait_for(waiting, 8)  # less than the patience during a rotation
 
     asyncio.run(run(site.add("gone")))
+
+
+def test_a_revocation_during_an_outage_ends_a_watch_and_a_mirror_until_it_is_undone(site, monkeypatch):
+    monkeypatch.setattr("zraft.client.core.route.REVOKED_SECONDS", 1.0)
+    path, listed = site.add("absent"), (site.auth / "clients").read_text()
+    with Client(site.endpoints, 20, credentials=path) as client, Mirror(client, "absent/") as mirror:
+        watch = client.watch("absent/key", since=client.revision())
+        for node in site.nodes.values():
+            node.kill()
+        directory.remove(site.auth, "absent")
+        for name, node in site.nodes.items():
+            shutil.copy(site.auth / "clients", site.auth.with_name(f"auth-{name}"))
+            node.start()
+        with pytest.raises(PermissionDenied, match="most nodes have rejected"):
+            watch.next(60)
+        eventually("the mirror reports it", lambda: isinstance(mirror.error, PermissionDenied))
+        (site.auth / "clients").write_text(listed)
+        site.copy_list()
+        eventually("the mirror recovers", lambda: mirror.error is None, 60)
+        assert mirror.wait_for(client.set("absent/key", "back"), 20) and watch.next(20).value == b"back"
 
 
 def test_a_file_with_another_name_does_not_replace_a_key_that_works(site):

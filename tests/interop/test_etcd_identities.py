@@ -6,6 +6,7 @@ import http.client
 import json
 import shutil
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
@@ -139,6 +140,28 @@ def test_a_revocation_on_the_nodes_cancels_watches_that_share_a_feed(secured: Ga
     directory.add(folder, "leaving", Role.WRITE)
     eventually("the new identity is served", lambda: caller.call("kv/put", key=OUTSIDE) == OK, 30)
     asyncio.run(scenario())
+
+
+def test_a_revocation_on_the_nodes_ends_the_wait_for_a_lock_or_an_election(
+    secured: Gateways, pki: Pki, folder: Path
+) -> None:
+    clients, admin, caller = (
+        (folder / "clients").read_text(),
+        Caller(secured, pki, "admin"),
+        Caller(secured, pki, "late"),
+    )
+    directory.add(folder, "late", Role.WRITE)
+    eventually("the new identity is served", lambda: caller.call("kv/put", key=OUTSIDE) == OK, 30)
+    name = base64.b64encode(b"contended").decode()
+    assert admin.call("lease/grant", ID=70, TTL=600) == admin.call("lock/lock", name=name, lease=70) == OK
+    with ThreadPoolExecutor() as pool, secured.cluster.client() as client:
+        waits = []
+        for lease, path in enumerate(("lock/lock", "election/campaign"), 71):
+            assert caller.call("lease/grant", ID=lease, TTL=600) == OK
+            waits.append(pool.submit(caller.call, path, name=name, lease=lease))
+        eventually("both wait", lambda: len(client.range("contended/")) == 3, 20)
+        write_file(folder / "clients", clients, is_secret=False)  # the gateway keeps its key file
+        assert [wait.result() for wait in waits] == [FORBIDDEN] * 2
 
 
 def test_progress_covers_many_watches_under_separate_prefixes(secured: Gateways, pki: Pki) -> None:

@@ -83,6 +83,12 @@ class Calls:
         self.end(call)
         call.on_done(None, error)
 
+    def forbid_endless(self, text: str) -> None:
+        """Fail the calls without a deadline, such as watches, because the credentials have been revoked."""
+        for call in list(self.live):
+            if call.deadline == inf and not call.done:
+                self._forbid(call, text, Reason.CREDENTIALS_UNKNOWN)
+
     def give_up(self, call: Call, text: str, reason: Reason = Reason.OTHER) -> None:
         self.end(call)
         call.on_done(None, with_reason(self.failure(call, text), reason))

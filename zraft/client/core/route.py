@@ -40,6 +40,7 @@ MAX_PROBES = 32  # requests in flight during a search, because each follower wou
 # The limit on known endpoints, well above any cluster size. Beyond it, the one that was silent longest is evicted.
 MAX_LINKS = 64
 
+REVOKED_SECONDS = 10.0  # time for a key rotation, and for a load balancer to choose a node with a current access list
 REVOKED = "most nodes have rejected these credentials since they last worked"
 """The reason for a timeout that ends even an indefinite wait. New credentials may just not have reached the nodes."""
 
@@ -180,6 +181,7 @@ class Route:
             self.hold(now)
             return
         self._fail(link, now)
+        self.on_leaderless(link, now)
         self._pause(now)
         self._try_next(now)
 
@@ -296,6 +298,16 @@ class Route:
         doublings = min(link.reconnects, MAX_RECONNECT_DOUBLINGS)
         backoff = RECONNECT_SECONDS * self._rng.uniform(0, 2**doublings - 1) if doublings else 0.0
         return backoff + (MEMBER_RECONNECT_SECONDS if link.endpoint in self._advertised else 0.0)
+
+    def is_revoked(self, now: float) -> bool:
+        """Return whether most nodes that this client can reach have rejected its credentials for a while.
+
+        Behind a tunnel or a firewall, the addresses that the members advertise never work, and so never reject.
+        """
+        links = self.links.values()
+        usable = [each for each in links if each.connected or each.endpoint in self.given or each.rejected_since != inf]
+        rejecting = sum(now - link.rejected_since >= REVOKED_SECONDS for link in usable)
+        return 2 * rejecting > len(usable) and any(link.connected for link in usable)
 
     # ---- the members ---------------------------------------------------------------------------------------------
 
@@ -430,7 +442,7 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
         advice = ": start a local cluster with `zraft-cluster`, or set ZRAFT_ENDPOINTS" if is_default else ""
         return f"timed out; no node can be reached at {', '.join(route.links)}{advice}", Reason.OTHER
     rejecting = sum(classify(link.last_error) is Reason.CREDENTIALS_REJECTED for link in route.links.values())
-    if 2 * rejecting > len(route.links):
+    if 2 * rejecting > len(route.links) or route.is_revoked(call.deadline):
         return f"timed out; {REVOKED}", Reason.CREDENTIALS_REVOKED
     is_at_leader = call.link is route.target and not route.is_searching
     if is_at_leader and not last_error.startswith(route.target.endpoint):
