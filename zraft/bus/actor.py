@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar
 
-from zraft.messages import BusMessage, StatusRequest, StatusResponse
+from zraft.messages import ActorRestarted, BusMessage, StatusRequest, StatusResponse
 
 M = TypeVar("M", bound=BusMessage)
 
@@ -84,6 +84,15 @@ class Actor:
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Called after another actor restarts. Outstanding requests to that actor are lost."""
+
+    def relay_restart(self, name: str, to: str) -> None:
+        """Tell `to` the latest incarnation of `name`, ahead of any further request that `to` will pass on to it.
+
+        Mailboxes keep no order between senders. So `to` could read such a request before the supervisor's notice, and
+        pass it to a dead incarnation after this actor has already dealt with the restart.
+        """
+        if (incarnation := self.context.neighbours.get(name, 1)) > 1:
+            self.context.send(to, ActorRestarted(name, incarnation))
 
     def on_stop(self) -> None:
         """Called when the node stops: release files and connections."""

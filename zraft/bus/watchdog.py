@@ -23,15 +23,9 @@ log = logging.getLogger(__name__)
 
 
 class Watchdog:
-    """Probes the hosts in `host_of`.
-
-    Attributes:
-        late: The actors that have made no progress since the previous check.
-        stalled: Those of them that have made none for `stall_ms`.
-    """
+    """Probes the hosts in `host_of`. `stalled` has the actors that have made no progress for `stall_ms`."""
 
     def __init__(self, context: Context, host_of: Mapping[str, str], stall_ms: int) -> None:
-        self.late: tuple[str, ...] = ()
         self.stalled: tuple[str, ...] = ()
         self.sampled_ms = context.now_ms()
         self._context = context
@@ -43,7 +37,7 @@ class Watchdog:
         self._backlog: Counter[str] = Counter()
 
     def check(self) -> None:
-        """Update `late` and `stalled`, and probe again. Call it every PROBE_INTERVAL_MS."""
+        """Update `stalled`, and probe again. Call it every PROBE_INTERVAL_MS."""
         if self._silent_ms:
             self._sample()
         for host in dict.fromkeys(self._host_of.values()):
@@ -52,8 +46,7 @@ class Watchdog:
             else:
                 self._silent_ms[host] = 0
                 self._context.send(host, Probe())
-        self.late = tuple(name for name, host in self._host_of.items() if self._silent_ms[host])
-        self.stalled = tuple(name for name in self.late if self._silent_ms[self._host_of[name]] >= self._stall_ms)
+        self.stalled = tuple(name for name, host in self._host_of.items() if self._silent_ms[host] >= self._stall_ms)
 
     def log_changes(self, before: tuple[str, ...]) -> None:
         """Log the difference between `stalled` and its earlier value."""

@@ -1,6 +1,7 @@
 """How consensus handles membership changes and announces them to the other actors."""
 
 import json
+from unittest.mock import ANY
 
 import pytest
 
@@ -28,6 +29,7 @@ from zraft.messages import (
     FindNode,
     Heartbeat,
     Identity,
+    Leading,
     NodeFound,
     QuotaNotice,
     Removed,
@@ -143,7 +145,8 @@ def test_a_frontend_restart_drops_admissions_and_resends_the_endpoints():
     scene = adding(Scene().lead())
     scene.restarted("frontend")
     cluster_id = scene.raft.membership.cluster_id
-    assert scene.taken() == [("frontend", Endpoints(("client 1", "client 2", "client 3"), cluster_id))]
+    endpoints = Endpoints(("client 1", "client 2", "client 3"), cluster_id)
+    assert scene.taken() == [("frontend", endpoints), ("frontend", Leading(ANY))]
     scene.say("transport", FOUND)
     scene.tick()
     assert scene.raft.log.last_index == 1 and scene.responses() == []

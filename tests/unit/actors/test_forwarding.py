@@ -19,6 +19,7 @@ from zraft.messages import (
     Heartbeat,
     Inbound,
     LeaderChanged,
+    Leading,
     Propose,
     Read,
     ReadAt,
@@ -109,6 +110,7 @@ def test_the_leader_serves_a_forwarded_request_and_the_follower_the_local_ones(p
 
 
 def test_the_leader_says_which_forwarded_requests_are_pending(pair):
+    pair.leader.say("consensus", Leading(pair.leader.context.now_ms() + 500))
     pair.ask((1, Kind.READ, b"q"))
     pair.ask((2, Kind.READ, b"q"), client=B)
     pair.ask((3, Kind.PING, WHAT_IS_PENDING))

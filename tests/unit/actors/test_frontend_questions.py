@@ -2,10 +2,23 @@
 
 import pytest
 
-from tests.unit.actors.frontend_scene import DONE, OK, PING, READ, READ_HERE, TERM, WATCH, WRITE, A, B, Scene
-from zraft.messages import Late, LeaderChanged, Responses
+from tests.unit.actors.frontend_scene import (
+    DONE,
+    NOT_LEADER,
+    OK,
+    PING,
+    READ,
+    READ_HERE,
+    TERM,
+    WATCH,
+    WRITE,
+    A,
+    B,
+    Scene,
+)
+from zraft.messages import LeaderChanged, Leading, Responses
 from zraft.protocol.codec import Op, pack_command
-from zraft.protocol.wire.clients import MAX_REQUESTS_PER_FRAME, WHAT_IS_PENDING, unpack_ids
+from zraft.protocol.wire.clients import LEADER_ONLY, MAX_REQUESTS_PER_FRAME, WHAT_IS_PENDING, unpack_ids
 from zraft.protocol.wire.values import MAX_ARRAY
 
 LARGE_WRITE = pack_command(1, 1, 0, Op.SET, (b"k", bytes(500_000)))
@@ -13,7 +26,15 @@ LARGE_WRITE = pack_command(1, 1, 0, Op.SET, (b"k", bytes(500_000)))
 
 def leading():
     scene = Scene()
-    scene.say("consensus", LeaderChanged("n1", True))
+    scene.say("consensus", Leading(scene.context.now_ms() + 500), LeaderChanged("n1", True))
+    return scene
+
+
+def silent_for(duration_ms):
+    """Return a leader that holds a read, and has not heard from consensus for this long."""
+    scene = leading()
+    scene.ask((1, READ, b""))
+    scene.context.clock.now_ms += duration_ms
     return scene
 
 
@@ -36,14 +57,34 @@ def test_a_connection_learns_of_its_own_queued_and_running_requests():
     assert listed(scene) == [2, 4]
 
 
-@pytest.mark.parametrize(("actor", "ids"), [("consensus", []), ("applier", [3]), ("log_writer", [1, 3])])
-def test_requests_that_need_a_late_actor_are_omitted_until_it_recovers(actor, ids):
-    scene = leading()
-    scene.ask((1, WRITE, LARGE_WRITE), (3, TERM, b""))
-    scene.say("supervisor", Late((actor,)))
+@pytest.mark.parametrize(("silent_ms", "ids"), [(499, [1]), (500, [])])
+def test_nothing_is_listed_while_consensus_is_overdue(silent_ms, ids):
+    scene = silent_for(silent_ms)
     assert listed(scene) == ids
-    scene.say("supervisor", Late(()))
-    assert listed(scene) == [1, 3]
+    scene.say("consensus", Leading(scene.context.now_ms() + 500))
+    assert listed(scene) == [1]
+
+
+def test_a_leader_in_doubt_rejects_what_needs_consensus_and_draws_no_clients():
+    scene = silent_for(500)
+    listed(scene)
+    requests = (2, WRITE, LARGE_WRITE), (3, WATCH, b""), (4, TERM, b""), (5, READ_HERE, b""), (6, PING, LEADER_ONLY)
+    assert [receiver for receiver, _ in scene.ask(*requests)] == ["applier"]
+    assert scene.answers() == [(each, NOT_LEADER, b"") for each in (2, 3, 4)]
+    scene.say("consensus", Leading(scene.context.now_ms() + 500))
+    assert scene.answers() == [(6, OK, LEADER_ONLY)]
+
+
+def test_a_deposed_leader_lets_consensus_redirect_again():
+    scene = silent_for(500)
+    listed(scene)
+    scene.say("consensus", LeaderChanged("n2", True))
+    assert listed(scene) == []
+    assert [receiver for receiver, _ in scene.ask((2, READ, b""))] == ["consensus"]
+
+
+def test_a_pause_of_the_process_alone_causes_no_rejection():
+    assert [receiver for receiver, _ in silent_for(1_000).ask((2, READ, b""))] == ["consensus"]
 
 
 def test_a_former_leader_lists_nothing():

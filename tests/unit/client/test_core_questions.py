@@ -6,7 +6,7 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, ok
 from zraft.client import requests
 from zraft.client.core.question import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
-from zraft.protocol.wire.clients import pack_ids
+from zraft.protocol.wire.clients import LEADER_ONLY, pack_ids
 
 STEP = 0.05
 
@@ -77,6 +77,15 @@ def ask_and_wait(script, seconds):
         assert script.sent(after=STEP) == []
     (question,) = script.questions
     return question
+
+
+def test_a_question_makes_the_client_ask_the_others_to_report_when_they_lead(script):
+    """A leader can be replaced before its own election timeout has passed."""
+    _, attempts = two_reads(script)
+    ask_and_wait(script, 0)
+    assert [probe.endpoint for probe in script.leader_probes] == [B, C]
+    script.response(script.leader_probes[1], body=LEADER_ONLY)
+    assert [(again.endpoint, again.body) for again in script.sent()[:2]] == [(C, each.body) for each in attempts]
 
 
 def test_a_late_list_causes_no_retry_of_a_request_that_followed_the_question(script):

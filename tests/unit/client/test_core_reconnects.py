@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
+from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.client.core.link import TRANSFER_SECONDS
 from zraft.client.core.question import REPEATED_BYTES_A_SECOND
@@ -32,11 +32,11 @@ def seconds_until_reconnected(script, endpoint=A, within=100):
     return script.now - began if endpoint in script.dropped else inf
 
 
-def reject_for(script, seconds):
+def reject_for(script, seconds, status=NOT_LEADER):
     end = script.now + seconds
     while script.now < end:
         for attempt in script.sent(after=0.01):
-            script.response(attempt, NOT_LEADER)
+            script.response(attempt, status)
 
 
 @pytest.mark.parametrize("endpoints", [(A,), (A, B)])
@@ -124,6 +124,16 @@ def test_every_leaderless_endpoint_is_reconnected(endpoints):
     assert script.dropped == []
     reject_for(script, 0.2)
     assert sorted(script.dropped) == sorted(endpoints)
+
+
+def test_a_node_that_stays_busy_is_left():
+    """A node with a stalled consensus rejects every request that way."""
+    script = Script(A)
+    script.get()
+    reject_for(script, 1.9, BUSY)
+    assert script.dropped == []
+    reject_for(script, 0.3, BUSY)
+    assert script.dropped == [A]
 
 
 def test_a_node_that_does_not_know_its_cluster_is_left():

@@ -87,6 +87,7 @@ class Consensus(Actor):
         for name in ("log_writer", "snapshot_writer"):
             self.context.send(name, Recover())
         self.parts.applier.ask(Recover())
+        self.relay_restart("frontend", to="applier")
 
     def on_recovered(self, recovered: Recovered | Damaged, snapshot: SavedSnapshot) -> None:
         phase: Repair | Running
@@ -109,6 +110,8 @@ class Consensus(Actor):
 
     def on_neighbour_restarted(self, name: str) -> None:
         self.phase.on_neighbour_restarted(name)
+        if name in ("frontend", "applier"):
+            self.relay_restart("frontend", to="applier")
 
     def on_death(self) -> None:
         if self.raft is not None:

@@ -23,11 +23,23 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from zraft.bus.actor import Context
-from zraft.messages import Endpoints, FindNode, Identity, LeaderChanged, MoveNotice, NodeFound, Peer, SaveClusterId
+from zraft.messages import (
+    Endpoints,
+    FindNode,
+    Identity,
+    LeaderChanged,
+    Leading,
+    MoveNotice,
+    NodeFound,
+    Peer,
+    SaveClusterId,
+)
 from zraft.protocol.levels import LEVEL_4
 from zraft.raft import Address, Membership, Raft
 
 NOTICE_INTERVAL_MS = 250
+LEADING_INTERVAL_MS = 250
+LEADING_DELAY_MS = 500  # how late `Leading` may be: with the interval, less than the second after which clients retry
 NO_LEADER = LeaderChanged("", False)
 
 log = logging.getLogger(__name__)
@@ -179,7 +191,7 @@ class Announcer:
         self.identity: Identity | None = None  # last sent to transport
         self.membership: Membership | None = None  # last sent to the frontend
         self.leader = NO_LEADER  # last sent to the frontend
-        self.next_notice_ms = 0
+        self.next_notice_ms = self.confirm_at_ms = 0
         self.leader_id: str | None = None  # as of the last `announce_leader`
         self.probed: dict[str, Move] = {}  # former addresses that take effect if the member responds there
         # The latest configuration, once it is committed and the cluster ID is final. It needs no more announcements.
@@ -217,6 +229,13 @@ class Announcer:
         if leader != self.leader:
             self.leader = leader
             self.context.send("frontend", leader)
+
+    def confirm_leading(self, raft: Raft) -> None:
+        """Send `Leading`, because a tick or a peer message has left this node the leader."""
+        now_ms = self.context.now_ms()
+        self.confirm_at_ms = now_ms + LEADING_INTERVAL_MS
+        if self.context.has_credit("frontend"):
+            self.context.send("frontend", Leading(self.confirm_at_ms + raft.tick_ms + LEADING_DELAY_MS))
 
     def on_move_notice(self, raft: Raft, peer: str, store_id: int, notice: MoveNotice) -> None:
         if self.addresses.on_notice(raft.membership, peer, store_id, notice):
@@ -266,4 +285,5 @@ class Announcer:
             self.announce(raft)
         elif name == "frontend":
             self.leader = NO_LEADER  # the next tick announces it
+            self.confirm_at_ms = 0
             self.update_frontend(raft.membership)

@@ -384,6 +384,8 @@ class Running:
                 part.advance(raft)
         if raft.configs[-1] is not self.announcer.settled_config:
             self.announcer.announce(raft)
+        if raft.leader is not None and raft.link_ms >= self.announcer.confirm_at_ms:
+            self.announcer.confirm_leading(raft)
         if tick is not None or raft.leader_id != self.announcer.leader_id:
             self.announcer.announce_leader(raft, self.reachability.cause)
         if self.responder.rows:

@@ -4,7 +4,8 @@ A frozen leader keeps its connections open, and a ping takes longer to time out 
 successor. A shorter timeout would mistake every slow link for a failure. So once a ping is late, the client leaves a
 request with each other node, and moves when one of them responds that it leads.
 
-A client whose requests are forwarded does the same, to return to a direct connection as soon as one works.
+A client does the same while it asks its node about held requests, because a leader can be replaced without knowing it.
+So does a client whose requests are forwarded, to return to a direct connection as soon as one works.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ class LeaderProbe:
         route = self._route
         links, self._connected = self._connected, []
         # Without traffic, the forwarded calls would not gain from another route.
-        if now >= (self._ask_at if route.is_forwarding and route.target.has_calls() else self.due_at()):
+        has_reason = (route.is_forwarding or route.target.question.id) and route.target.has_calls()
+        if now >= (self._ask_at if has_reason else self.due_at()):
             self._ask_at, self._unreached = now + ASK_EVERY_SECONDS, []
             links = [link for link in route.known_links() if link is not route.target]
             if route.is_forwarding:

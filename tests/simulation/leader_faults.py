@@ -1,0 +1,94 @@
+"""The faults of a leader, and a simulated run that measures the longest call under one of them."""
+
+from functools import partial
+from itertools import combinations
+from random import Random
+
+from tests.simulation.slow_scene import SlowScene
+from tests.simulation.timed_clients import ROUTES, TimedClient
+from tests.unit.actors.simulated import ACTORS, process_of
+from zraft.client import requests
+from zraft.client.core.leases import renew
+from zraft.client.leases import grant
+
+FAULT_SECONDS = 8
+WATCHED_SECONDS = 5  # calls that begin this long after the fault count too, because a stall is noticed only after 4 s
+
+
+def _end_us(scene):
+    return scene.cluster.scheduler.now_us + FAULT_SECONDS * 1_000_000
+
+
+def kill(actor, scene, leader):
+    process_of(leader).ask_kill(actor, 0)
+
+
+def hang(actors, scene, leader):
+    for actor in actors:
+        process_of(leader).slots[actor].paused_until_us = _end_us(scene)
+
+
+def crash(scene, leader):
+    leader.crash(power=False)
+
+
+def freeze(scene, leader):
+    process_of(leader).paused_until_us = _end_us(scene)
+
+
+def hang_disk(scene, leader):
+    leader.disk.stalled_until_us = _end_us(scene)
+
+
+def cut(inward, outward, scene, leader):
+    for other in scene.machines.keys() - {leader.name}:
+        if inward:
+            scene.cluster.network.cut_link(other, leader.name, hold=False)
+        if outward:
+            scene.cluster.network.cut_link(leader.name, other, hold=False)
+
+
+_PARTS = sorted((*ACTORS, "supervisor"))
+FAULTS = {
+    **{f"kill {actor}": partial(kill, actor) for actor in sorted(ACTORS)},
+    **{f"hang {'+'.join(each)}": partial(hang, each) for size in (1, 2) for each in combinations(_PARTS, size)},
+    "crash": crash,
+    "freeze": freeze,
+    "hang disk": hang_disk,
+    "cut inward": partial(cut, True, False),
+    "cut outward": partial(cut, False, True),
+    "cut both ways": partial(cut, True, True),
+}
+
+
+def start_clients(scene, route):
+    """Start clients that only read, write or renew a lease, and clients that do all of that at once."""
+    leader = scene.pick("leader").name
+    followers = [name for name in scene.machines if name != leader]
+    calls = requests.get_value(b"k"), requests.set_key("k", "v"), renew(scene.call(grant(60, 0)).id)
+    clients = []
+    for backends in ROUTES[route](scene.cluster.shared.endpoint_of, leader, followers):
+        clients.append(shared := TimedClient(scene.cluster, f"t{len(clients)}", backends))
+        for request, pause_ms in zip(calls, (40, 110, 170), strict=True):
+            shared.call_every(request, 200 + pause_ms)
+            clients.append(TimedClient(scene.cluster, f"t{len(clients)}", backends))
+            clients[-1].repeat(request, pause_ms)
+    return clients
+
+
+def longest_call(fault, route, seed, **options):
+    """Return how many seconds the longest call takes if the leader has this fault."""
+    scene = SlowScene(seed, **options)
+    clients = start_clients(scene, route)
+    scene.run_for(800 + Random(seed).randrange(500))  # serial readers have changed to term reads by then
+    for client in clients:
+        client.durations.clear()
+    FAULTS[fault](scene, scene.pick("leader"))
+    began = clients[0].now
+    scene.run_for(1000 * WATCHED_SECONDS)
+    while clients[0].now < began + 2 * FAULT_SECONDS:
+        if all(at > began + WATCHED_SECONDS for client in clients for at in client.started.values()):
+            break
+        scene.run_for(100)
+    assert not [error for client in clients for error in client.errors]
+    return max(client.longest for client in clients)

@@ -1,0 +1,62 @@
+"""Consensus keeps telling the frontend that it leads, for as long as it would notice a successor."""
+
+import pytest
+
+from tests.unit.actors.consensus_scene import Scene
+from zraft.client.core.question import REPEAT_AFTER_SECONDS
+from zraft.messages import HeartbeatResponse, LeaderChanged, Leading
+from zraft.raft import Settings
+
+
+def confirmations(scene):
+    return [message.until_ms for message in scene.context.taken_for("frontend") if type(message) is Leading]
+
+
+def hear_from_n2(scene):
+    scene.peers_say(("n2", HeartbeatResponse(1, 0)))
+
+
+@pytest.mark.parametrize("heartbeat_ms", [50, 2_000])
+def test_each_confirmation_comes_half_a_second_before_the_previous_one_ends(heartbeat_ms):
+    scene = Scene(1, settings=Settings((3 * heartbeat_ms, 6 * heartbeat_ms), heartbeat_ms))
+    while scene.raft.leader is None:
+        scene.tick()
+        scene.sync()
+    ends_ms = confirmations(scene)
+    for _ in range(40):
+        scene.tick(heartbeat_ms)
+        scene.commit_all()
+        assert scene.clock.now_ms + 500 <= ends_ms[-1]
+        ends_ms += confirmations(scene)
+    assert len(ends_ms) <= 1 + 40 * heartbeat_ms // 250
+
+
+def test_a_new_leader_is_confirmed_before_it_is_announced_and_for_less_than_a_retry_takes():
+    scene = Scene()
+    scene.elect()
+    leading, changed = scene.context.taken_for("frontend")[-2:]
+    assert changed == LeaderChanged("n1", True)
+    assert scene.clock.now_ms < leading.until_ms < scene.clock.now_ms + 1000 * REPEAT_AFTER_SECONDS
+
+
+def test_peer_messages_confirm_a_leader_without_ticks_but_requests_do_not():
+    scene = Scene().lead()
+    scene.clock.now_ms += 1_000
+    scene.say("frontend")
+    assert not confirmations(scene)
+    hear_from_n2(scene)
+    assert confirmations(scene)
+
+
+def test_confirmations_do_not_fill_the_mailbox_of_a_hung_frontend():
+    scene = Scene().lead()
+    scene.context.full_mailboxes.add("frontend")
+    scene.clock.now_ms += 1_000
+    hear_from_n2(scene)
+    assert not confirmations(scene)
+
+
+def test_a_follower_confirms_nothing():
+    scene = Scene()
+    scene.tick(1_000)
+    assert not confirmations(scene)
