@@ -11,7 +11,7 @@ from zraft.client import requests
 from zraft.client.core.leases import renew
 from zraft.client.leases import grant
 
-FAULT_SECONDS = 8
+FAULT_SECONDS = 15  # longer than every bound
 WATCHED_SECONDS = 5  # calls that begin this long after the fault count too, because a stall is noticed only after 4 s
 
 

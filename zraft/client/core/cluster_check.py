@@ -20,7 +20,7 @@ from __future__ import annotations
 from math import inf
 
 from zraft.client.core.calls import Calls
-from zraft.client.core.cluster_round import Round
+from zraft.client.core.cluster_round import RESPONSE_SECONDS, Round
 from zraft.client.core.discovery import Leaderless
 from zraft.client.core.requests import Origin
 from zraft.client.core.route import Route
@@ -199,7 +199,10 @@ class ClusterCheck:
         self.ask_at = now + ASK_AGAIN_SECONDS
         for endpoint in ended.without_id:
             self._leaderless.ask(endpoint, now)
-            self._route.on_leaderless(self._route.link(endpoint), now)
+        # A node whose consensus hangs responds only to pings. A load balancer may choose another for a new connection.
+        for link in self._route.links.values():
+            if now - link.heard_at <= RESPONSE_SECONDS:
+                self._route.on_leaderless(link, now)
 
     def dispute_timed_out(self, now: float) -> bool:
         return now - self._disputed_since >= DISPUTE_SECONDS

@@ -1,0 +1,109 @@
+"""How long a call can take, for each fault of the leader and each route. The cluster reference publishes the bounds."""
+
+import re
+from itertools import product
+from math import ceil
+from pathlib import Path
+
+import pytest
+
+from tests.sampling import repetitions
+from tests.simulation.leader_faults import FAULT_SECONDS, FAULTS, longest_call
+from tests.simulation.slow_scene import SlowScene
+from tests.simulation.timed_clients import BALANCER, ROUTES, TimedClient
+from zraft.client import requests
+
+# These are literals, so that changing a timeout in the source fails this test instead of moving its bounds.
+ELECTION = 0.3  # the upper end of `election_timeout_ms`
+FAILOVER = 2 * ELECTION + 0.2  # with a split vote, a tunnel to the new leader, and the client's pauses
+CHECK_QUORUM = ELECTION
+DISK_TIMEOUT = 5 * ELECTION
+STALL = 4 + 0.5  # with the interval between two probes
+RETRY = 1.0  # of a request that the node does not list
+LEADERLESS = 1.0  # until a client replaces its connection to a load balancer
+SILENCE = 3.4  # likewise without any response
+RECONNECT_BACKOFF = 3.0  # at most, before the third connection
+
+RESTART = "crashes, or an actor restarts"
+FREEZE = "freezes, or `frontend` hangs together with `consensus` or `transport`"
+CUT = "is cut off in either direction, or `consensus` or `transport` hangs"
+DISK = "has a disk or a `log_writer` that hangs"
+STALLED = "has an `applier` or `election_timer` that hangs"
+FRONTEND = "has a `frontend` that hangs"
+BOUNDS = {  # in seconds, in the order of ROUTES
+    RESTART: (FAILOVER, FAILOVER, FAILOVER),
+    FREEZE: (FAILOVER, FAILOVER, SILENCE + FAILOVER),
+    CUT: (CHECK_QUORUM + FAILOVER, CHECK_QUORUM + FAILOVER, RETRY + LEADERLESS + FAILOVER),
+    DISK: (DISK_TIMEOUT + FAILOVER, DISK_TIMEOUT + FAILOVER, DISK_TIMEOUT + RETRY + FAILOVER),
+    STALLED: (STALL + FAILOVER, STALL + FAILOVER, STALL + FAILOVER),
+    FRONTEND: (STALL + FAILOVER, STALL + FAILOVER, STALL + FAILOVER + SILENCE + RECONNECT_BACKOFF),
+}
+
+USUAL = [
+    ("kill applier", "direct"),
+    ("crash", "forwarded"),
+    ("freeze", "direct"),
+    ("freeze", "load balancer"),
+    ("cut inward", "forwarded"),
+    ("cut both ways", "load balancer"),
+    ("hang disk", "direct"),
+    ("hang consensus+supervisor", "direct"),
+    ("hang consensus+supervisor", "load balancer"),
+    ("hang election_timer+transport", "load balancer"),
+    ("hang applier", "load balancer"),
+    ("hang frontend", "forwarded"),
+]
+OTHERS = [cell for cell in product(FAULTS, ROUTES) if cell not in USUAL]
+
+
+def row_of(fault):
+    """Return the row of BOUNDS, or None if nothing notices the fault, because that is the supervisor's job."""
+    verb, *hung = re.split("[ +]", fault)
+    if verb != "hang":
+        return {"freeze": FREEZE, "cut": CUT}.get(verb, RESTART)
+    if "consensus" in hung or "transport" in hung:
+        return FREEZE if "frontend" in hung else CUT
+    if stalled := {"frontend", "applier", "election_timer"}.intersection(hung):
+        return None if "supervisor" in hung else FRONTEND if "frontend" in stalled else STALLED
+    return DISK if "disk" in hung or "log_writer" in hung else RESTART
+
+
+def bound(fault, route):
+    row = row_of(fault)
+    return FAULT_SECONDS + FAILOVER if row is None else dict(zip(ROUTES, BOUNDS[row], strict=True))[route]
+
+
+@pytest.mark.parametrize(("fault", "route"), USUAL + repetitions(OTHERS))
+def test_no_call_exceeds_its_bound(fault, route):
+    assert longest_call(fault, route, seed=0) <= bound(fault, route)
+
+
+def test_a_call_leaves_an_isolated_leader_before_a_long_election_timeout_has_passed():
+    scene = SlowScene(election_timeout_ms=(1_000, 4_000), heartbeat_ms=200)
+    leader, endpoint_of = scene.pick("leader"), scene.cluster.shared.endpoint_of
+    client = TimedClient(scene.cluster, "client", {endpoint_of[node]: [node] for node in scene.machines})
+    client.repeat(requests.set_key("k", "v"), 50)
+    scene.run_for(500)
+    scene.cut_off(leader)
+    assert scene.ms_until(lambda: scene.leader() not in (None, leader)) < 3_500, "this seed shows nothing"
+    done = len(client.durations)
+    assert scene.ms_until(lambda: len(client.durations) > done) < 100
+
+
+@pytest.mark.parametrize("fault", ["hang consensus", "hang consensus+supervisor"])
+@pytest.mark.parametrize("after_ms", [100, 5_000])
+def test_a_new_client_leaves_a_former_leader_behind_a_load_balancer(fault, after_ms):
+    scene = SlowScene()
+    leader = scene.pick("leader")
+    FAULTS[fault](scene, leader)
+    scene.run_for(after_ms)
+    client = TimedClient(scene.cluster, "late", {BALANCER: sorted(scene.machines, key=leader.name.__ne__)})
+    client.repeat(requests.set_key("k", "v"), 50)
+    scene.run_until(lambda: client.durations, 1000 * (SILENCE + FAILOVER))
+    assert not client.errors
+
+
+def test_the_cluster_reference_has_these_bounds():
+    page = (Path(__file__).parents[2] / "docs/reference/cluster.md").read_text()
+    rows = [[row, *(f"{ceil(round(10 * each, 6)) / 10:g} s" for each in bounds)] for row, bounds in BOUNDS.items()]
+    assert "\n".join(f"| {' | '.join(row)} |" for row in rows) in page
