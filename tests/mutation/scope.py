@@ -55,8 +55,8 @@ SCOPE = {
     "client/core/link.py": """
         client/test_core_reconnects.py client/test_core_routing.py client/test_core_backpressure.py
         client/test_core_calls.py client/test_core_outcomes.py client/test_core_forwarding.py
-        client/test_core_causes.py client/test_core_clusters.py client/test_core_liveness.py""",
-    "client/core/question.py": "client/test_core_questions.py client/test_core_routing.py client/test_core_watches.py",
+        client/test_core_causes.py client/test_core_clusters.py client/test_core_liveness.py
+        client/test_core_questions.py client/test_core_revocation.py""",
     "client/core/validity.py": "client/test_final_loss.py client/test_client_leases.py",
     "client/core/renumbering.py": "client/test_renumbering.py",
     "client/core/denials.py": "client/test_core_denials.py client/test_credentials.py",

@@ -26,12 +26,12 @@ def find_mismatches(cluster: ClusterView) -> list[tuple[str, str]]:
 
 
 def _of_links(cluster: ClusterView) -> Iterator[tuple[str, str]]:
-    """If the leader's working links have two addresses too, a difference does not explain why a member is cut off."""
+    """Behind proxies, every link has two addresses. A wrong one breaks one direction, and a cut breaks both."""
+    mismatches, leader = link_mismatches(cluster, LASTING_DISCONNECT_MS), cluster.leader.get("node")
     heard = [each for each in cluster.responding_members if cluster.leader_hears(each["node"])]
     has_proxies = any(address_mismatch(*ends, "peer") for ends in permutations(heard, 2) if cluster.leader in ends)
-    for link, message in link_mismatches(cluster, LASTING_DISCONNECT_MS).items():
-        if not has_proxies or all(map(cluster.leader_hears, link)):
-            yield message, LINK_REMEDY
+    cut_off = {name for sender, name in mismatches if has_proxies and sender == leader and (name, leader) in mismatches}
+    return ((message, LINK_REMEDY) for link, message in mismatches.items() if cut_off.isdisjoint(link))
 
 
 def _of_new_nodes(nodes: Sequence[Report], best: Report) -> Iterator[tuple[str, str]]:

@@ -13,6 +13,7 @@ import zmq
 from zraft.net.addresses import split_endpoint
 from zraft.net.native_threads import native
 from zraft.net.options import HANDSHAKE_SECONDS
+from zraft.protocol.rejections import Reason, classify
 
 _EVENT = struct.Struct("=Hi")
 _ABORTED = int(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
@@ -109,6 +110,11 @@ class Handshakes:
                 self.last_error = "rejected these credentials"
             else:
                 self.last_error = _mismatch(self._has_credentials)
+
+    @property
+    def has_outdated_rejection(self) -> bool:
+        """Whether only an earlier connection had its credentials rejected. The node may be down by now."""
+        return not self.is_done and classify(self.last_error) is Reason.CREDENTIALS_REJECTED
 
     def close(self) -> None:
         """Stop monitoring. Call this before closing the socket."""

@@ -16,6 +16,7 @@ from tests.unit.actors.frontend_scene import (
     B,
     Scene,
 )
+from zraft.actors.frontend.leadership import GRACE_MS
 from zraft.messages import LeaderChanged, Leading, Responses
 from zraft.protocol.codec import Op, pack_command
 from zraft.protocol.wire.clients import LEADER_ONLY, MAX_REQUESTS_PER_FRAME, WHAT_IS_PENDING, unpack_ids
@@ -57,17 +58,27 @@ def test_a_connection_learns_of_its_own_queued_and_running_requests():
     assert listed(scene) == [2, 4]
 
 
-@pytest.mark.parametrize(("silent_ms", "ids"), [(499, [1]), (500, [])])
-def test_nothing_is_listed_while_consensus_is_overdue(silent_ms, ids):
+def in_doubt():
+    scene = silent_for(500)
+    listed(scene)
+    scene.context.clock.now_ms += GRACE_MS
+    assert listed(scene) == []
+    return scene
+
+
+@pytest.mark.parametrize(("silent_ms", "later_ms", "ids"), [(499, 900, [1]), (500, 199, [1]), (500, 200, [])])
+def test_nothing_is_listed_once_consensus_has_stayed_overdue(silent_ms, later_ms, ids):
     scene = silent_for(silent_ms)
+    assert listed(scene) == [1], "the whole process may have been paused"
+    scene.context.clock.now_ms += later_ms
     assert listed(scene) == ids
     scene.say("consensus", Leading(scene.context.now_ms() + 500))
+    scene.context.clock.now_ms += 499
     assert listed(scene) == [1]
 
 
 def test_a_leader_in_doubt_rejects_what_needs_consensus_and_draws_no_clients():
-    scene = silent_for(500)
-    listed(scene)
+    scene = in_doubt()
     requests = (2, WRITE, LARGE_WRITE), (3, WATCH, b""), (4, TERM, b""), (5, READ_HERE, b""), (6, PING, LEADER_ONLY)
     assert [receiver for receiver, _ in scene.ask(*requests)] == ["applier"]
     assert scene.answers() == [(each, NOT_LEADER, b"") for each in (2, 3, 4)]
@@ -76,15 +87,12 @@ def test_a_leader_in_doubt_rejects_what_needs_consensus_and_draws_no_clients():
 
 
 def test_a_deposed_leader_lets_consensus_redirect_again():
-    scene = silent_for(500)
-    listed(scene)
+    scene = in_doubt()
     scene.say("consensus", LeaderChanged("n2", True))
-    assert listed(scene) == []
+    for _ in range(3):
+        scene.context.clock.now_ms += GRACE_MS
+        assert listed(scene) == []
     assert [receiver for receiver, _ in scene.ask((2, READ, b""))] == ["consensus"]
-
-
-def test_a_pause_of_the_process_alone_causes_no_rejection():
-    assert [receiver for receiver, _ in silent_for(1_000).ask((2, READ, b""))] == ["consensus"]
 
 
 def test_a_former_leader_lists_nothing():

@@ -3,7 +3,8 @@
 import pytest
 
 from tests.unit.actors.consensus_scene import Scene
-from zraft.client.core.question import REPEAT_AFTER_SECONDS
+from zraft.actors.frontend.leadership import GRACE_MS
+from zraft.client.core.link import REPEAT_AFTER_SECONDS
 from zraft.messages import HeartbeatResponse, LeaderChanged, Leading
 from zraft.raft import Settings
 
@@ -17,18 +18,26 @@ def hear_from_n2(scene):
 
 
 @pytest.mark.parametrize("heartbeat_ms", [50, 2_000])
-def test_each_confirmation_comes_half_a_second_before_the_previous_one_ends(heartbeat_ms):
-    scene = Scene(1, settings=Settings((3 * heartbeat_ms, 6 * heartbeat_ms), heartbeat_ms))
+def test_each_confirmation_comes_well_before_the_previous_one_ends(heartbeat_ms):
+    scene = Scene(settings=Settings((3 * heartbeat_ms, 6 * heartbeat_ms), heartbeat_ms))
+    scene.elect()
+    ends_ms = confirmations(scene)
+    for _ in range(40):
+        scene.commit_all()
+        hear_from_n2(scene)
+        scene.tick(heartbeat_ms)
+        assert scene.clock.now_ms + 250 <= ends_ms[-1]
+        ends_ms += confirmations(scene)
+    assert len(ends_ms) <= 1 + 40 * heartbeat_ms // 250
+
+
+def test_the_only_voter_needs_no_further_confirmation():
+    """It serves without ticks, and no peer message could confirm it."""
+    scene = Scene(1)
     while scene.raft.leader is None:
         scene.tick()
         scene.sync()
-    ends_ms = confirmations(scene)
-    for _ in range(40):
-        scene.tick(heartbeat_ms)
-        scene.commit_all()
-        assert scene.clock.now_ms + 500 <= ends_ms[-1]
-        ends_ms += confirmations(scene)
-    assert len(ends_ms) <= 1 + 40 * heartbeat_ms // 250
+    assert confirmations(scene)[-1] > scene.clock.now_ms + 10**12
 
 
 def test_a_new_leader_is_confirmed_before_it_is_announced_and_for_less_than_a_retry_takes():
@@ -36,7 +45,7 @@ def test_a_new_leader_is_confirmed_before_it_is_announced_and_for_less_than_a_re
     scene.elect()
     leading, changed = scene.context.taken_for("frontend")[-2:]
     assert changed == LeaderChanged("n1", True)
-    assert scene.clock.now_ms < leading.until_ms < scene.clock.now_ms + 1000 * REPEAT_AFTER_SECONDS
+    assert 0 < leading.until_ms - scene.clock.now_ms < 1000 * REPEAT_AFTER_SECONDS - GRACE_MS
 
 
 def test_peer_messages_confirm_a_leader_without_ticks_but_requests_do_not():

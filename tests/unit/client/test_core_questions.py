@@ -5,7 +5,7 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, ok
 from zraft.client import requests
-from zraft.client.core.question import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
+from zraft.client.core.link import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
 from zraft.protocol.wire.clients import LEADER_ONLY, pack_ids
 
 STEP = 0.05
@@ -86,6 +86,17 @@ def test_a_question_makes_the_client_ask_the_others_to_report_when_they_lead(scr
     assert [probe.endpoint for probe in script.leader_probes] == [B, C]
     script.response(script.leader_probes[1], body=LEADER_ONLY)
     assert [(again.endpoint, again.body) for again in script.sent()[:2]] == [(C, each.body) for each in attempts]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_second_address_of_the_same_node_gets_the_calls_only_if_the_first_is_silent(script, is_silent):
+    """The client may have been given a host name or a load balancer, and the node advertises its IP address."""
+    script.frontend_id[B] = script.frontend_id[A]
+    two_reads(script)
+    ask_and_wait(script, 0)
+    script.sent(after=0.2 if is_silent else 0.06)
+    script.response(script.leader_probes[0], body=LEADER_ONLY)
+    assert {again.endpoint for again in script.sent()} == ({B} if is_silent else set())
 
 
 def test_a_late_list_causes_no_retry_of_a_request_that_followed_the_question(script):

@@ -6,8 +6,7 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.core.link import TRANSFER_SECONDS
-from zraft.client.core.question import REPEATED_BYTES_A_SECOND
+from zraft.client.core.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
 from zraft.errors import OutcomeUnknown
 from zraft.protocol.kinds import RequestKind

@@ -4,12 +4,13 @@ from math import inf
 
 import pytest
 
-from tests.unit.client.scripted_cluster import A, B, C, Script
+from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.client.core.core import OPEN_SECONDS
 from zraft.client.core.route import REVOKED, REVOKED_SECONDS
 from zraft.errors import OutcomeUnknown, PermissionDenied
 from zraft.protocol.rejections import Reason, reason_of
+from zraft.protocol.wire.clients import LEADER_ONLY
 
 TUNNEL = "tcp://127.0.0.1:9000"
 ENOUGH = REVOKED_SECONDS + 3
@@ -26,8 +27,8 @@ def watching(*endpoints):
 
 @pytest.mark.parametrize(
     ("endpoints", "rejecting"),
-    [((A, B, C), {A, B, C}), ((A, B, C), {B, C}), ((A,), {B, C}), ((A,), {A}), ((TUNNEL,), {TUNNEL})],
-    ids=["all", "most", "discovered nodes", "behind a firewall", "behind a tunnel"],
+    [((A, B, C), {A, B, C}), ((A, B, C), {B, C}), ((A,), {B, C}), ((TUNNEL,), {TUNNEL})],
+    ids=["all", "most", "discovered nodes", "behind a tunnel"],
 )
 def test_a_watch_ends_once_most_nodes_within_reach_have_rejected_it_for_a_while(endpoints, rejecting):
     script, watch = watching(*endpoints)
@@ -43,8 +44,8 @@ def test_a_watch_ends_once_most_nodes_within_reach_have_rejected_it_for_a_while(
 
 @pytest.mark.parametrize(
     ("endpoints", "rejecting"),
-    [((A, B, C), set()), ((A, B, C), {A}), ((A, B), {A}), ((A,), {B}), ((TUNNEL,), set())],
-    ids=["an outage", "one outdated node", "one of two", "a discovered node", "a closed tunnel"],
+    [((A, B, C), set()), ((A, B, C), {A}), ((A, B), {A}), ((A,), {A}), ((TUNNEL,), {B}), ((TUNNEL,), set())],
+    ids=["an outage", "one outdated node", "one of two", "the only endpoint", "a discovered node", "a closed tunnel"],
 )
 def test_a_watch_outlasts_an_outage_with_a_minority_that_rejects_it(endpoints, rejecting):
     script, watch = watching(*endpoints)
@@ -54,11 +55,38 @@ def test_a_watch_outlasts_an_outage_with_a_minority_that_rejects_it(endpoints, r
 
 
 def test_a_discovered_node_that_has_worked_counts_while_it_is_down():
-    script, watch = watching(A)
+    script, watch = watching(TUNNEL)
     script.sign_of_life(B)
-    script.down, script.rejecting = {B, C}, {A}
+    script.down, script.rejecting = {A, B, C}, {TUNNEL}
     script.sent(after=2 * ENOUGH)
     assert not watch.times
+
+
+@pytest.mark.parametrize("leads_later", [False, True])
+def test_members_behind_a_firewall_do_not_count_while_requests_are_forwarded(leads_later):
+    script = Script(A)
+    script.members, script.down = {A: [A, B, C]}, {B, C}
+    script.get()
+    while not (attempt := script.next_attempt()).is_forwarded:
+        script.response(attempt, NOT_LEADER, B.encode())
+    script.response(attempt, body=ok(None, 1))
+    if leads_later:
+        script.response([each for each in script.leader_probes if each.endpoint == A][-1], body=LEADER_ONLY)
+    watch = script.submit(requests.watch(0, b"k", None), inf)
+    script.rejecting = {A}
+    script.sent(after=ENOUGH)
+    assert watch.times == (not leads_later)
+
+
+def test_the_time_without_calls_does_not_count():
+    script, watch = watching(A, B, C)
+    script.core.cancel(watch.call)
+    script.rejecting = {A, B, C}
+    for _ in range(3):
+        read = script.get(timeout=4)
+        script.sent(after=4.1)
+        assert reason_of(read.error) is Reason.OTHER
+        script.now += 60
 
 
 @pytest.mark.parametrize("interruption", ["frame", "handshake", "outage"])
@@ -84,7 +112,7 @@ def test_credentials_that_have_never_worked_may_still_reach_the_nodes():
     script.rejecting = {A, B, C}
     watch = script.submit(requests.watch(0, b"k", None), inf)
     script.sent(after=2 * ENOUGH)
-    assert not watch.times and not script.core._route.is_revoked(script.now)
+    assert not watch.times and not script.core._route.is_revoked()
 
 
 def test_a_timeout_behind_a_tunnel_reports_the_revocation():

@@ -11,7 +11,7 @@ from tests.unit.client.scripted_cluster import A, B, C, Script
 from tests.wording import facts
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
-from zraft.client.core.route import REVOKED
+from zraft.client.core.route import REVOKED, REVOKED_SECONDS
 from zraft.client.credentials import CredentialsFile, find_credentials
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.protocol.permissions import NEEDS_LEVEL_3, Denied
@@ -105,8 +105,8 @@ def test_credentials_count_as_revoked_once_most_nodes_reject_them(rejecting, is_
     script = Script()
     script.get()
     script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
-    outcome = script.get(timeout=3.0)
-    for _ in range(200):
+    outcome = script.get(timeout=REVOKED_SECONDS + 2)
+    for _ in range(650):
         script.now += 0.02
         script.core.tick(script.now)
         for outgoing in script.core.frames_to_send(script.now):

@@ -159,6 +159,18 @@ def test_a_rejected_client_is_accepted_once_it_is_listed(make):
     eventually(lambda: isinstance(exchange(server, dealer), tuple))
 
 
+def test_a_rejection_is_forgotten_once_the_node_is_down(make, monkeypatch):
+    """Otherwise an outage that follows a brief rejection would count as a revocation."""
+    monkeypatch.setattr("zraft.net.dealer.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("zraft.net.dealer.AUTH_REOPEN_SECONDS", 0.2)
+    server = make(Server, LISTENING)
+    server.known.clear()
+    dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
+    assert exchange(server, dealer) == "rejected these credentials"
+    server.close()
+    eventually(lambda: not dealer.send(b"hello") and not dealer.last_error())
+
+
 @pytest.mark.parametrize("key", [None, KNOWN])
 def test_a_link_recovers_when_the_peer_enables_or_disables_auth(make, key):
     """In a rolling restart, one of the two nodes switches first."""

@@ -35,11 +35,12 @@ from zraft.messages import (
     SaveClusterId,
 )
 from zraft.protocol.levels import LEVEL_4
+from zraft.protocol.limits import MAX_SIGNED
 from zraft.raft import Address, Membership, Raft
 
 NOTICE_INTERVAL_MS = 250
 LEADING_INTERVAL_MS = 250
-LEADING_DELAY_MS = 500  # how late `Leading` may be: with the interval, less than the second after which clients retry
+LEADING_DELAY_MS = 250  # with the interval and the frontend's grace, less than the second after which clients retry
 NO_LEADER = LeaderChanged("", False)
 
 log = logging.getLogger(__name__)
@@ -232,10 +233,12 @@ class Announcer:
 
     def confirm_leading(self, raft: Raft) -> None:
         """Send `Leading`, because a tick or a peer message has left this node the leader."""
-        now_ms = self.context.now_ms()
-        self.confirm_at_ms = now_ms + LEADING_INTERVAL_MS
+        self.confirm_at_ms = self.context.now_ms() + LEADING_INTERVAL_MS
+        until_ms = self.confirm_at_ms + raft.tick_ms + LEADING_DELAY_MS
+        if not raft.peers:
+            until_ms = MAX_SIGNED  # nobody can replace the only voter
         if self.context.has_credit("frontend"):
-            self.context.send("frontend", Leading(self.confirm_at_ms + raft.tick_ms + LEADING_DELAY_MS))
+            self.context.send("frontend", Leading(until_ms))
 
     def on_move_notice(self, raft: Raft, peer: str, store_id: int, notice: MoveNotice) -> None:
         if self.addresses.on_notice(raft.membership, peer, store_id, notice):

@@ -48,6 +48,12 @@ class LeaderProbe:
                 links.append(route.target)  # if it leads itself, forwarding can end
         return [link for link in links if route.links.get(link.endpoint) is link]
 
+    def is_same_node(self, link: Link, now: float) -> bool:
+        """Return whether `link` is a second address of a target that responds. Moving would only resend its calls."""
+        target = self._route.target
+        is_silent = target.ping_sent_at is not None and now >= target.ping_sent_at + LATE_PING_SECONDS
+        return link is not target and link.responder is target.responder and not is_silent
+
     def on_send_failed(self, link: Link) -> None:
         self._unreached.append(link)
 

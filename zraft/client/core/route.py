@@ -13,10 +13,9 @@ from math import inf
 from typing import Protocol
 
 from zraft.client.core.endpoints import DEFAULT_ENDPOINTS, is_endpoint
-from zraft.client.core.link import Call, Link, LinkState
-from zraft.client.core.question import REPEATED_BYTES_A_SECOND
+from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link, LinkState
 from zraft.flow import limits
-from zraft.protocol.rejections import Reason, classify
+from zraft.protocol.rejections import Reason
 from zraft.protocol.wire.clients import ResponseStatus
 
 # The backoff when there is no leader or a node is overloaded. Jitter prevents a thundering herd.
@@ -103,6 +102,7 @@ class Route:
         self._tried_again: set[str] = set()  # those of `_tried` that a redirect has made the target once more
         self._searching_since = 0.0  # when a failure last ended the settled state
         self._busy_since = inf  # the first BUSY or UNKNOWN since the last success, even from an earlier target
+        self._has_forwarded = False  # whether the latest route that worked was indirect
         self._proof = False  # see `take_proof`
         self._spares: dict[str, Link] = {}  # see `close_spare`
 
@@ -128,6 +128,7 @@ class Route:
         if not self.is_searching:
             return False
         self.is_searching = False
+        self._has_forwarded = self.is_forwarding
         link.on_leader_reached()
         for each in self.links.values():
             each.on_leader_found()
@@ -162,7 +163,7 @@ class Route:
 
     def leads(self, link: Link) -> None:
         """Send directly to `link` from now on, because its node has reported that it leads."""
-        self.is_forwarding = False
+        self.is_forwarding = self._has_forwarded = False
         self.hold_until = 0.0
         self._busy_since = inf
         self._set_target(link)
@@ -299,15 +300,17 @@ class Route:
         backoff = RECONNECT_SECONDS * self._rng.uniform(0, 2**doublings - 1) if doublings else 0.0
         return backoff + (MEMBER_RECONNECT_SECONDS if link.endpoint in self._advertised else 0.0)
 
-    def is_revoked(self, now: float) -> bool:
-        """Return whether most nodes that this client can reach have rejected its credentials for a while.
+    def is_revoked(self) -> bool:
+        """Return whether most nodes have kept rejecting credentials that have worked.
 
-        Behind a tunnel or a firewall, the addresses that the members advertise never work, and so never reject.
+        Behind a tunnel or a firewall, some members' addresses never work, and so never reject anything. For any other
+        client they count, because they may merely be down.
         """
-        links = self.links.values()
-        usable = [each for each in links if each.connected or each.endpoint in self.given or each.rejected_since != inf]
-        rejecting = sum(now - link.rejected_since >= REVOKED_SECONDS for link in usable)
-        return 2 * rejecting > len(usable) and any(link.connected for link in usable)
+        links = list(self.links.values())
+        if self._has_forwarded or not self._advertised:
+            links = [link for link in links if link.connected or link.endpoint in self.given or link.is_rejecting]
+        rejecting = sum(link.rejected_seconds >= REVOKED_SECONDS for link in links)
+        return 2 * rejecting > len(links) and any(link.connected for link in links)
 
     # ---- the members ---------------------------------------------------------------------------------------------
 
@@ -441,8 +444,7 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
         is_default = tuple(route.given) == DEFAULT_ENDPOINTS
         advice = ": start a local cluster with `zraft-cluster`, or set ZRAFT_ENDPOINTS" if is_default else ""
         return f"timed out; no node can be reached at {', '.join(route.links)}{advice}", Reason.OTHER
-    rejecting = sum(classify(link.last_error) is Reason.CREDENTIALS_REJECTED for link in route.links.values())
-    if 2 * rejecting > len(route.links) or route.is_revoked(call.deadline):
+    if route.is_revoked():
         return f"timed out; {REVOKED}", Reason.CREDENTIALS_REVOKED
     is_at_leader = call.link is route.target and not route.is_searching
     if is_at_leader and not last_error.startswith(route.target.endpoint):

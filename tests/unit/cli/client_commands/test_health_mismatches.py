@@ -233,6 +233,18 @@ def test_no_file_is_blamed_for_a_cut_if_the_working_links_have_proxies_too(three
     assert status == 1 and mentions(text, "n3 has no working connection ... network") and OTHER not in text
 
 
+def test_a_wrong_address_of_the_leader_is_named_although_the_working_links_have_proxies(three):
+    isolate_n3(three, ["n1", "n2", "n3"])
+    three.cut = {("n3", "n1")}
+    assert mentions(troubles(), f"n3 has no connection to n1 ... {OTHER}")
+
+
+def test_wrong_addresses_in_both_directions_are_named_if_no_working_link_has_a_proxy(three):
+    isolate_n3(three, ["n3"])
+    three.n3["members"][0]["peer"] = OTHER
+    assert mentions(troubles(), f"n3 has no connection to n1 ... {OTHER}")
+
+
 def test_a_broken_link_between_followers_is_named_although_the_working_links_have_proxies(three):
     three.n1["members"][1]["peer"] = three.n3["members"][1]["peer"] = OTHER
     three.cut.add(("n3", "n2"))
