@@ -62,13 +62,14 @@ FAULTS = {
 
 
 def start_clients(scene, route):
-    """Start clients that only read, write or renew a lease, and clients that do all of that at once."""
+    """Start clients that only read, write or renew a lease, and clients that do all of that at once, beside a watch."""
     leader = scene.pick("leader").name
     followers = [name for name in scene.machines if name != leader]
     calls = requests.get_value(b"k"), requests.set_key("k", "v"), renew(scene.call(grant(60, 0)).id)
     clients = []
     for backends in ROUTES[route](scene.cluster.shared.endpoint_of, leader, followers):
         clients.append(shared := TimedClient(scene.cluster, f"t{len(clients)}", backends))
+        shared.watch(since=0)
         for request, pause_ms in zip(calls, (40, 110, 170), strict=True):
             shared.call_every(request, 200 + pause_ms)
             clients.append(TimedClient(scene.cluster, f"t{len(clients)}", backends))

@@ -36,3 +36,24 @@ def test_reads_continue_after_a_restart(killed, late):
         process_of(leader).ask_kill(name, 0)
     scene.run_for(1_500)
     assert reader.longest < 0.3 and not reader.errors
+
+
+@pytest.mark.parametrize(
+    ("relay", "about", "receiver"), [("frontend", "applier", "consensus"), ("consensus", "frontend", "applier")]
+)
+@pytest.mark.parametrize("restarts", ["relay", "receiver"])
+def test_a_notice_is_relayed_again_if_either_end_restarts(relay, about, receiver, restarts):
+    """A new relay has never sent it, and a new receiver may have started before the restart that it concerns."""
+
+    def deliver(to, envelope):
+        sent.append((to, envelope.message))
+        process.deliver(to, envelope)
+
+    scene, sent = SlowScene(), []
+    process = process_of(scene.pick("leader"))
+    process.ask_kill(about, 0)
+    scene.run_for(50)
+    process.slots[relay]._deliver = deliver
+    process.ask_kill(relay if restarts == "relay" else receiver, 0)
+    scene.run_for(50)
+    assert (receiver, ActorRestarted(about, 2)) in sent

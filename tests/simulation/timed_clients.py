@@ -4,6 +4,7 @@ from itertools import count
 from math import inf
 from random import Random
 
+from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.sim.scheduler import NEVER_US
 
@@ -66,6 +67,13 @@ class TimedClient:
         """Call at a fixed rate, like a server with many users, so that some call is always pending during a fault."""
         self._call(request, lambda: None)
         self._later(interval_ms, self.call_every, request, interval_ms)
+
+    def watch(self, since):
+        """Keep watching a key that never changes. These long polls are not timed."""
+        self._core.submit(
+            requests.watch(since, b"quiet", b"quiet\0"), inf, lambda *_: self._later(0, self.watch, since)
+        )
+        self._run()
 
     def take(self, endpoint, frame):
         self._core.on_frame(endpoint, frame, self.now)

@@ -233,10 +233,11 @@ def test_no_file_is_blamed_for_a_cut_if_the_working_links_have_proxies_too(three
     assert status == 1 and mentions(text, "n3 has no working connection ... network") and OTHER not in text
 
 
-def test_a_wrong_address_of_the_leader_is_named_although_the_working_links_have_proxies(three):
+@pytest.mark.parametrize(("sender", "receiver"), [("n3", "n1"), ("n1", "n3")])
+def test_a_link_that_fails_in_one_direction_is_named_although_the_working_links_have_proxies(three, sender, receiver):
     isolate_n3(three, ["n1", "n2", "n3"])
-    three.cut = {("n3", "n1")}
-    assert mentions(troubles(), f"n3 has no connection to n1 ... {OTHER}")
+    three.cut = {(sender, receiver)}
+    assert mentions(troubles(), f"{sender} has no connection to {receiver} ... {OTHER}")
 
 
 def test_wrong_addresses_in_both_directions_are_named_if_no_working_link_has_a_proxy(three):
