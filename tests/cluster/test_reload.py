@@ -2,6 +2,7 @@
 
 import os
 import pty
+import shutil
 import signal
 import subprocess
 import sys
@@ -126,6 +127,30 @@ def test_a_service_survives_sighup_during_startup_and_with_an_invalid_file(progr
         wait_for("previous settings")
         process.terminate()
         assert process.wait(SECONDS) == 0
+
+
+def test_a_reload_follows_the_links_of_a_kubernetes_volume(files, monkeypatch):
+    """The kubelet writes a new directory, points `..data` to it, and deletes the old one."""
+    node, folder = files.nodes["n1"], files.folder
+    settings = {name: value for name, value in node.config.items() if name != "node"}
+
+    def publish(version, **changes):
+        (folder / version).mkdir()
+        (folder / version / "node.yaml").write_text(yaml.safe_dump(settings | changes))
+        (folder / "..new").symlink_to(version)
+        (folder / "..new").replace(folder / "..data")
+
+    publish("..1")
+    node.config_path.unlink()
+    node.config_path.symlink_to("..data/node.yaml")
+    monkeypatch.setenv("ZRAFT_NODE", "n1")
+    with running("node", files, "", stdin=subprocess.DEVNULL) as (process, wait_for):
+        wait_for(READY["node"])
+        publish("..2", quota_bytes=20 * MIB)
+        shutil.rmtree(folder / "..1")
+        process.send_signal(signal.SIGHUP)
+        wait_for(f"quota_bytes {20 * MIB}")
+    assert "restart the node" not in (folder / "output").read_text()
 
 
 @pytest.mark.parametrize("program", READY)

@@ -115,7 +115,8 @@ def process_of(report: Report) -> NodeOnThisMachine:
     if config is None:
         raise Failure(
             f"process {pid} on this machine is not the zraft-node of {node}: "
-            "if the node runs on another host or in a container, run this command there",
+            "if the node runs on another host or in a container, run this command there; "
+            f"if its configuration omits `node`, set ZRAFT_NODE={node}",
             ExitStatus.FAILED,
         )
     return NodeOnThisMachine(pid, config)

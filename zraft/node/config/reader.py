@@ -40,7 +40,10 @@ MIN_HISTORY_BYTES = 4 * 1024 * 1024
 
 MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 1024 * 1024, 1 << 53
 
-_REQUIRED = ("node", "data_dir", "cluster")
+NODE_VARIABLE = "ZRAFT_NODE"
+"""Names the node if its file does not, so that all nodes can share one file."""
+
+_REQUIRED = ("data_dir", "cluster")
 _OPTIONAL = (
     "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
     "threads", "history_bytes", "http", "log", "auth_dir", "json_role", "quota_bytes", "repairs_per_day",
@@ -91,16 +94,17 @@ class _Reader:
 
     def validate(self, values: object) -> Config:
         self._values = self._mapping((), values)
-        self._check_names((), self._values, _REQUIRED + _OPTIONAL, required=_REQUIRED)
-        node = self._node_id(("node",), self._values["node"])
+        self._check_names((), self._values, ("node", *_REQUIRED, *_OPTIONAL), required=_REQUIRED)
+        origin, node = self._own_name()
         join = self._flag("join")
         cluster = self._cluster()
         if node not in cluster and not join:
             known = ", ".join(cluster)
-            self._reject(("node",), f"{node!r} is not in `cluster` ({known}): add it there, or set `join: true`")
+            advice = "correct the name, add it there, or set `join: true`"
+            self._reject(origin, f"{node!r} is not in `cluster` ({known}): {advice}")
         bind = self._bind(node, cluster)
         own = {key: self._address((key,), self._values[key], listen=True) for key in OWN_PORTS if key in self._values}
-        self._check_listeners(bind, own, cluster)
+        self._check_listeners(node, bind, own, cluster)
         auth_dir = self._auth_dir()
         json = own.get("json")
         json_role = self._json_role(json)
@@ -280,6 +284,16 @@ class _Reader:
 
     # Settings
 
+    def _own_name(self) -> tuple[_Key, str]:
+        """Return the setting or variable that names this node, and the name."""
+        if "node" in self._values:
+            return ("node",), self._node_id(("node",), self._values["node"])
+        name = os.environ.get(NODE_VARIABLE)
+        if not name:
+            state = f"{NODE_VARIABLE} is {'not set' if name is None else 'empty'}"
+            self._reject((), f"the setting `node` is missing, and {state}: set one of them to this node's id")
+        return (NODE_VARIABLE,), self._node_id((NODE_VARIABLE,), name)
+
     def _directory(self, name: str, expected: str) -> tuple[Path, str]:
         """Return the absolute path of a directory setting, and a warning or ""."""
         value = self._any_text((name,), self._values[name], expected)
@@ -326,12 +340,14 @@ class _Reader:
         bind = {use: self._address(("bind", use), address, listen=True) for use, address in given.items()}
         return cluster[node]._replace(**bind) if node in cluster else Addresses(**bind)
 
-    def _check_listeners(self, bind: Addresses, own: Mapping[str, str], cluster: Mapping[str, Addresses]) -> None:
+    def _check_listeners(
+        self, own_name: str, bind: Addresses, own: Mapping[str, str], cluster: Mapping[str, Addresses]
+    ) -> None:
         """Reject conflicting listen addresses, and non-loopback addresses without `auth_dir` or `insecure`."""
         listeners: dict[_Key, str] = {}
         given = self._mapping(("bind",), self._values.get("bind", {}))
         for use, address in zip(Addresses._fields, bind, strict=True):
-            where: _Key = ("bind", use) if use in given else ("cluster", str(self._values["node"]), use)
+            where: _Key = ("bind", use) if use in given else ("cluster", own_name, use)
             listeners[where] = address
         for name, address in own.items():
             listeners[(name,)] = address

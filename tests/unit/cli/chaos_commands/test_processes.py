@@ -81,6 +81,17 @@ def test_kill_node(client, sleepers, arguments):
     assert process.wait(5) == -signal.SIGKILL
 
 
+def test_kill_node_needs_the_name_that_the_file_omits(client, sleepers, monkeypatch):
+    (sleepers.directory / "n2.yaml").write_text(CONFIG.replace("node: n2", ""))
+    process = sleepers.start("zraft.cli.node", "n2.yaml")
+    report_as_n2(client, process)
+    assert mentions(run("kill-node", "n2").stderr, "omits `node` ... ZRAFT_NODE=n2")
+    assert process.poll() is None
+    monkeypatch.setenv("ZRAFT_NODE", "n2")
+    assert "ZRAFT_NODE" not in run("kill-node", "n2").stderr
+    assert process.wait(5) == -signal.SIGKILL
+
+
 def test_pause(client, sleepers, monkeypatch):
     process = sleepers.start("zraft.cli.node", "n2.yaml")
     report_as_n2(client, process)

@@ -227,11 +227,57 @@ def test_an_address_is_tcp_host_and_port(tmp_path, address):
     assert mentions(error_for(tmp_path, fields), "cluster.n1.client: ... address ... tcp://127.0.0.1:7101")
 
 
-@pytest.mark.parametrize("missing", ["node", "data_dir", "cluster"])
+@pytest.mark.parametrize("missing", ["data_dir", "cluster"])
 def test_a_missing_required_setting_is_reported(tmp_path, missing):
     fields = base()
     del fields[missing]
     assert error_for(tmp_path, fields) == f": the setting `{missing}` is missing"
+
+
+NAMELESS = {"data_dir": "var/$ZRAFT_NODE", "cluster": THREE}
+
+
+@pytest.mark.parametrize("name", THREE)
+def test_a_file_without_a_name_takes_it_from_the_environment(tmp_path, monkeypatch, name):
+    monkeypatch.setenv("ZRAFT_NODE", name)
+    assert load(tmp_path, NAMELESS) == load(tmp_path, base(node=name, data_dir=f"var/{name}"))
+
+
+@pytest.mark.parametrize("value", ["n2", "", "not a name"])
+def test_a_name_in_the_file_wins(tmp_path, monkeypatch, value):
+    monkeypatch.setenv("ZRAFT_NODE", value)
+    assert load(tmp_path, base()).node == "n1"
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [(base(node=None), ":1: node: expected a node id"), ({"nod": "n1", **NAMELESS}, ":1: nod: unknown setting")],
+)
+def test_the_environment_does_not_hide_a_mistake_in_the_file(tmp_path, monkeypatch, fields, message):
+    monkeypatch.setenv("ZRAFT_NODE", "n2")
+    assert error_for(tmp_path, fields).startswith(message)
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        (None, "`node` is missing ... ZRAFT_NODE is not set: set one"),
+        ("", "`node` is missing ... ZRAFT_NODE is empty: set one"),
+        ("n1\n", "ZRAFT_NODE: expected a node id ... 'n1\\n'"),
+        ("$(POD_NAME)", "ZRAFT_NODE: expected a node id ... '$(POD_NAME)'"),
+        ("N1", "ZRAFT_NODE: 'N1' is not in `cluster` (n1, n2, n3): correct"),
+    ],
+)
+def test_a_bad_name_in_the_environment_is_blamed_on_the_variable(tmp_path, monkeypatch, value, message):
+    if value is not None:
+        monkeypatch.setenv("ZRAFT_NODE", value)
+    assert mentions(error_for(tmp_path, NAMELESS), message)
+
+
+def test_an_error_in_the_addresses_of_a_node_named_by_the_environment_has_its_line(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZRAFT_NODE", "n1")
+    text = "data_dir: x\ncluster:\n  n1: {client: '10.0.0.1:7101', peer: '10.0.0.1:7201'}\n"
+    assert error_for(tmp_path, text).startswith(":3: cluster.n1.client: ")
 
 
 def test_an_error_has_its_line_number(tmp_path):
