@@ -9,12 +9,14 @@ from __future__ import annotations
 from functools import partial
 from importlib import import_module
 
+from zraft.system.first_process import exit_on_sigterm
 from zraft.system.hangup import defer_hangups
 from zraft.system.platforms import IS_UNIX
 from zraft.system.warning_filters import never_raise_warnings
 
 
 def _run(module: str) -> None:
+    exit_on_sigterm()
     if IS_UNIX:
         defer_hangups()
     never_raise_warnings()

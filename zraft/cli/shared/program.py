@@ -23,6 +23,7 @@ from zraft import __version__
 from zraft.cli.shared.output import echo, escape_lines
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
 from zraft.system import systemd
+from zraft.system.first_process import exit_on_sigterm
 from zraft.system.platforms import IS_UNIX
 
 if not IS_UNIX:
@@ -206,6 +207,7 @@ class _OneLineErrors(click.Command):
         return ""
 
     def invoke(self, ctx: click.Context) -> Any:
+        exit_on_sigterm()
         with _one_line_errors():
             return super().invoke(ctx)
 
