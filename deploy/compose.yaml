@@ -8,12 +8,12 @@ name: zraft
 x-node: &node
   image: zraft
   pull_policy: never  # n1 builds it; an image of this name in a registry is not ours
-  entrypoint: [sh, -c, "sed \"s/^node:.*/node: $$HOSTNAME/\" /etc/zraft/node.yaml >/tmp/node.yaml && exec zraft-node /tmp/node.yaml"]
   configs: [{source: node, target: /etc/zraft/node.yaml}]
-  environment: [ZRAFT_CLUSTER_KEY_DATA]
+  # Sets ZRAFT_CLUSTER_KEY_DATA. If the caller had to, one `up` without it would recreate all nodes without their key.
+  env_file: auth/node.env
   restart: unless-stopped  # unlike on-failure, this also starts the nodes after a reboot
   stop_grace_period: 30s
-  ulimits: {nofile: 65536}
+  ulimits: {nofile: 65536}  # after `error setting rlimit`, lower this to the engine's own limit
   healthcheck:
     test: python3 -c "import urllib.request; urllib.request.urlopen('http://127.0.0.1:7401/readyz', timeout=5)"
     interval: 10s
@@ -24,16 +24,19 @@ services:
     # Only one service builds the image, because parallel builds of one tag conflict.
     build: {context: .., dockerfile: deploy/Containerfile}
     hostname: n1
+    environment: {ZRAFT_NODE: n1}
     ports: ["127.0.0.1:7101:7101"]
     volumes: ["n1:/data", "./node-keys:/auth:ro"]
   n2:
     <<: *node
     hostname: n2
+    environment: {ZRAFT_NODE: n2}
     ports: ["127.0.0.1:7102:7101"]
     volumes: ["n2:/data", "./node-keys:/auth:ro"]
   n3:
     <<: *node
     hostname: n3
+    environment: {ZRAFT_NODE: n3}
     ports: ["127.0.0.1:7103:7101"]
     volumes: ["n3:/data", "./node-keys:/auth:ro"]
 
@@ -42,7 +45,6 @@ volumes: {n1: {}, n2: {}, n3: {}}
 configs:
   node:
     content: |
-      node: n1
       data_dir: /data/node
       auth_dir: /auth
       http: "*:7401"

@@ -46,7 +46,8 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 256Mi}
                 limits: {memory: 256Mi}
-              securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+              securityContext:
+                {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
           volumes:

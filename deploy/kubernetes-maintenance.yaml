@@ -1,6 +1,6 @@
 # A pod with the volume and configuration of a stopped node of kubernetes.yaml, for offline commands. Set `image`, then:
 #   sed s/NODE/zraft-0/ kubernetes-maintenance.yaml | kubectl apply -f -
-#   kubectl exec -it zraft-0-maintenance -- zraft-cli -c /tmp/node.yaml recover  # or set-aside
+#   kubectl exec -it zraft-0-maintenance -- zraft-cli -c /config/node.yaml recover  # or set-aside
 # See docs/guides/kubernetes.md for the steps before and after.
 apiVersion: v1
 kind: Pod
@@ -17,13 +17,18 @@ spec:
       resources:
         requests: {memory: 2Gi}
         limits: {memory: 2Gi}
-      securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-      command: [sh, -c, 'sed "s/^node:.*/node: NODE/" /config/node.yaml >/tmp/node.yaml && exec sleep infinity']
+      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      command: [sleep, infinity]
+      # The value comes first, because `sed` replaces the first match in a line.
+      env: [{value: NODE, name: ZRAFT_NODE}]
       volumeMounts:
         - {name: data, mountPath: /data}
         - {name: config, mountPath: /config}
         - {name: auth, mountPath: /auth}
+        - {name: tmp, mountPath: /tmp}  # `restore -` keeps its input here
+        - {name: config, mountPath: /tmp/node.yaml, subPath: node.yaml}  # for scripts that pass this path to -c
   volumes:
     - {name: data, persistentVolumeClaim: {claimName: data-NODE}}
     - {name: config, configMap: {name: zraft}}
     - {name: auth, secret: {secretName: zraft-keys, defaultMode: 0440}}
+    - {name: tmp, emptyDir: {}}

@@ -53,14 +53,14 @@ def releases_since(first: str) -> list[str]:
     return versions[versions.index(first) :]
 
 
-def unpack_released_code(version: str, folder: Path) -> Path:
-    """Extract a release's `zraft` package into `folder` and return that. Skips the test without the history."""
+def unpack_released_code(version: str, folder: Path, *others: str) -> Path:
+    """Extract a release's package and `others` into `folder`, and return that. Skips the test without the history."""
     commit = RELEASES[version]
     git = ["git", "-C", str(CURRENT_CODE)]
     has_git = (CURRENT_CODE / ".git").exists() and shutil.which("git")
     if not has_git or subprocess.run([*git, "cat-file", "-e", commit], capture_output=True).returncode:
         missing("requires a git clone with the full history (git fetch --unshallow)")
-    archive = subprocess.run([*git, "archive", commit, "zraft"], stdout=subprocess.PIPE, check=True)
+    archive = subprocess.run([*git, "archive", commit, "zraft", *others], stdout=subprocess.PIPE, check=True)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder)
     found = run_python(folder, "-c", "import zraft; print(zraft.__file__)").stdout.strip()

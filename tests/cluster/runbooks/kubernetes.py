@@ -5,14 +5,18 @@ import json
 import os
 import subprocess
 import threading
+import time
+from functools import partial
 from itertools import count
-from pathlib import Path
 
 import yaml
 
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.pod import Pod
 from tests.cluster.runbooks.stand_in import Failed
+
+VOLUME_DELAY_SECONDS = 4
+"""How long running pods keep the old files of a ConfigMap or secret. A real kubelet can take over a minute."""
 
 
 class Kubernetes:
@@ -23,6 +27,7 @@ class Kubernetes:
         self.objects, self.pods, self.claims, self.retained = {}, {}, {}, set()
         self.revisions = []  # the StatefulSet's pod specifications, the current one last
         self.changes = 0
+        self._update_volumes_at = 0
         self._numbers = count(1)
         self._lock, self._ending = threading.RLock(), threading.Event()
         self._controller = threading.Thread(target=self._control)
@@ -38,11 +43,15 @@ class Kubernetes:
     def stateful_set(self):
         return self._get("StatefulSet", "zraft")["spec"]
 
+    def nodes(self):
+        with self._lock:
+            return {name: pod for name, pod in self.pods.items() if name[-1].isdigit()}
+
     def kubectl(self, arguments, streams):
         words = " ".join(arguments).replace("statefulset/", "statefulset ").replace("pod/", "pod ").split()
         flags = [word for word in words if word.startswith("-")]
         match [word for word in words if word not in flags]:
-            case ["exec", name, *_]:
+            case ["exec", "pod", name, *_] | ["exec", name, *_]:
                 stdin = streams[0] if {"-i", "-it"} & set(flags) else subprocess.DEVNULL
                 return self._pod(name).execute(arguments[arguments.index("--") + 1 :], stdin, *streams[1:])
             case ["wait", "pod", name] if "--for=condition=Ready" in flags:
@@ -53,11 +62,18 @@ class Kubernetes:
                 wait_for(self._is_rolled_out, "the rollout")
             case ["get", "pvc", name, "jsonpath={.spec.volumeName}"]:
                 os.write(streams[1], self._claim(name).name.encode())
+            case ["get", "configmap", name, r"jsonpath={.data.node\.yaml}"]:
+                os.write(streams[1], self._files("ConfigMap", name)["node.yaml"].encode())
+            case ["get", "pods", "app=zraft", "name"]:
+                os.write(streams[1], "".join(f"pod/{name}\n" for name in self.nodes()).encode())
+            case ["create", "secret", "generic", name, "yaml"] if "--dry-run=client" in flags:
+                os.write(streams[1], json.dumps(self._secret(name, flags)).encode())
             case ["create", "job", _] if flags == ["--from=cronjob/zraft-backup"]:
                 job = self._get("CronJob", "zraft-backup")["spec"]["jobTemplate"]["spec"]
                 return self._create_pod("job", job["template"]["spec"]).process.wait()
-            case ["apply"] if flags == ["-f", "-"]:
-                self._change(["apply"], flags, os.read(streams[0], 65536))
+            case ["apply" | "replace"] as request if flags == ["-f", "-"]:
+                with open(streams[0], closefd=False) as stdin:
+                    self._change(request, flags, stdin.read())
             case ["apply", file]:
                 self._change(["apply"], flags, (self.home / file).read_text())
             case request:
@@ -71,7 +87,12 @@ class Kubernetes:
                     for document in yaml.safe_load_all(body):
                         self._apply(document)
                 case ["create", "secret", "generic", name]:
-                    self._create_secret(name, [self.home / flag.removeprefix("--from-file=") for flag in flags])
+                    assert ("Secret", name) not in self.objects
+                    self._apply(self._secret(name, flags))
+                case ["replace"]:
+                    for document in yaml.safe_load_all(body):
+                        self._get(document["kind"], document["metadata"]["name"])
+                        self._apply(document)
                 case ["scale", "statefulset", "zraft"]:
                     self.stateful_set["replicas"] = int(body.removeprefix("--replicas="))
                 case ["set", "image", "statefulset", "zraft", assignment]:
@@ -83,6 +104,16 @@ class Kubernetes:
                     self._revise({**self.revisions[-1], "restartedAt": next(self._numbers)})
                 case ["rollout", "undo", "statefulset", "zraft"]:
                     self._revise(self.revisions[-2])
+                case ["patch", "statefulset", "zraft", *_] if "template" in json.loads(body)["spec"]:
+                    spec = copy.deepcopy(self.revisions[-1])
+                    [container], [patch] = (
+                        spec["containers"],
+                        json.loads(body)["spec"]["template"]["spec"]["containers"],
+                    )
+                    assert patch["name"] == container["name"]
+                    for key, value in patch.items():
+                        container[key] = container[key] | value if isinstance(value, dict) else value
+                    self._revise(spec)
                 case ["patch", "statefulset", "zraft", _]:
                     self.stateful_set.update(json.loads(body)["spec"])
                 case ["patch", "pv", *_]:
@@ -93,6 +124,9 @@ class Kubernetes:
                 case ["delete", "statefulset", "zraft"] if flags == ["--cascade=orphan"]:
                     self._get("StatefulSet", "zraft")
                     del self.objects["StatefulSet", "zraft"]
+                case ["delete", "pod", "app=zraft"] if flags == ["-l"]:
+                    for name in self.nodes():
+                        self._delete_pod(name)
                 case ["delete", "pod" | "pvc" as kind, *names]:
                     for name in names:
                         if name in (self.pods if kind == "pod" else self.claims) or "--ignore-not-found" not in flags:
@@ -107,6 +141,9 @@ class Kubernetes:
     def _get(self, kind, name):
         return _find(self.objects, (kind, name))
 
+    def _files(self, kind, name):
+        return self._get(kind, name)["data"]
+
     def _pod(self, name):
         return _find(self.pods, name)
 
@@ -118,6 +155,8 @@ class Kubernetes:
         self.objects[kind, name] = document
         if kind == "StatefulSet":
             self._revise(document["spec"]["template"]["spec"])
+        elif kind in ("ConfigMap", "Secret"):
+            self._update_volumes_at = time.monotonic() + VOLUME_DELAY_SECONDS
         elif kind == "PersistentVolumeClaim":
             self._create_claim(name)
         elif kind == "Pod" and name not in self.pods:
@@ -126,12 +165,9 @@ class Kubernetes:
     def _revise(self, spec):
         self.revisions = [*(earlier for earlier in self.revisions if earlier != spec), spec]
 
-    def _create_secret(self, name, files):
-        directory = self.objects["Secret", name] = self.root / name
-        directory.mkdir()
-        for file in files:
-            (directory / file.name).write_bytes(file.read_bytes())
-            (directory / file.name).chmod(0o440)
+    def _secret(self, name, flags):
+        files = [self.home / flag.partition("=")[2] for flag in flags if flag.startswith("--from-file=")]
+        return {"kind": "Secret", "metadata": {"name": name}, "data": {file.name: file.read_text() for file in files}}
 
     def _create_claim(self, name):
         if name not in self.claims:
@@ -148,24 +184,28 @@ class Kubernetes:
         for volume in spec["volumes"]:
             match volume:
                 case {"configMap": {"name": source}}:
-                    volumes[volume["name"]] = self._get("ConfigMap", source)["data"]
+                    volumes[volume["name"]] = partial(self._files, "ConfigMap", source)
                 case {"secret": {"secretName": source}}:
-                    volumes[volume["name"]] = self._get("Secret", source)
+                    volumes[volume["name"]] = partial(self._files, "Secret", source)
+                case {"emptyDir": _}:
+                    volumes[volume["name"]] = None
                 case {"persistentVolumeClaim": {"claimName": source}}:
                     volumes[volume["name"]] = self._claim(source)
         [container] = spec["containers"]
-        environment = {variable["name"]: self._value(variable) for variable in container.get("env", ())}
+        environment = {variable["name"]: self._value(variable, name) for variable in container.get("env", ())}
         number = next(self._numbers)
         address = f"{self.subnet}.1{name[-1]}" if claims else f"{self.subnet}.{100 + number}"
         code = self.images[container["image"]]
         self.pods[name] = Pod(name, self.root / f"{name}.{number}", address, spec, volumes, code, environment)
         return self.pods[name]
 
-    def _value(self, variable):
+    def _value(self, variable, pod):
         if "value" in variable:
             return variable["value"]
+        if variable["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.name"}}:
+            return pod
         reference = variable["valueFrom"]["secretKeyRef"]
-        return Path(self._get("Secret", reference["name"]), reference["key"]).read_text()
+        return self._files("Secret", reference["name"])[reference["key"]]
 
     def _delete_pod(self, name, force=False):
         self._pod(name).stop(force)
@@ -178,6 +218,9 @@ class Kubernetes:
             with self._lock:
                 if ("StatefulSet", "zraft") in self.objects and self._is_rolling():
                     self._replace_a_pod()
+                if time.monotonic() >= self._update_volumes_at:
+                    for pod in self.pods.values():
+                        pod.update_volumes()
 
     def _wanted(self):
         return [f"zraft-{number}" for number in range(self.stateful_set["replicas"])]
@@ -195,7 +238,7 @@ class Kubernetes:
     def _scale(self):
         if ("StatefulSet", "zraft") not in self.objects:
             return
-        for name in [name for name in self.pods if name[-1].isdigit() and name not in self._wanted()]:
+        for name in self.nodes().keys() - self._wanted():
             self._delete_pod(name)
         claims = [template["metadata"]["name"] for template in self.stateful_set["volumeClaimTemplates"]]
         for name in self._wanted():

@@ -26,9 +26,9 @@ WAITING = [
 def test_interrupting_the_wait_stops_no_node(block, tmp_path):
     """After Ctrl-C, bash continues with the next line of a pasted block. That must not skip a safety check."""
     host, log = Host(tmp_path, "127.0.0.1", ("/etc/zraft", "/opt/zraft")), tmp_path / "log"
-    install(tmp_path / "bin", "zraft-cli", "exit 1")
+    install(tmp_path / "bin", "zraft-cli", '[ "$1" = backup ]')
     install(tmp_path / "bin", "sleep", f"echo waiting; exec {shutil.which('sleep')} {SECONDS}")
-    for program in ("systemctl", "kubectl"):
+    for program in ("systemctl", "kubectl", "docker"):
         install(tmp_path / "bin", program, f'echo "$@" >>"{log}"')
     install(tmp_path / "bin", "runuser", "")  # the check before the wait
     keyboard, terminal = os.openpty()

@@ -7,7 +7,7 @@ from tests.cluster.runbooks import manual
 # These need damaged files: see tests/cluster/test_damage_commands.py and tests/unit/node/offline/.
 TESTED_ELSEWHERE = {"Inspect a data directory", "Salvage a damaged cluster"}
 # These need a container engine: test_deployment_files.py and tests/cluster/test_container_trial.py check the rest.
-TESTED_ELSEWHERE |= {"Try one node in Docker", "Run three nodes with Docker Compose"}
+TESTED_ELSEWHERE |= {"Try one node in Docker", "Run three nodes with Docker Compose", "Upgrade with Docker Compose"}
 STEPS = re.compile(r"^ +(.*) = operator\.steps\(\"(.*)\"\)", re.MULTILINE)
 
 
