@@ -43,9 +43,9 @@ MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 1024 * 1024, 1 << 53
 NODE_VARIABLE = "ZRAFT_NODE"
 """Names the node if its file does not, so that all nodes can share one file."""
 
-_REQUIRED = ("data_dir", "cluster")
+_REQUIRED = ("node", "data_dir", "cluster")
 _OPTIONAL = (
-    "node", "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
+    "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
     "threads", "history_bytes", "http", "log", "auth_dir", "json_role", "quota_bytes", "repairs_per_day",
     "log_level",
 )  # fmt: skip
@@ -94,7 +94,7 @@ class _Reader:
 
     def validate(self, values: object) -> Config:
         self._values = self._mapping((), values)
-        self._check_names((), self._values, _REQUIRED + _OPTIONAL, required=_REQUIRED)
+        self._check_names((), self._values, _REQUIRED + _OPTIONAL, required=("data_dir", "cluster"))
         origin, node = self._own_name()
         join = self._flag("join")
         cluster = self._cluster()
