@@ -26,19 +26,20 @@ def test_a_write_can_be_followed_by_its_index_and_shows_no_data(cluster):
     with tracing(cluster, "--all") as trace, cluster.client(PATIENT_SECONDS) as client:
         client.set("secret-key", "secret-value")
         assert client.get("secret-key") == b"secret-value"
-        wait_for_lines(trace, r".* Apply \d+:SET", r".* ReadAt GET read_index=\d+", ".* applier -> frontend .*")
+        wait_for_lines(trace, r".* Apply \d+/\d+ SET", r".* ReadAt GET read_index=\d+", ".* applier -> frontend .*")
         wait_for_lines(trace, r".* Heartbeat to n\d .*")
         lines = lines_in(trace.printed)
         assert not re.search("secret|cannot be described|Trace", trace.printed)
-    index = re.search(r"Apply (\d+):SET", "\n".join(lines))[1]
+    index, term = map(int, re.search(r"Apply (\d+)/(\d+) SET", "\n".join(lines)).groups())
+    entry = f"{index}/{term} SET"
 
     def path_through(follower):
         return [
             f"{leader} frontend -> consensus Propose SET",
-            f"{leader} consensus -> transport AppendEntries to {follower} {index}:SET .*",
-            f"{follower} consensus -> log_writer Append {index}:SET .*",
-            f"{follower} log_writer -> transport AppendResponse to {leader} .* success=yes at_index={index}",
-            f"{leader} consensus -> applier Apply {index}:SET",
+            f"{leader} consensus -> transport AppendEntries to {follower} .* after {index - 1}/{term}: {entry}; .*",
+            f"{follower} consensus -> log_writer Append {entry} .*",
+            f"{follower} log_writer -> transport AppendResponse to {leader} term {term}, durable up to {index}",
+            f"{leader} consensus -> applier Apply {entry}",
             f"{leader} applier -> frontend Responses OK",
         ]
 
@@ -78,9 +79,10 @@ def test_a_trace_shows_an_election_and_resumes_after_a_restart(cluster):
         leader = cluster.leader().name
         wait_for_lines(
             trace,
-            rf"{leader} log_writer -> transport RequestVote to n\d .* pre_vote=no",
+            rf"{leader} log_writer -> transport RequestVote to n\d term .*",
             rf"n\d consensus -> log_writer Append term=\d+ voted_for={leader} .*",
-            rf"n\d log_writer -> transport VoteResponse to {leader} term=\d+ granted=yes pre_vote=no",
+            rf"n\d log_writer -> transport VoteResponse to {leader} term \d+, granted",
+            rf"{leader} consensus \*\* became leader of term .*",
             f"{leader} consensus -> frontend LeaderChanged leader={leader}",
         )
         eventually("the gap is reported", lambda: f"{former} is not responding" in trace.printed, PATIENT_SECONDS)

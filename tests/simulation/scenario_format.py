@@ -1,11 +1,12 @@
 """Formatting for scenario transcripts: one line per message or event, with log positions as index/term."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from tests.unit.raft.cluster_harness import Node, Packet
 from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk
 from zraft.actors.consensus.status import role_of
+from zraft.bus import notation
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
@@ -22,7 +23,6 @@ from zraft.messages import (
 )
 from zraft.raft import Membership, RaftRole, Write
 from zraft.raft.progress import Progress, ProgressState
-from zraft.raft.read_index import ROUNDS_PER_TERM
 
 HEARTBEATS = (Heartbeat, HeartbeatResponse)
 KINDS = {
@@ -34,70 +34,22 @@ KINDS = {
 }  # fmt: skip
 
 
-def format_entry(index: int, entry: Entry) -> str:
-    """Format an entry as index/term and its content. Entries created by `given` show no content."""
-    place = f"{index}/{entry.term}"
+def content_of(index: int, entry: Entry) -> str:
+    """Unlike a trace, a scenario shows what an entry holds. Entries created by `given` show nothing."""
     if entry.kind == EntryKind.NOOP:
-        return f"{place} no-op"
+        return "no-op"
     if entry.kind == EntryKind.CONFIG:
-        return f"{place} members" if index == 1 else f"{place} members {Membership.decode(entry.data).describe()}"
+        return "members" if index == 1 else f"members {Membership.decode(entry.data).describe()}"
     text = entry.data.decode()
-    return place if text == f"{index}:{entry.term}" else f"{place} '{text}'"
+    return "" if text == f"{index}:{entry.term}" else f"'{text}'"
 
 
 def format_entries(first: int, entries: Sequence[Entry]) -> str:
-    """Format entries, abbreviating runs of more than three in the same term."""
-    parts = []
-    for start, run in _runs(entries):
-        names = [format_entry(first + start + offset, entry) for offset, entry in enumerate(run)]
-        parts += names if len(names) <= 3 else [f"{names[0]} .. {names[-1]}"]
-    return ", ".join(parts) or "nothing"
-
-
-def _runs(entries: Sequence[Entry]) -> Iterator[tuple[int, Sequence[Entry]]]:
-    start = 0
-    for position in range(1, len(entries) + 1):
-        if position == len(entries) or entries[position].term != entries[start].term:
-            yield start, entries[start:position]
-            start = position
+    return notation.format_entries(first, entries, content_of)
 
 
 def format_message(message: Any) -> str:
-    """Return a message between nodes with all its fields."""
-    kind = type(message)
-    if kind is Removed:
-        return f"Removed by entry {message.config_index}"
-    text = f"{kind.__name__} term {message.term}"
-    if kind in (RequestVote, VoteResponse) and message.pre_vote:
-        text = f"{kind.__name__} (pre-vote) term {message.term}"
-    if kind is RequestVote:
-        transfer = ", asked for by the leader" if message.transfer else ""
-        return f"{text}, log ends at {message.last_log_index}/{message.last_log_term}{transfer}"
-    if kind is VoteResponse:
-        return f"{text}, {'granted' if message.granted else 'refused'}"
-    if kind is AppendEntries:
-        entries = format_entries(message.prev_log_index + 1, message.entries)
-        after = f"after {message.prev_log_index}/{message.prev_log_term}"
-        return f"{text}, {after}: {entries}; commit {message.leader_commit}"
-    if kind is AppendResponse:
-        if message.success:
-            return f"{text}, durable up to {message.at_index}"
-        if message.conflict_term:
-            return (
-                f"{text}, refused after {message.at_index}: "
-                f"there its term is {message.conflict_term}, which begins at {message.conflict_index}"
-            )
-        return f"{text}, refused after {message.at_index}: its log ends at {message.conflict_index - 1}"
-    if kind is Heartbeat:
-        return f"{text}, commit {message.leader_commit}, round {message.round % ROUNDS_PER_TERM}"
-    if kind is HeartbeatResponse:
-        return f"{text}, round {message.round % ROUNDS_PER_TERM}"
-    if kind is InstallSnapshot:
-        size = f"bytes {message.offset} to {message.offset + len(message.data)} of {message.size}"
-        return f"{text}, of {message.last_included_index}/{message.last_included_term}: {size}"
-    if kind is InstallSnapshotResponse:
-        return f"{text}, of {message.last_included_index}: has {message.offset} bytes"
-    return text
+    return f"{type(message).__name__} {notation.format_fields(message, content_of)}"
 
 
 def format_packet(packet: Packet) -> str:

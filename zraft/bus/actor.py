@@ -37,6 +37,9 @@ class Context(Protocol):
     def send(self, to: str, message: BusMessage) -> None:
         """Queue a message for another actor. Never blocks. This is a kill point."""
 
+    def note(self, text: str) -> None:
+        """Show a decision in the trace, if one is running. The text must contain no key or value."""
+
     def kill_point(self) -> None:
         """A kill point: raises ActorKilled if a requested kill is due. Actors that do I/O call this around it."""
 

@@ -45,6 +45,9 @@ def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> No
     """Handle a vote or pre-vote request (figure 2, RequestVote receiver)."""
     log = node.log
     newer = (request.last_log_term, request.last_log_index) >= (log.last_term, log.last_index)
+    if not newer and not node.is_sticky():  # otherwise an outdated node could fill the log of a working cluster
+        theirs, ours = f"{request.last_log_index}/{request.last_log_term}", f"{log.last_index}/{log.last_term}"
+        node.note(f"refusing to vote for {candidate}: its log ends at {theirs}, which is older than {ours} here")
     newer = newer and bool(node.membership.voters)  # a node that is waiting to join has no cluster to vote in
     if request.pre_vote:
         granted = newer and request.term > node.current_term and not node.is_sticky()

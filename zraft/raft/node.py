@@ -82,7 +82,7 @@ class RaftState:
         self.arm_election()
 
     def note(self, text: str) -> None:
-        """Add a line to the log file."""
+        """Add a line to the log file and the trace. It must contain no key or value."""
         self.output.notes.append(text)
 
     # --- members
@@ -150,7 +150,7 @@ class RaftState:
                 f"supports only level {self.settings.level}: start the version that the other nodes run"
             )
         self.configs.append((index, membership))
-        self.note(f"members as of entry {index}: {membership.describe()}")
+        self.note(f"members as of entry {index}{' (joint)' if membership.outgoing else ''}: {membership.describe()}")
 
     def truncate_configs(self, first: int) -> None:
         """Revert to the configuration before entry `first`, where the log was truncated (one-change-at-a-time)."""

@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 
 from tests.unit.message_strategies import of_class
 from zraft import messages as m
-from zraft.bus.delivery import Envelope
+from zraft.bus.delivery import Envelope, Note
 from zraft.bus.describe import FIELDS, MAX_NAMED, events_of
+from zraft.bus.notation import MAX_TERMS
 from zraft.protocol.codec import Op, Query, encode_query, pack_batch, pack_command
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import encode_quota_entry
@@ -47,10 +48,14 @@ def run_of(first_index, count, *entries):
         (m.Read(((1, GET), (2, HEADER + GET), (3, b"secret"))), "Read GET*2,INVALID"),
         (m.ReadAt(7, ((1, GET),), b"secret"), "ReadAt GET read_index=7"),
         (m.Watch(((1, encode_query(Query.WATCH, 0, b"secret", None)),)), "Watch WATCH"),
-        (m.Append(8, None, (run_of(7, 1, ENTRY),), (), None), "Append 7:SET sequence=8"),
+        (m.Append(8, None, (run_of(7, 1, ENTRY),), (), None), "Append 7/1 SET sequence=8"),
         (m.Append(8, m.TermAndVote(2, "n1"), (), (), None), "Append term=2 voted_for=n1 sequence=8"),
-        (m.LogRead(None, 7, (run_of(7, 1, ENTRY, ENTRY), run_of(8, 1, NOOP))), "LogRead 7..8:SET,NOOP"),
-        (m.Apply(1, pack_entries([ENTRY] * 99), ((1, 5),)), f"Apply 1..99:SET*{MAX_NAMED},..."),
+        (m.LogRead(None, 7, (run_of(7, 1, ENTRY, ENTRY), run_of(8, 1, NOOP))), "LogRead 7/1 SET, 8/1 NOOP"),
+        (m.Apply(1, pack_entries([ENTRY] * 99), ((1, 5),)), "Apply 1/1 SET .. 99/1 SET"),
+        (
+            m.Apply(4, pack_entries([ENTRY._replace(data=BATCH), NOOP._replace(term=2)]), ()),
+            "Apply 4/1 SET*2,DELETE, 5/2 NOOP",
+        ),
         (m.Responses(((1, 0, b"secret"), (2, ResponseStatus.BUSY, b""), (3, 0, b""))), "Responses OK*2,BUSY"),
         (
             m.ActorDied("applier", 1, "KeyError: secret", False, False),
@@ -71,10 +76,25 @@ def test_a_line_names_operations_and_shows_no_data(message, line):
 def test_each_peer_message_has_its_own_line():
     bodies = (packed(m.AppendEntries(1, 6, 1, 5, (ENTRY,))), packed(m.AppendEntries(1, 7, 1, 5, ())))
     assert lines_of(m.Inbound((("n2", 0, 0, bodies),))) == [
-        "AppendEntries from n2 7:SET term=1 leader_commit=5",
-        "AppendEntries from n2 term=1 leader_commit=5",
+        "AppendEntries from n2 term 1, after 6/1: 7/1 SET; commit 5",
+        "AppendEntries from n2 term 1, after 7/1: nothing; commit 5",
     ]
-    assert lines_of(m.Outbound((("n\n3", 0, packed(m.TimeoutNow(4))),))) == ["TimeoutNow to ? term=4"]
+    assert lines_of(m.Outbound((("n\n3", 0, packed(m.TimeoutNow(4))),))) == ["TimeoutNow to ? term 4"]
+
+
+@pytest.mark.parametrize("terms", [MAX_TERMS, MAX_TERMS + 1])
+def test_a_line_has_only_so_many_terms(terms):
+    (line,) = lines_of(m.Apply(1, pack_entries([NOOP._replace(term=term) for term in range(1, terms + 1)]), ()))
+    assert line.endswith(f"{MAX_TERMS}/{MAX_TERMS} NOOP" + ", ..." * (terms > MAX_TERMS))
+
+
+def test_a_line_has_only_so_many_runs():
+    (line,) = lines_of(m.LogRead(None, 1, tuple(run_of(index, 1, NOOP) for index in range(1, 99))))
+    assert line.endswith(f" {MAX_NAMED}/1 NOOP, ...")
+
+
+def test_a_decision_is_set_apart_and_cannot_control_the_terminal():
+    assert lines_of(Note("the leader's name is \x1b[2J\n\u202e")) == [r"a ** the leader's name is \x1b[2J\n\u202e"]
 
 
 def test_a_future_message_shows_only_its_name():

@@ -39,6 +39,14 @@ def test_lines_from_before_the_first_poll_are_not_shown():
     assert taken(merger, 0) == ["n1 at 30"]
 
 
+def test_no_line_is_lost_if_the_clock_is_set_back():
+    merger = Merger(["n1"])
+    merger.add("n1", response(0, now_us=900), 0)
+    merger.add("n1", response(40, 910, 30, now_us=50), 0)
+    merger.add("n1", response(60, 55, now_us=70), 0)
+    assert taken(merger, HOLD_SECONDS) == ["n1 at 30", "n1 at 55", "n1 at 910"]
+
+
 @pytest.mark.slow
 def test_the_lines_of_the_last_moment_are_shown_at_the_end():
     class LateTracer(Tracer):

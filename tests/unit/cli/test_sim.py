@@ -34,13 +34,19 @@ def test_a_seed_ends_with_one_line_and_the_hash_of_all_events() -> None:
     assert "wall time" in result.stderr
 
 
-def test_bus_adds_the_messages_between_actors_and_changes_nothing_else() -> None:
+def test_bus_shows_the_messages_between_actors_in_place_of_the_frames() -> None:
     arguments = ("--seed", "2", "--seconds", "1", "--nodes", "3")
     lines, plain = (invoke(*arguments, option).stdout.splitlines() for option in ("--bus", "--transcript"))
     on_bus = re.compile(r" *[\d.]+  n\d +\w+ -> ")
-    assert [line for line in lines if not on_bus.match(line)] == plain
+    frame = re.compile(r" *[\d.]+  n\d -> n\d( \(\w+\))?  ")
+    events = [line for line in plain if not frame.match(line)]
+    assert [line for line in lines if not (on_bus.match(line) or frame.match(line))] == events
+    frames = [match for match in map(frame.match, lines) if match]
+    assert frames and all(match[1] and "Heartbeat" not in match.string for match in frames), "only losses remain"
+    fields = next(line for line in plain if "  AppendEntries " in line).partition("AppendEntries")[2]
+    assert any(line.endswith(fields) for line in filter(on_bus.match, lines))
     added = "\n".join(filter(on_bus.match, lines))
-    assert re.search(r"consensus -> applier +Apply \d+:CONFIG", added) and re.search("thread +StartActor", added)
+    assert re.search(r"consensus -> applier +Apply \d+/\d+ CONFIG", added) and re.search("thread +StartActor", added)
     assert "cannot be described" not in added and not re.search("Tick$", added, re.MULTILINE)
 
 

@@ -430,6 +430,7 @@ class Running:
         """Dispatch the Raft core's output. Replication goes before the log write, because it takes longer."""
         for note in output.notes:
             log.info("%s", note)
+            self.context.note(note)
         # Without credit, peer messages and snapshot chunks count as lost on the network, and Raft repeats them.
         if output.messages and self.context.has_credit("transport"):
             self.context.send("transport", Outbound(self.packed(output.messages)))

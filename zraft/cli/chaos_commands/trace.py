@@ -23,10 +23,11 @@ from zraft.cli.shared.session import CliSession
 def trace_command(
     session: CliSession, nodes: tuple[str, ...], with_routine: bool, seconds: float | None, count: int | None
 ) -> None:
-    """Print the messages between actors.
+    """Print the messages between actors, and Raft's decisions.
 
     Traces each NODE, or all nodes, until Ctrl-C. A line shows the time of delivery, the node, the sender, the receiver
-    and the message. `7:SET` is the log entry at index 7, and its operation. Keys and values are never shown.
+    and the message. `7/2 SET` is the log entry at index 7, its term and its operation. `**` marks a decision. Keys and
+    values are never shown.
 
     Example: zraft-chaos trace leader --for 10
     """
