@@ -12,6 +12,8 @@ from tests.patience import PATIENT_SECONDS
 
 TRACE = [sys.executable, "-m", "zraft.cli.chaos", "trace"]
 _LINE = re.compile(r"^ *\d\d:\d\d:\d\d\.\d{6} (.*)\n", re.MULTILINE)
+_INDEX = r"\d+(?=/|\.\.\d)|(?:(?<=\d\.\.)|(?<=entry )|(?<=commit )|(?<=up to ))\d+"
+_TOKEN = re.compile(rf"\.\.\.|\bn\d\b|(?P<index>{_INDEX})|\d+|.")
 
 
 def lines_in(text):
@@ -25,14 +27,18 @@ def has_in_order(lines, patterns):
     return all(any(re.fullmatch(pattern, line) for line in rest) for pattern in patterns)
 
 
-def has_excerpt(lines, excerpt, names):
+def has_excerpt(lines, excerpt, names, shift=None):
     """Return whether a trace has the lines of `excerpt`, whose nodes are renamed by `names`. Numbers may differ.
+
+    With `shift`, each log index must be exactly that much higher than in the excerpt.
 
     A leader writes to its disk while it replicates, so the lines of those two paths may be interleaved in any way.
     """
 
     def translate(token):
-        return ".*" if token == "..." else r"\d+" if token.isdigit() else re.escape(names.get(token, token))
+        if token["index"] and shift is not None:
+            return str(int(token["index"]) + shift)
+        return ".*" if token[0] == "..." else r"\d+" if token[0].isdigit() else re.escape(names.get(token[0], token[0]))
 
     shown = lines_in(excerpt)
     assert len(shown) == len([line for line in excerpt.splitlines() if line.strip() not in ("", "...")]) > 0
@@ -42,7 +48,7 @@ def has_excerpt(lines, excerpt, names):
         own = [line for line in shown if line.startswith(leader)]
         paths = [[line for line in own if "transport" not in line]]
         paths.append([line for line in shown if not (line in own and "log_writer" in line)])
-    patterns = {line: "".join(map(translate, re.split(r"(\.\.\.|\bn\d\b|\d+)", line))) for line in shown}
+    patterns = {line: _TOKEN.sub(translate, line) for line in shown}
     return all(has_in_order(lines, map(patterns.get, path)) for path in paths)
 
 

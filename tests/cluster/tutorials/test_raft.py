@@ -30,14 +30,17 @@ def split_status(output):
     return rows, "\n".join(lines[len(rows) :])
 
 
+def commit_index(rows):
+    return max((int(row["COMMIT"]) for row in rows if row["COMMIT"].isdigit()), default=0)
+
+
 def lesson_of(rows):
-    """Return what a status table teaches: the roles, and how the numbers compare. Their values differ between runs."""
-    leader = next((row for row in rows if row["ROLE"] == "leader"), None)
+    """Return what a status table teaches: the roles, and the differences between the numbers, which vary themselves."""
+    leader, committed = next((row for row in rows if row["ROLE"] == "leader"), None), commit_index(rows)
     return {
         row["NODE"]: {
             "role": row["ROLE"],
-            "has uncommitted entries": row["LAST"] != row["COMMIT"],
-            "has unapplied entries": row["APPLIED"] != row["COMMIT"],
+            "indexes": [int(row[each]) - committed for each in ("COMMIT", "APPLIED", "LAST") if row[each].isdigit()],
             "as on the leader": leader and [row[column] == leader[column] for column in ("TERM", "LEADER", "STATE")],
         }
         for row in rows
@@ -52,7 +55,7 @@ class Student:
         self.latest_job = None
         self.last_index = 0  # in the latest table
         self.either_may_lead = False
-        self.log_lines = set()
+        self.shift = 0  # how much higher the log indexes are than on the page, in that table
         self.trace = None
         self.trace_read = 0  # the number of its lines that precede the latest excerpt's command
 
@@ -76,8 +79,9 @@ class Student:
             self.repeat_status(step)
         elif "compacted_index" in step.text:
             self.repeat_until_compacted(step)
-        elif step.text.startswith("grep") and ".log" in step.text:
-            self.read_log(step)
+        elif " stall-actor " in step.text:
+            self.wait_for_trace()
+            self.reader.run(step)
         elif "`n1 is already the leader`" in step.prose and self.cluster.wait_for_leader() == "n1":
             self.reader.run(step._replace(output="... n1 is already the leader"), status=1)
         else:
@@ -90,11 +94,11 @@ class Student:
     def read_trace(self, step):
         def is_shown():
             lines = lines_in(self.trace.printed)[self.trace_read :]
-            return any(has_excerpt(lines, step.text, names) for names in ({}, {"n2": "n3", "n3": "n2"}))
+            swaps = [{}, {"n2": "n3", "n3": "n2"}] if self.either_may_lead or " Propose " in step.text else [{}]
+            return any(has_excerpt(lines, step.text, names, shift) for names in swaps)
 
+        shift = None if step.heading == "Kill an actor" else self.shift  # the log always starts at 1
         eventually(f"the trace has the lines under {step.heading!r}", is_shown, SECONDS)
-        if step.heading == "Kill an actor":
-            self.trace.interrupt()
 
     def start_node(self, name):
         if name in self.cluster.nodes:
@@ -124,6 +128,8 @@ class Student:
             return rows if is_as_shown and printed.split()[:10] == step.output.split()[:10] else None
 
         rows = eventually(f"the status is as shown under {step.heading!r}", rows_as_shown, SECONDS)
+        if commit_index(shown):
+            self.shift = commit_index(rows) - commit_index(shown)
         self.last_index = max(int(row["LAST"]) for row in rows if row["LAST"].isdigit())
 
     def repeat_until_compacted(self, step):
@@ -131,11 +137,6 @@ class Student:
             return min(map(int, re.findall(r": (\d+)", self.reader.run(step)))) > self.last_index
 
         eventually("both logs are compacted", is_compacted, SECONDS)
-
-    def read_log(self, step):
-        lines = set(self.reader.run(step, repeat=True).splitlines())
-        assert not lines & self.log_lines, "these lines were logged in the previous round"
-        self.log_lines |= lines
 
 
 def keys_and_members(cluster):
@@ -156,6 +157,7 @@ def test_the_tutorial_can_be_followed_twice(make_cluster, tmp_path):
             student.either_may_lead = False
             for step in steps("raft.md"):
                 student.follow(step)
+            student.trace.interrupt()
             assert keys_and_members(cluster) == before
 
 
