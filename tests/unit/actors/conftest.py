@@ -1,13 +1,13 @@
 import pytest
 
-from tests.unit.actors import frontend_scene
+from tests.unit.actors import frontend_harness
 
 
 @pytest.fixture(autouse=True)
 def frontends_free_everything(monkeypatch):
     """Wherever a test has stopped, its frontends must hold nothing once their clients have gone."""
-    monkeypatch.setattr(frontend_scene.Scene, "created", scenes := [])
+    monkeypatch.setattr(frontend_harness.FrontendHarness, "created", harnesses := [])
     yield
-    for scene in scenes:
-        scene.disconnect_all()
-        assert scene.leftovers() == {}
+    for harness in harnesses:
+        harness.disconnect_all()
+        assert harness.leftovers() == {}

@@ -23,14 +23,14 @@ def main():
     import_edited("zraft.protocol.kinds", lambda source: source.replace("    WRITE = 1,", ROW + "    WRITE = 1,"))
     import_edited("zraft.actors.frontend.handlers", lambda source: source + HANDLER)
 
-    from tests.unit.actors.frontend_scene import FORBIDDEN, OK, UNKNOWN, Scene
+    from tests.unit.actors.frontend_harness import FORBIDDEN, OK, UNKNOWN, FrontendHarness
     from zraft.client.core.requests import Request, failure
     from zraft.errors import OutcomeUnknown
     from zraft.messages import AccessListUpdate, ClientRights, Responses, TransferLeadership
     from zraft.protocol.kinds import LimitClass, RequestKind, Role
 
     logging.basicConfig(level=logging.INFO, stream=sys.stdout)
-    scene, admin, writer = Scene(auth=True), b"\0conn" + b"a" * 40 + b"::1", b"\0conn" + b"w" * 40 + b"::1"
+    scene, admin, writer = FrontendHarness(auth=True), b"\0conn" + b"a" * 40 + b"::1", b"\0conn" + b"w" * 40 + b"::1"
     clients = {"a" * 40: ClientRights("root", Role.ADMIN), "w" * 40: ClientRights("app", Role.WRITE)}
     scene.say("authenticator", AccessListUpdate(clients))
 

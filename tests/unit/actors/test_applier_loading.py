@@ -5,10 +5,10 @@ import json
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.actors.snapshot_scene import (
+from tests.unit.actors.applier_harness import (
     OK,
     VALUE,
-    Scene,
+    ApplierHarness,
     behind,
     entries,
     files_of,
@@ -45,7 +45,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_an_incarnation_begins_with_the_newest_snapshot():
-    scene = Scene(disk=taken(1_500))
+    scene = ApplierHarness(disk=taken(1_500))
     scene.say(Recover())
     while scene.applier.loader.loading is not None:
         assert not scene.context.taken_for("consensus"), "nothing is announced meanwhile"
@@ -59,7 +59,7 @@ def test_an_incarnation_begins_with_the_newest_snapshot():
 
 
 def test_the_next_snapshot_inherits_the_loaded_membership_and_term():
-    scene = Scene(disk=taken(20)).begin()
+    scene = ApplierHarness(disk=taken(20)).begin()
     scene.say(entries(21, 21), TakeSnapshot(9, 0))
     scene.deliver()
     assert sorted(scene.files()) == [20, 21]
@@ -71,7 +71,7 @@ def test_loading_a_large_snapshot_starts_a_cooldown_if_the_disk_has_room(room, m
     monkeypatch.setattr(snapshot_policy, "LARGE_SNAPSHOT_BYTES", 50_000)
     disk = taken(1_500)
     disk.room = room
-    scene = Scene(SnapshotPolicy(entries=50), disk=disk)
+    scene = ApplierHarness(SnapshotPolicy(entries=50), disk=disk)
     scene.say(Recover())
     scene.clock.now_ms += 10
     scene.deliver()
@@ -86,15 +86,15 @@ def test_loading_a_large_snapshot_starts_a_cooldown_if_the_disk_has_room(room, m
 
 
 def test_the_configured_history_limit_survives_loading():
-    scene = Scene(history_bytes=5_000_000)
+    scene = ApplierHarness(history_bytes=5_000_000)
     assert scene.applier.machine.history.max_bytes == 5_000_000
-    scene = Scene(disk=taken(30), history_bytes=5_000_000).begin()
+    scene = ApplierHarness(disk=taken(30), history_bytes=5_000_000).begin()
     assert (scene.applier.machine.last_applied, scene.applier.machine.history.max_bytes) == (30, 5_000_000)
 
 
 def test_the_response_counts_every_request_that_it_covers():
     """Otherwise consensus would mistake the first response for the second and send entries twice."""
-    scene = Scene(disk=taken(30))
+    scene = ApplierHarness(disk=taken(30))
     scene.say(Recover(), RestoreSnapshot(30))
     scene.deliver()
     assert scene.context.taken_for("consensus") == [Applied(30, 130, 2)]
@@ -103,7 +103,7 @@ def test_the_response_counts_every_request_that_it_covers():
 
 
 def test_requests_from_a_previous_consensus_are_not_counted():
-    scene = Scene(disk=taken(30))
+    scene = ApplierHarness(disk=taken(30))
     scene.say(Recover())
     scene.applier.on_neighbour_restarted("consensus")
     scene.say(Recover())
@@ -113,7 +113,7 @@ def test_requests_from_a_previous_consensus_are_not_counted():
 
 @pytest.mark.parametrize("carried", sampled(range(14), every=7))
 def test_loading_survives_a_snapshot_writer_restart(carried):
-    scene = Scene(disk=taken(1_500))
+    scene = ApplierHarness(disk=taken(1_500))
     for _ in range(carried):
         scene.to_writer()
         scene.to_applier()
@@ -124,7 +124,7 @@ def test_loading_survives_a_snapshot_writer_restart(carried):
 
 def test_loading_switches_to_the_newest_snapshot_if_its_file_disappears():
     disk = taken(1_500)
-    scene = Scene(disk=disk)
+    scene = ApplierHarness(disk=disk)
     scene.to_writer()
     scene.to_applier()
     assert scene.applier.loader.loading is not None and scene.applier.loader.loading.offset > 0
@@ -136,7 +136,7 @@ def test_loading_switches_to_the_newest_snapshot_if_its_file_disappears():
 
 
 def test_reads_wait_until_the_snapshot_is_loaded():
-    scene = Scene(disk=taken(30))
+    scene = ApplierHarness(disk=taken(30))
     scene.say(Recover(), ReadAt(25, ((70, encode_query(Query.GET, b"key %06d" % 20)),)))
     assert scene.responses() == []
     scene.deliver()
@@ -197,7 +197,7 @@ def test_restoring_keeps_a_state_that_is_up_to_date():
 
 
 def test_restoring_continues_a_load_that_is_recent_enough():
-    scene = Scene(disk=taken(1_500))
+    scene = ApplierHarness(disk=taken(1_500))
     scene.to_writer()
     scene.to_applier()
     loading = scene.applier.loader.loading
@@ -209,7 +209,7 @@ def test_restoring_continues_a_load_that_is_recent_enough():
 
 
 def test_restoring_aborts_the_load_of_an_older_snapshot():
-    scene = Scene(disk=taken(1_000))
+    scene = ApplierHarness(disk=taken(1_000))
     scene.to_writer()
     scene.to_applier()
     data = files_of(taken(1_500))[1_500]
@@ -223,7 +223,7 @@ def test_restoring_aborts_the_load_of_an_older_snapshot():
 
 
 def test_stale_chunks_are_ignored():
-    scene = Scene(disk=taken(1_500))
+    scene = ApplierHarness(disk=taken(1_500))
     scene.to_writer()
     [first] = scene.writer_context.taken_for("applier")
     wrong = [SnapshotRead("", 1_500, 7, b"x", 10), SnapshotRead("", 1_500, 1 << 20, b"x", 10)]
@@ -238,20 +238,20 @@ def test_an_undecodable_snapshot_stops_the_node_with_an_explanation():
     """Restarting the applier would not help."""
     encoder = SnapshotEncoder(SnapshotHeader(9, 3, b"the members"))
     data = encoder.begin() + encoder.add(b"\x91\x63") + encoder.finish()
-    scene = Scene()
+    scene = ApplierHarness()
     with pytest.raises(NodeMustStop, match=facts("9 entries ... version ... decode")):
         scene.say(SnapshotRead("", 9, 0, data, len(data)), sender="snapshot_writer")
 
 
 def test_snapshots_are_read_in_bounded_chunks():
-    scene = Scene(disk=taken(1_500))
+    scene = ApplierHarness(disk=taken(1_500))
     [ask] = scene.context.taken_for("snapshot_writer")
     assert ask == ReadSnapshot("", 0, 0, LOAD_BYTES)
 
 
 def test_large_reads_and_a_snapshot_take_turns():
     """Both share the actor's single wakeup timer."""
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     big = encode_command(2, 1, 0, Op.SET, b"k", bytes(1_000_000))
     scene.say(entries(1, 2), Apply(3, pack_entries([Entry(1, 100, EntryKind.COMMAND, big)]), ()))
     scene.say(TakeSnapshot(99, 0), sender="frontend")

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.actors.snapshot_scene import OK, REFUSED, Scene, command, entries, machine_after, restored
+from tests.unit.actors.applier_harness import OK, REFUSED, ApplierHarness, command, entries, machine_after, restored
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import snapshot_policy, snapshot_taker
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def scene():
-    return Scene().begin()
+    return ApplierHarness().begin()
 
 
 def test_the_policy_counts_entries_and_bytes_and_spares_large_states():
@@ -60,7 +60,7 @@ def test_a_large_snapshot_starts_a_cooldown_if_the_disk_has_room():
 @pytest.mark.parametrize("room", [0, 1 << 50])
 def test_a_cooldown_ends_on_timeout_or_after_enough_log_growth(room, monkeypatch):
     monkeypatch.setattr(snapshot_policy, "LARGE_SNAPSHOT_BYTES", 50_000)
-    scene = Scene(SnapshotPolicy(entries=50)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=50)).begin()
     scene.disk.room = room
     began_ms = scene.clock.now_ms
     scene.say(entries(1, 2_000))
@@ -91,7 +91,7 @@ def test_a_cooldown_ends_on_timeout_or_after_enough_log_growth(room, monkeypatch
 
 def test_a_full_disk_ends_the_cooldown(monkeypatch):
     monkeypatch.setattr(snapshot_policy, "LARGE_SNAPSHOT_BYTES", 50_000)
-    scene = Scene(SnapshotPolicy(entries=50)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=50)).begin()
     scene.disk.room = 1 << 50
     scene.say(entries(1, 2_000))
     scene.deliver()
@@ -119,7 +119,7 @@ def resize(scene, size_bytes):
 def filled(monkeypatch):
     """An applier that has saved a store of 700 KB at index 3, and takes no snapshots by the usual rule."""
     monkeypatch.setattr(snapshot_policy, "MIN_LOG_BYTES", 70_001)
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     scene.say(entries(1, 2))
     resize(scene, 700_001)
     scene.say(TakeSnapshot(9, 0))
@@ -183,7 +183,7 @@ def test_jitter_staggers_the_snapshots_of_different_nodes():
     assert not policy.is_due(100, 15 * mib - 1, 30 * mib, 0.75), "jitter must not make large snapshots more frequent"
     shares = set()
     for node in range(3):
-        scene = Scene(SnapshotPolicy(entries=10)).begin()
+        scene = ApplierHarness(SnapshotPolicy(entries=10)).begin()
         scene.context.rng = Random(node)
         scene.say(entries(1, 10))
         assert scene.applier.taker.taking is not None
@@ -192,7 +192,7 @@ def test_jitter_staggers_the_snapshots_of_different_nodes():
 
 
 def test_a_snapshot_is_taken_when_it_is_due_and_not_before():
-    scene = Scene(SnapshotPolicy(entries=10)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=10)).begin()
     scene.say(entries(1, 9))
     assert scene.applier.status()["taking_snapshot"] is None
     scene.say(entries(10, 10))
@@ -214,7 +214,7 @@ def batch(index, first, count):
 
 
 def test_a_batch_counts_as_its_commands():
-    scene = Scene(SnapshotPolicy(entries=100, keep=50)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=100, keep=50)).begin()
     scene.say(entries(1, 2))
     scene.say(batch(3, 1, 60), batch(4, 61, 30))
     assert scene.applier.taker.taking is None
@@ -235,7 +235,7 @@ def test_a_batch_counts_as_its_commands():
 
 
 def test_no_snapshot_is_taken_before_the_membership_is_known():
-    scene = Scene(SnapshotPolicy(entries=1)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=1)).begin()
     scene.say(Apply(1, pack_entries([Entry(1, 0, EntryKind.NOOP, b"")]), ()))
     assert scene.applier.taker.taking is None
     scene.say(Apply(2, pack_entries([command(1)]), ()))
@@ -265,7 +265,7 @@ def test_a_snapshot_excludes_entries_applied_after_it_started(scene):
 
 
 def test_snapshots_at_the_same_index_are_identical_despite_concurrent_writes():
-    scene, other = Scene().begin(), Scene().begin()
+    scene, other = ApplierHarness().begin(), ApplierHarness().begin()
     for each in (scene, other):
         each.say(entries(1, 600))
         each.say(TakeSnapshot(9, 0), sender="frontend")
@@ -311,7 +311,7 @@ def test_slices_leave_time_for_the_hot_path(scene):
 
 @pytest.mark.parametrize("carried", sampled([0, 1, 2, 5, 11], every=3))
 def test_a_snapshot_is_retaken_after_a_snapshot_writer_restart(carried):
-    scene = Scene(SnapshotPolicy(entries=1_500)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=1_500)).begin()
     scene.say(entries(1, 1_500))
     for _ in range(carried):
         scene.wake()
@@ -327,7 +327,7 @@ def test_a_snapshot_is_retaken_after_a_snapshot_writer_restart(carried):
 
 def test_a_restarted_applier_can_retake_the_same_snapshot():
     """snapshot_writer still has the first half from the previous incarnation, and the bytes are identical."""
-    scene = Scene(SnapshotPolicy(entries=1_500)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=1_500)).begin()
     scene.say(entries(1, 1_500))
     for _ in range(6):
         scene.wake()
@@ -358,7 +358,7 @@ def test_a_snapshot_that_was_saved_but_not_announced_completes_its_request(scene
 
 
 def test_a_full_disk_rejects_requests_and_delays_the_retry():
-    scene = Scene(SnapshotPolicy(entries=100)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=100)).begin()
     scene.say(TakeSnapshot(9, 50), sender="frontend")
     scene.say(entries(1, 100))
     scene.say(SnapshotFailed("", 100, "no space"), sender="snapshot_writer")
@@ -372,7 +372,7 @@ def test_a_full_disk_rejects_requests_and_delays_the_retry():
 
 
 def test_a_failed_snapshot_of_a_large_state_need_not_wait_for_as_much_log_again():
-    scene = Scene(SnapshotPolicy(entries=100)).begin()
+    scene = ApplierHarness(SnapshotPolicy(entries=100)).begin()
     scene.say(entries(1, 100))
     scene.deliver()
     size = scene.applier.taker.snapshot_bytes

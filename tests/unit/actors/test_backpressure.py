@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import BUSY, Scene, propose, stored
+from tests.unit.actors.consensus_harness import BUSY, ConsensusHarness, propose, stored
 from tests.unit.fake_bus import FakeContext, run_batch
 from zraft.actors.applier.actor import CREDIT_RETRY_MS, Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
@@ -61,7 +61,7 @@ def test_a_response_waits_for_credit_and_no_longer(applier, message):
 
 
 def test_a_leader_is_busy_without_credit_at_the_log_writer():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.context.full_mailboxes.add("log_writer")
     scene.say("frontend", propose(7))
     assert (scene.responses(), scene.writes()) == ([(7, BUSY, b"")], [])
@@ -75,7 +75,7 @@ def test_a_leader_is_busy_without_credit_at_the_log_writer():
     ],
 )
 def test_a_follower_discards_what_it_has_no_credit_to_write(writer, message):
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     scene.taken()
     scene.context.full_mailboxes.add(writer)
     scene.peers_say(("n2", message))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import Scene, propose, stored
+from tests.unit.actors.consensus_harness import ConsensusHarness, propose, stored
 from zraft.actors.consensus.catch_up import SAMPLE_INTERVAL_MS
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
 from zraft.messages import (
@@ -22,7 +22,7 @@ from zraft.protocol.levels import LEVEL_3, LEVEL_4
 STEP_MS = 50
 
 
-class Follower(Scene):
+class Follower(ConsensusHarness):
     """A restarted node with 5 entries, whose leader is n2."""
 
     def __init__(self, leader_level=LEVEL_4):
@@ -140,7 +140,7 @@ def test_an_older_leader_reveals_its_commit_index_when_it_replicates(message):
 
 
 def test_the_leader_measures_every_member_but_notifies_only_those_that_understand_it():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.raft.levels |= {"n2": LEVEL_4, "n3": LEVEL_3}
     scene.peers_say(("n3", AppendResponse(1, True, scene.raft.log.last_index, 0, 0)))
     scene.say("frontend", propose(1))
@@ -167,7 +167,7 @@ def commit_wait_after(scene, milliseconds):
 
 
 def test_the_commit_wait_grows_only_while_entries_wait_and_none_commits():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     assert commit_wait_after(scene, 1_000) == 0
     for token in (1, 2):
         scene.say("frontend", propose(token))
@@ -182,7 +182,7 @@ def test_the_commit_wait_grows_only_while_entries_wait_and_none_commits():
 
 
 def test_a_deposed_leader_reports_no_commit_wait():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.say("frontend", propose(1))
     assert commit_wait_after(scene, 1_000) == 1_000
     scene.peers_say(("n2", HeartbeatResponse(2, 0)))

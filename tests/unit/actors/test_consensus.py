@@ -4,12 +4,12 @@ from itertools import permutations
 
 import pytest
 
-from tests.unit.actors.consensus_scene import (
+from tests.unit.actors.consensus_harness import (
     FRESH,
     NO_SNAPSHOT,
     NOT_LEADER,
     UNKNOWN,
-    Scene,
+    ConsensusHarness,
     applied_response,
     members,
     propose,
@@ -56,11 +56,11 @@ PEERS = {"n2": ("peer 2", 0), "n3": ("peer 3", 0)}
 
 @pytest.fixture
 def scene():
-    return Scene().lead()
+    return ConsensusHarness().lead()
 
 
 def test_consensus_is_inactive_until_both_writers_have_responded():
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     scene.peers_say(("n2", RequestVote(5, 0, 0, False, False)))
     scene.tick(10_000)
     scene.say("log_writer", Appended(1), LogRead("n2", 1, ()), DiskFullChanged(True))
@@ -84,7 +84,7 @@ def test_consensus_is_inactive_until_both_writers_have_responded():
 
 @pytest.mark.parametrize("order", list(permutations(("log_writer", "snapshot_writer", "applier"))), ids="-".join)
 def test_recovery_completes_in_any_order_of_responses(order):
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     answers = {"log_writer": FRESH, "snapshot_writer": NO_SNAPSHOT, "applier": applied_response(0)}
     for name in order:
         scene.say(name, answers[name])
@@ -97,7 +97,7 @@ def test_recovery_completes_in_any_order_of_responses(order):
 
 
 def test_consensus_starts_as_a_follower_from_the_recovered_state():
-    scene = Scene(recovered=stored(5), applied=3)
+    scene = ConsensusHarness(recovered=stored(5), applied=3)
     raft = scene.raft
     assert (raft.role, raft.current_term, raft.voted_for) == (RaftRole.FOLLOWER, 4, "n1")
     assert (raft.log.last_index, raft.commit_index, raft.applying.applied_index) == (5, 3, 3)
@@ -133,7 +133,7 @@ def test_the_log_clock_does_not_start_at_the_time_of_a_stale_tick(scene):
 
 @pytest.mark.parametrize(("voted_for", "granted"), [(None, True), ("n2", False)])
 def test_a_recovered_vote_prevents_a_second_vote_in_the_same_term(voted_for, granted):
-    scene = Scene(recovered=stored(5, voted_for=voted_for))
+    scene = ConsensusHarness(recovered=stored(5, voted_for=voted_for))
     scene.taken()
     scene.peers_say(("n3", RequestVote(4, 9, 3, False, True)))
     assert [*scene.to_peers(), *scene.sync()] == [("n3", VoteResponse(4, granted, False))]
@@ -160,7 +160,7 @@ def test_lost_writes_are_resent_once_a_restarted_log_writer_has_recovered(scene)
 
 
 def test_recovery_survives_a_log_writer_restart():
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     scene.restarted("log_writer")
     assert scene.taken() == [("log_writer", Recover())]
     scene.say("log_writer", FRESH)
@@ -186,7 +186,7 @@ def test_entries_are_replayed_once_a_restarted_applier_has_reported_its_index(sc
 
 
 def test_an_applier_restart_during_recovery_invalidates_its_response():
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     scene.say("applier", applied_response(7))
     scene.restarted("applier")
     scene.say("log_writer", stored(9))
@@ -206,7 +206,7 @@ def test_a_restarted_transport_or_timer_is_configured_again(scene):
 
 
 def test_the_tick_rate_doubles_without_a_leader():
-    scene = Scene()
+    scene = ConsensusHarness()
     assert scene.context.taken_for("election_timer") == [Arm(25)]
     for _ in range(2):  # no peer has sent anything yet
         scene.tick()
@@ -223,7 +223,7 @@ def test_the_tick_rate_doubles_without_a_leader():
 
 
 def test_nothing_is_announced_before_recovery():
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     scene.restarted("transport")
     scene.restarted("election_timer")
     assert scene.taken() == []
@@ -244,7 +244,7 @@ def test_a_frontend_restart_drops_pending_requests(scene):
 
 
 def test_the_vote_goes_with_the_write_that_makes_it_durable():
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     scene.taken()
     scene.peers_say(("n2", RequestVote(5, 9, 3, False, False)))
     assert scene.to_peers() == []
@@ -263,9 +263,9 @@ def test_a_leader_with_a_full_disk_steps_down(scene):
 
 
 def test_the_cluster_id_is_saved_once_it_is_committed():
-    scene = Scene()
+    scene = ConsensusHarness()
     scene.lead()
-    other = Scene(recovered=stored(2, cluster_id=0))
+    other = ConsensusHarness(recovered=stored(2, cluster_id=0))
     other.taken()
     other.tick()
     other.peers_say(("n2", AppendEntries(4, 2, 3, 2, ())))
@@ -280,7 +280,7 @@ def test_entries_not_in_memory_are_read_from_disk_for_the_applier():
     entries = [Entry(3, 0, EntryKind.CONFIG, Membership(9, members(3)).encode())]
     entries += [Entry(3, 0, EntryKind.COMMAND, b"%d" % index) for index in range(2, 6)]
     head, tail = (1, 4, 3, pack_entries(entries[:4]), True), (5, 1, 3, pack_entries(entries[4:]), False)
-    scene = Scene(recovered=Recovered((4, None), (0, 0), 5, ((1, 3),), (head,), (tail,), 9, 77), applied=2)
+    scene = ConsensusHarness(recovered=Recovered((4, None), (0, 0), 5, ((1, 3),), (head,), (tail,), 9, 77), applied=2)
     scene.tick()
     scene.peers_say(("n2", AppendEntries(4, 5, 3, 5, ())))
     reads = [message for message in scene.context.taken_for("log_writer") if type(message) is ReadLog]
@@ -297,7 +297,7 @@ def test_entries_not_in_memory_are_read_from_disk_for_the_applier():
 
 def test_peer_messages_are_handled_before_the_tick():
     """After a stall, a queued heartbeat must prevent the election that the tick would start."""
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     scene.tick()
     scene.taken()
     for _ in range(60):
@@ -309,7 +309,7 @@ def test_peer_messages_are_handled_before_the_tick():
 
 
 def test_only_the_last_tick_of_a_batch_counts():
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     scene.tick()
     deliver(scene.actor, "election_timer", Tick(scene.clock.now_ms + 5))
     deliver(scene.actor, "election_timer", Tick(scene.clock.now_ms + 9))
@@ -318,7 +318,7 @@ def test_only_the_last_tick_of_a_batch_counts():
 
 
 def test_undecodable_messages_are_dropped_and_counted():
-    scene = Scene()
+    scene = ConsensusHarness()
     body = pack_peer(RequestVote(5, 0, 0, True, False), EntriesCache())
     scene.taken()
     scene.say("transport", Inbound((("n2", 0, 0, (b"\xc1", body)), ("n3", 0, 0, (b"\x91\x00",)))))

@@ -2,7 +2,16 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, propose, stored
+from tests.unit.actors.consensus_harness import (
+    BUSY,
+    NOT_LEADER,
+    OK,
+    REFUSED,
+    UNKNOWN,
+    ConsensusHarness,
+    propose,
+    stored,
+)
 from zraft.messages import (
     Appended,
     AppendEntries,
@@ -29,7 +38,7 @@ from zraft.protocol.wire.peers import unpack_entries
 
 @pytest.fixture
 def scene():
-    return Scene().lead()
+    return ConsensusHarness().lead()
 
 
 def test_a_batch_of_proposals_shares_one_write_and_one_message(scene):
@@ -56,7 +65,7 @@ def test_a_partly_committed_proposal_releases_only_its_committed_tokens(scene):
 
 
 def test_a_follower_redirects_requests_to_the_leader():
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     scene.tick()
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     scene.taken()
@@ -180,7 +189,7 @@ def test_shutdown_proceeds_if_the_transfer_times_out(scene):
 
 
 def test_a_follower_or_single_node_shuts_down_without_a_transfer():
-    for scene in (Scene(), Scene(size=1).lead()):
+    for scene in (ConsensusHarness(), ConsensusHarness(size=1).lead()):
         scene.taken()
         scene.say("supervisor", HandOver())
         assert scene.context.taken_for("supervisor") == [HandedOver()]

@@ -5,13 +5,13 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.unit.actors.consensus_scene import (
+from tests.unit.actors.consensus_harness import (
     BUSY,
     NOT_LEADER,
     OK,
     REFUSED,
     UNKNOWN,
-    Scene,
+    ConsensusHarness,
     ask,
     asked,
     members,
@@ -53,7 +53,7 @@ def adding(scene):
 
 
 def test_a_joining_node_is_probed_before_anything_is_logged():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     last = scene.raft.log.last_index
     ask(scene, ADD)
     scene.tick()
@@ -82,7 +82,7 @@ def test_a_joining_node_is_probed_before_anything_is_logged():
     ],
 )
 def test_an_unsuitable_node_is_rejected_with_a_reason(found, why):
-    scene = adding(Scene().lead())
+    scene = adding(ConsensusHarness().lead())
     last = scene.raft.log.last_index
     scene.say("transport", found)
     assert mentions(refusal(scene), why)
@@ -91,7 +91,7 @@ def test_an_unsuitable_node_is_rejected_with_a_reason(found, why):
 
 
 def test_an_unreachable_node_is_rejected_after_a_timeout():
-    scene = adding(Scene().lead())
+    scene = adding(ConsensusHarness().lead())
     scene.peers_say(("n2", Heartbeat(0, 0, 0)))
     for _ in range(JOIN_CHECK_TIMEOUT_MS // 100 + 1):
         scene.peers_say(("n2", AppendResponse(1, True, 1, 0, 0)), ("n3", AppendResponse(1, True, 1, 0, 0)))
@@ -103,24 +103,24 @@ def test_an_unreachable_node_is_rejected_after_a_timeout():
 
 
 def test_an_unsolicited_probe_response_is_ignored():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.say("transport", FOUND)
     assert scene.raft.log.last_index == 1 and scene.taken() == []
 
 
 def test_an_invalid_change_is_rejected_immediately():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     ask(scene, {"op": "remove", "id": "n9"})
     assert "n9 is not a member" in refusal(scene)
 
 
 def test_a_follower_redirects_changes_and_a_new_leader_is_busy():
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     scene.taken()
     ask(scene, ADD)
     assert scene.responses() == [(1, NOT_LEADER, b"client 2")]
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.raft.leader.term_start_index = 99
     ask(scene, ADD)
     assert scene.responses() == [(1, BUSY, b"")]
@@ -132,17 +132,17 @@ def depose(scene):
 
 
 def test_a_deposed_leader_reports_unknown_only_for_logged_changes():
-    scene = adding(Scene().lead())
+    scene = adding(ConsensusHarness().lead())
     depose(scene)
     assert scene.responses() == [(1, NOT_LEADER, b"client 2")]
-    scene = adding(Scene().lead())
+    scene = adding(ConsensusHarness().lead())
     scene.say("transport", FOUND)
     depose(scene)
     assert scene.responses() == [(1, UNKNOWN, b"")]
 
 
 def test_a_frontend_restart_drops_admissions_and_resends_the_endpoints():
-    scene = adding(Scene().lead())
+    scene = adding(ConsensusHarness().lead())
     scene.restarted("frontend")
     cluster_id = scene.raft.membership.cluster_id
     endpoints = Endpoints(("client 1", "client 2", "client 3"), cluster_id)
@@ -153,7 +153,7 @@ def test_a_frontend_restart_drops_admissions_and_resends_the_endpoints():
 
 
 def test_a_restarted_frontend_gets_no_response_to_an_earlier_change():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     ask(scene, {"op": "remove", "id": "n3"})
     scene.tick()
     assert len(scene.raft.membership.target) == 2, "it has begun"
@@ -163,7 +163,7 @@ def test_a_restarted_frontend_gets_no_response_to_an_earlier_change():
 
 
 def test_changes_are_rejected_during_a_leadership_transfer():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.say("frontend", TransferLeadership(7, "n2"))
     ask(scene, {"op": "remove", "id": "n3"})
     assert scene.responses() == [(1, BUSY, b"")]
@@ -171,7 +171,7 @@ def test_changes_are_rejected_during_a_leadership_transfer():
 
 def test_a_joining_node_learns_the_cluster_id_from_its_first_entry():
     """A joining node bootstraps no cluster of its own, so it need not wait for that entry to commit."""
-    scene = Scene(size=0)
+    scene = ConsensusHarness(size=0)
     assert ("transport", Identity(0, 77, True, {})) in scene.taken()
     learning = Membership(9, {"n2": members(2)["n2"]}, {"n1": members(1)["n1"]}, stores={"n1": 77, "n2": 22})
     scene.peers_say(("n2", AppendEntries(5, 0, 0, 0, (Entry(5, 0, EntryKind.CONFIG, learning.encode()),))))
@@ -182,7 +182,7 @@ def test_a_joining_node_learns_the_cluster_id_from_its_first_entry():
 
 
 def test_a_bootstrap_member_saves_and_announces_the_cluster_id_after_commit():
-    scene = Scene()
+    scene = ConsensusHarness()
     config = Entry(5, 0, EntryKind.CONFIG, Membership(9, members(3)).encode())
     scene.peers_say(("n2", RequestVote(5, 0, 0, False, False)))
     scene.sync()
@@ -194,7 +194,7 @@ def test_a_bootstrap_member_saves_and_announces_the_cluster_id_after_commit():
 
 
 def test_transport_and_frontend_follow_the_members():
-    scene = adding(Scene().lead())
+    scene = adding(ConsensusHarness().lead())
     cluster_id = scene.raft.membership.cluster_id
     scene.say("transport", FOUND)
     stores = scene.raft.membership.stores
@@ -206,7 +206,7 @@ def test_transport_and_frontend_follow_the_members():
 
 def test_configured_addresses_override_those_in_the_log(caplog):
     """This supports proxies and NAT."""
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     scene.actor.phase.addresses.overrides = {"n2": Address("proxy c", "proxy p")}
     scene.taken()
     for name in ("transport", "frontend", "frontend"):
@@ -229,7 +229,7 @@ def test_configured_addresses_override_those_in_the_log(caplog):
     ],
 )
 def test_the_warning_about_an_override_names_the_address_that_differs(caplog, override, words):
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     scene.actor.phase.addresses.overrides = {"n2": override}
     scene.restarted("frontend")
     (warning,) = caplog.messages
@@ -237,7 +237,7 @@ def test_the_warning_about_an_override_names_the_address_that_differs(caplog, ov
 
 
 def test_responses_go_to_the_requesting_store_and_requests_to_the_configured_store():
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     scene.raft.unknown_stores["n2"] = 99
     answer, request = VoteResponse(5, False, False), RequestVote(5, 1, 1, True, False)
     packed = scene.actor.phase.packed([("n2", answer), ("n2", Removed(4, 3)), ("n2", request), ("n3", answer)])
@@ -246,7 +246,7 @@ def test_responses_go_to_the_requesting_store_and_requests_to_the_configured_sto
 
 def test_a_departing_leader_stays_connected_until_its_removal_commits():
     """The leader needs this node's acknowledgment to commit its own removal."""
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     others = {name: at for name, at in members(3).items() if name != "n2"}
     entry = Entry(5, 0, EntryKind.CONFIG, scene.raft.membership._replace(voters=others).encode())
     scene.peers_say(("n2", AppendEntries(5, 5, 3, 0, (entry,))))
@@ -257,7 +257,7 @@ def test_a_departing_leader_stays_connected_until_its_removal_commits():
 
 
 def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.raft.levels.update(n2=3, n3=3)
     assert raise_level(scene.raft.leader, 3)
     scene.tick()
@@ -280,7 +280,7 @@ def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
 
 
 def test_a_change_is_retried_while_a_voter_syncs_the_first_entry_of_a_new_leader():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     ask(scene, {"op": "remove", "id": "n2"})
     assert scene.responses() == [(1, BUSY, b"")]
     assert not scene.raft.membership.is_changing
@@ -290,7 +290,7 @@ def test_a_change_is_retried_while_a_voter_syncs_the_first_entry_of_a_new_leader
 
 
 def test_a_change_is_refused_if_it_needs_a_voter_that_has_been_silent_for_an_election_timeout():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     deadline_ms = scene.raft.now_ms + scene.raft.settings.election_timeout_ms[1]
     while scene.raft.now_ms <= deadline_ms:
         scene.tick()
@@ -300,7 +300,7 @@ def test_a_change_is_refused_if_it_needs_a_voter_that_has_been_silent_for_an_ele
 
 
 def test_a_learner_is_not_forgotten_like_a_removed_member():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     ask(scene, {**ADD, "learner": True})
     scene.tick()
     scene.say("transport", FOUND)

@@ -2,7 +2,15 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_response, members, progress, propose, stored
+from tests.unit.actors.consensus_harness import (
+    NO_SNAPSHOT,
+    ConsensusHarness,
+    applied_response,
+    members,
+    progress,
+    propose,
+    stored,
+)
 from tests.unit.fake_bus import deliver
 from tests.wording import facts
 from zraft.errors import DataDamaged, NodeMustStop
@@ -58,7 +66,7 @@ def scene():
 
 
 def test_consensus_recovers_from_a_snapshot_and_the_following_log():
-    scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=70))
+    scene = ConsensusHarness(recovered=log(80, 120), applied=100, snapshot=saved(100, older=70))
     raft = scene.raft
     assert (raft.log.base_index, raft.log.last_index, raft.commit_index, raft.applying.applied_index) == (
         80,
@@ -78,7 +86,7 @@ def test_consensus_recovers_from_a_snapshot_and_the_following_log():
 
 def follower(last=5):
     """Return a follower of n2 in term 5 that has applied its whole log."""
-    scene = Scene(recovered=stored(last), applied=last)
+    scene = ConsensusHarness(recovered=stored(last), applied=last)
     scene.tick()
     scene.peers_say(("n2", Heartbeat(5, last, 0)))
     scene.sync()
@@ -198,7 +206,7 @@ def test_chunks_go_to_the_snapshot_writer_and_acknowledgments_to_the_leader(scen
 
 
 def test_chunks_are_dropped_before_recovery():
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     scene.peers_say(("n2", chunk(0, 10, b"abcdef")))
     answers = SnapshotWritten("n2", 100, 6), SnapshotRead("n2", 100, 0, b"x", 1), SnapshotFailed("n2", 100, "no space")
     scene.say("snapshot_writer", *answers)
@@ -222,7 +230,7 @@ def test_a_lost_log_reset_is_resent_to_a_restarted_log_writer(scene):
 
 def leader_with_compacted_log():
     """Return the leader of term 5, whose log starts after index 80. n2 is up to date and n3 is empty."""
-    scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90), settings=SHORT)
+    scene = ConsensusHarness(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90), settings=SHORT)
     scene.elect("n2")
     scene.peers_say(("n2", AppendResponse(5, True, 121, 0, 0)))
     scene.apply()
@@ -243,7 +251,7 @@ def test_a_follower_that_needs_compacted_entries_is_sent_the_snapshot():
 
 
 def test_the_log_is_compacted_up_to_the_older_snapshot_once_followers_catch_up():
-    scene = Scene(settings=SHORT).lead()
+    scene = ConsensusHarness(settings=SHORT).lead()
     for number in range(20):
         scene.say("frontend", propose(number))
     scene.commit_all()
@@ -258,7 +266,7 @@ def test_the_log_is_compacted_up_to_the_older_snapshot_once_followers_catch_up()
 
 
 def test_a_corrupt_snapshot_needs_a_repair_only_if_the_applier_needs_it():
-    scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90))
+    scene = ConsensusHarness(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90))
     scene.say("snapshot_writer", NO_SNAPSHOT._replace(index=60))
     assert scene.actor.status()["role"] == "follower"
     scene.actor.on_neighbour_restarted("applier")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import Scene, stored
+from tests.unit.actors.consensus_harness import ConsensusHarness, stored
 from zraft.actors.consensus.running import APPLY_INTERVAL_MS
 from zraft.messages import (
     AppendEntries,
@@ -22,7 +22,7 @@ TERM = 4
 @pytest.fixture
 def scene():
     """A follower of n2 that has just applied entry 3."""
-    scene = Scene(recovered=stored(3))
+    scene = ConsensusHarness(recovered=stored(3))
     scene.tick()
     scene.peers_say(("n2", Heartbeat(TERM, 3, 1)))
     assert applied(scene) == [3]

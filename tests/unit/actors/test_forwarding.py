@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.unit.actors import consensus_scene, frontend_scene, transport_scene
+from tests.unit.actors import consensus_harness, frontend_harness, transport_harness
 from tests.unit.fake_bus import run_batch
 from zraft.actors.frontend.forwarder import LINGER_MS, SWEEP_MS
 from zraft.flow import limits
@@ -45,7 +45,10 @@ class Pair:
     """Two frontends, which both call themselves n1. The follower knows the leader as n2, and is known to it as n3."""
 
     def __init__(self, **options):
-        self.follower, self.leader = frontend_scene.Scene(**options), frontend_scene.Scene(**options)
+        self.follower, self.leader = (
+            frontend_harness.FrontendHarness(**options),
+            frontend_harness.FrontendHarness(**options),
+        )
         self.leader.port.is_connected = lambda connection: False  # its own port has no clients
         self.is_cut, self.packets = False, []
         for scene, leader in ((self.follower, "n2"), (self.leader, "n1")):
@@ -175,7 +178,7 @@ def test_a_restarted_leader_accepts_no_old_packet(pair):
     """forwarded-once"""
     pair.ask((1, Kind.WRITE, b"command"))
     assert len(pair.remote) == 1
-    pair.leader = frontend_scene.Scene(incarnation=2)
+    pair.leader = frontend_harness.FrontendHarness(incarnation=2)
     pair.leader.context.rng.seed("another incarnation")
     pair.leader.say("consensus", Endpoints((), 7))
     for body in pair.packets[:]:
@@ -257,15 +260,18 @@ def test_a_node_reports_when_it_leads_to_the_clients_that_are_still_connected():
 
 @pytest.mark.parametrize(("sender", "store_id", "is_member"), [("n2", 22, True), ("n2", 23, False), ("n7", 22, False)])
 def test_only_members_use_tunnels(sender, store_id, is_member):
-    scene, body = transport_scene.Scene(), pack_peer(TunnelPacket(1, 0, True, 0, 0, False, b""), EntriesCache())
-    frame = PeerFrame(transport_scene.CLUSTER, sender, store_id, "tcp://there", "n1", 0, (body,), LEVEL_4)
+    scene, body = (
+        transport_harness.TransportHarness(),
+        pack_peer(TunnelPacket(1, 0, True, 0, 0, False, b""), EntriesCache()),
+    )
+    frame = PeerFrame(transport_harness.CLUSTER, sender, store_id, "tcp://there", "n1", 0, (body,), LEVEL_4)
     assert scene.frames(pack_peer_frame(frame)) == [("frontend", Tunneled(sender, body))] * is_member
     run_batch(scene.actor, ("frontend", Tunneled(sender, body)))
     assert scene.port.bulky == [True] * (sender == "n2")
 
 
 def test_a_member_that_was_rolled_back_gets_no_tunnel_packets():
-    scene = transport_scene.Scene()
+    scene = transport_harness.TransportHarness()
     scene.actor.levels["n2"] = LEVEL_3
     run_batch(scene.actor, ("frontend", Tunneled("n2", b"packet")))
     assert scene.port.bulky == []
@@ -275,7 +281,7 @@ def test_consensus_announces_a_live_leader_and_its_version():
     def announced():
         return [each for each in scene.context.taken_for("frontend") if type(each) is LeaderChanged]
 
-    scene = consensus_scene.Scene(recovered=consensus_scene.stored(3))
+    scene = consensus_harness.ConsensusHarness(recovered=consensus_harness.stored(3))
     scene.tick()
     heartbeat = ("n2", 0, 0, (pack_peer(Heartbeat(4, 0, 1), EntriesCache()),))
     for level in (LEVEL_3, LEVEL_4):

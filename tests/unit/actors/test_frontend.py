@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.unit.actors.frontend_scene import (
+from tests.unit.actors.frontend_harness import (
     BUSY,
     CHAOS,
     CLUSTER,
@@ -32,7 +32,7 @@ from tests.unit.actors.frontend_scene import (
     WRITE,
     A,
     B,
-    Scene,
+    FrontendHarness,
 )
 from zraft.actors.frontend.actor import OVERLOADED
 from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES
@@ -64,7 +64,7 @@ def tokens_of(message):
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return FrontendHarness()
 
 
 def test_a_batch_is_forwarded_as_one_message_per_kind(scene):
@@ -80,7 +80,7 @@ def test_a_batch_is_forwarded_as_one_message_per_kind(scene):
 
 
 def test_commands_are_forwarded_with_their_feature_level():
-    sent = Scene().ask((1, COMMAND, b"later"), (2, WRITE, b"as ever"), (3, COMMAND, b"later, too"))
+    sent = FrontendHarness().ask((1, COMMAND, b"later"), (2, WRITE, b"as ever"), (3, COMMAND, b"later, too"))
     assert [(message.level, [body for _, body in message.proposals]) for _, message in sent] == [
         (2, [b"later", b"later, too"]),
         (1, [b"as ever"]),
@@ -88,7 +88,7 @@ def test_commands_are_forwarded_with_their_feature_level():
 
 
 def test_a_local_read_goes_directly_to_the_applier():
-    [(to, message)] = Scene().ask((1, READ_HERE, b"query"))
+    [(to, message)] = FrontendHarness().ask((1, READ_HERE, b"query"))
     assert (to, message.read_index, [query for _, query in message.reads]) == ("applier", 0, [b"query"])
 
 
@@ -150,7 +150,7 @@ def test_oversized_commands_are_invalid(scene):
 
 def test_requests_beyond_the_pending_limit_get_busy(monkeypatch):
     monkeypatch.setattr(limits, "MAX_PENDING", 2)
-    scene = Scene()
+    scene = FrontendHarness()
     [(_, propose)] = scene.ask((1, WRITE, b""), (2, WRITE, b""), (3, WRITE, b""), (4, READ, b""), (5, PING, b""))
     assert len(propose.proposals) == 2
     assert scene.answers() == [(3, BUSY, OVERLOADED), (4, BUSY, OVERLOADED), (5, OK, b"")]
@@ -190,7 +190,7 @@ def test_large_replies_are_spread_over_frames(scene):
 )
 def test_the_outcome_is_unknown_if_a_responsible_actor_restarts(kind, body, answered_by):
     for name in ("log_writer", "snapshot_writer", "applier", "election_timer", "transport", "consensus"):
-        scene = Scene()
+        scene = FrontendHarness()
         scene.ask((1, kind, body))
         scene.restarted(name)
         assert scene.answers() == [(1, UNKNOWN, b"")] * (name in answered_by)
@@ -199,8 +199,8 @@ def test_the_outcome_is_unknown_if_a_responsible_actor_restarts(kind, body, answ
 
 
 def test_tokens_of_earlier_incarnations_are_ignored():
-    [(_, old)] = Scene(incarnation=1).ask(*((number, WRITE, b"") for number in range(1000)))
-    scene = Scene(incarnation=2)
+    [(_, old)] = FrontendHarness(incarnation=1).ask(*((number, WRITE, b"") for number in range(1000)))
+    scene = FrontendHarness(incarnation=2)
     [(_, new)] = scene.ask(*((number, WRITE, b"") for number in range(1000)))
     assert not set(tokens_of(old)) & set(tokens_of(new))
     scene.say("applier", Responses(tuple((token, OK, b"") for token in tokens_of(old))))
@@ -210,7 +210,7 @@ def test_tokens_of_earlier_incarnations_are_ignored():
 def test_each_incarnation_has_its_own_epoch():
     incarnations = set()
     for incarnation in (1, 2):
-        scene = Scene(incarnation)
+        scene = FrontendHarness(incarnation)
         scene.ask((1, PING, b""))
         scene.ask((2, PING, b""))
         seen = {unpack_responses(frame).frontend_id for _, frame in scene.port.sent}
@@ -244,7 +244,7 @@ def test_the_latest_endpoints_are_returned_immediately(scene):
 
 def test_endpoint_requests_bypass_the_pending_limit(monkeypatch):
     monkeypatch.setattr(limits, "MAX_PENDING", 0)
-    scene = Scene()
+    scene = FrontendHarness()
     scene.ask((1, ENDPOINTS, b""), (2, READ, b""))
     assert scene.answers() == [(1, OK, b"[]"), (2, BUSY, OVERLOADED)]
 
@@ -293,7 +293,7 @@ def test_a_transfer_target_must_be_valid_utf8(scene):
 
 @pytest.mark.parametrize("fault", [b'{"op": "heal"}', b"junk"])
 def test_faults_are_rejected_and_logged_unless_chaos_is_enabled(fault, caplog):
-    scene = Scene(chaos=False)
+    scene = FrontendHarness(chaos=False)
     assert scene.ask((1, CHAOS, fault)) == []
     [(_, status, text)] = scene.answers()
     assert status == REFUSED and b"chaos: true" in text
@@ -431,7 +431,7 @@ def test_status_counts_requests_and_dropped_frames(scene):
 
 
 def test_rejections_by_any_actor_are_counted_by_reason():
-    scene = Scene(chaos=False)
+    scene = FrontendHarness(chaos=False)
     scene.port.surplus_connections, scene.port.auth_failures = {B}, 9
     scene.ask((1, READ, b""), client=B)
     scene.ask((1, CLUSTER, b"another"), (2, READ, b""))
@@ -445,7 +445,7 @@ def test_rejections_by_any_actor_are_counted_by_reason():
 
 
 def test_a_forwarded_command_is_counted_but_not_kept():
-    scene = Scene()
+    scene = FrontendHarness()
     scene.ask((1, WRITE, bytes(1000)))
     (request,) = scene.actor.pending.by_token.values()
     limit = scene.actor.pending.limits[WRITE.limit]

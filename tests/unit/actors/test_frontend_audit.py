@@ -5,7 +5,17 @@ import logging
 
 import pytest
 
-from tests.unit.actors.frontend_scene import CLUSTER, COMMAND, NOT_LEADER, OK, REFUSED, SNAPSHOT, TRANSFER, WRITE, Scene
+from tests.unit.actors.frontend_harness import (
+    CLUSTER,
+    COMMAND,
+    NOT_LEADER,
+    OK,
+    REFUSED,
+    SNAPSHOT,
+    TRANSFER,
+    WRITE,
+    FrontendHarness,
+)
 from zraft.auth import audit
 from zraft.auth.connection import connection_of
 from zraft.auth.files import AccessEntry, AccessList
@@ -27,7 +37,7 @@ UNKNOWN = "unknown (it may still take effect)"
 @pytest.fixture
 def scene(caplog):
     caplog.set_level(logging.INFO, audit.log.name)
-    scene = Scene(auth=True)
+    scene = FrontendHarness(auth=True)
     scene.say("authenticator", AccessListUpdate(CLIENTS))
     return scene
 

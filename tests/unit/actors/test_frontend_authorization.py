@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from tests.unit.actors import frontend_scene
+from tests.unit.actors import frontend_harness
 from tests.unit.fake_bus import run_batch
 from zraft.auth.access import Access
 from zraft.auth.audit import LOG_EVERY_MS
@@ -22,7 +22,7 @@ ROLES = {
 }
 
 
-class Scene(frontend_scene.Scene):
+class Scene(frontend_harness.FrontendHarness):
     def __init__(self):
         super().__init__(auth=True)
 

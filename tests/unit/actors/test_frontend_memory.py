@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.unit.actors.frontend_scene import (
+from tests.unit.actors.frontend_harness import (
     BUSY,
     COMMAND,
     NOT_LEADER,
@@ -16,7 +16,7 @@ from tests.unit.actors.frontend_scene import (
     STREAM,
     UNKNOWN,
     WATCH,
-    Scene,
+    FrontendHarness,
 )
 from zraft.actors.frontend.deferred import RETRY_MS
 from zraft.flow.limits import OVERDUE_MS
@@ -29,7 +29,7 @@ FIT = MAX_READ_BYTES // len(VALUE)
 """This many responses fill the room for reads."""
 
 
-class Crowd(Scene):
+class Crowd(FrontendHarness):
     """A frontend whose frames stay unsent until `clients_read`. The other actors respond in `respond`."""
 
     def __init__(self, **options):

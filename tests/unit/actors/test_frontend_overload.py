@@ -5,7 +5,7 @@ from itertools import accumulate
 
 import pytest
 
-from tests.unit.actors.frontend_scene import (
+from tests.unit.actors.frontend_harness import (
     BUSY,
     COMMAND,
     MEMBERS,
@@ -20,7 +20,7 @@ from tests.unit.actors.frontend_scene import (
     WRITE,
     A,
     B,
-    Scene,
+    FrontendHarness,
 )
 from zraft import txn
 from zraft.actors.frontend.actor import OVERLOADED, SWEEP_INTERVAL_MS
@@ -66,7 +66,7 @@ def drain(scene, proposals, status=OK):
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return FrontendHarness()
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_a_restart_empties_the_window_and_the_queue(scene, actor):
 def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, body):
     monkeypatch.setattr(limits, limit, value)
     monkeypatch.setattr(limits, "MAX_GROUP_DELAY_MS", 0)  # what is admitted is forwarded at once
-    scene = Scene()
+    scene = FrontendHarness()
     flood(scene, [body] * 10, kind=kind)
     assert scene.answers() == [(8, BUSY, OVERLOADED), (9, BUSY, OVERLOADED)]
     assert scene.actor.status()["refusals"]["overload"] == 2
@@ -149,7 +149,7 @@ def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, 
 
 def test_large_requests_of_many_connections_do_not_lock_out_small_ones(monkeypatch):
     monkeypatch.setattr(limits, "MAX_PENDING_BYTES", 10 * len(LARGE))
-    scene = Scene()
+    scene = FrontendHarness()
     for number in range(10):
         flood(scene, [LARGE], client=bytes([number]))
     scene.ask((1, WRITE, write(limits.SMALL_BYTES)), (2, WRITE, SMALL))
@@ -159,7 +159,7 @@ def test_large_requests_of_many_connections_do_not_lock_out_small_ones(monkeypat
 def test_a_full_node_admits_watches_administration_and_a_bounded_number_of_renewals(monkeypatch):
     monkeypatch.setattr(limits, "MAX_PENDING", 0)
     monkeypatch.setattr(limits, "MAX_GROUP_DELAY_MS", 0)
-    scene = Scene()
+    scene = FrontendHarness()
     assert not scene.ask((1, COMMAND, SMALL))
     for kind in (WATCH, STATUS, MEMBERS, TRANSFER):
         assert scene.ask((1, kind, b""))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.frontend_scene import (
+from tests.unit.actors.frontend_harness import (
     DONE,
     NOT_LEADER,
     OK,
@@ -14,7 +14,7 @@ from tests.unit.actors.frontend_scene import (
     WRITE,
     A,
     B,
-    Scene,
+    FrontendHarness,
 )
 from zraft.actors.frontend.leadership import GRACE_MS
 from zraft.messages import LeaderChanged, Leading, Responses
@@ -26,7 +26,7 @@ LARGE_WRITE = pack_command(1, 1, 0, Op.SET, (b"k", bytes(500_000)))
 
 
 def leading():
-    scene = Scene()
+    scene = FrontendHarness()
     scene.say("consensus", Leading(scene.context.now_ms() + 500), LeaderChanged("n1", True))
     return scene
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.unit.actors.frontend_scene import BUSY, INVALID, OK, STATUS, WRITE, Scene
+from tests.unit.actors.frontend_harness import BUSY, INVALID, OK, STATUS, WRITE, FrontendHarness
 from zraft.messages import Stalled, StatusResponse
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.permissions import Permissions
@@ -20,7 +20,7 @@ from zraft.protocol.permissions import Permissions
     ids=["stalled receiver", "own header", "negative quota"],
 )
 def test_a_rejected_request_reaches_no_actor(kind, body, stalled, status, word):
-    scene = Scene()
+    scene = FrontendHarness()
     scene.say("supervisor", Stalled(stalled))
     assert scene.ask((1, kind, body)) == []
     ((_, received, text),) = scene.answers()
@@ -28,7 +28,7 @@ def test_a_rejected_request_reaches_no_actor(kind, body, stalled, status, word):
 
 
 def test_status_does_not_wait_for_a_stalled_actor():
-    scene = Scene()
+    scene = FrontendHarness()
     scene.say("supervisor", Stalled(("consensus",)))
     for name, request in scene.ask((1, STATUS, b"")):
         scene.say(name, StatusResponse(request.token, {}))

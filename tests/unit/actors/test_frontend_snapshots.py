@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.frontend_scene import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
+from tests.unit.actors.frontend_harness import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, FrontendHarness
 from tests.wording import mentions
 from zraft.bus.encoding import pack_bus
 from zraft.flow.limits import BACKUP_CHUNK_BYTES, MAX_PENDING_BYTES
@@ -15,7 +15,7 @@ READ_START = b'{"index": 0, "offset": 0}'
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return FrontendHarness()
 
 
 def test_a_snapshot_request_goes_to_the_applier(scene):

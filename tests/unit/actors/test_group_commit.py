@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from tests.unit.actors.frontend_scene import OK, READ, WATCH, WRITE, B, Scene
+from tests.unit.actors.frontend_harness import OK, READ, WATCH, WRITE, B, FrontendHarness
 from zraft.flow.batching import GroupCommit
 from zraft.flow.limits import FULL_GROUP, MAX_GROUP_DELAY_MS, MIN_IN_PROGRESS
 from zraft.messages import Responses
@@ -19,7 +19,7 @@ def forwarded(sent):
 
 
 def test_a_lightly_loaded_node_does_not_wait():
-    scene = Scene()
+    scene = FrontendHarness()
     ask(scene, 100, WATCH)
     for _ in range(MIN_IN_PROGRESS):
         assert ask(scene, 1)
@@ -28,21 +28,21 @@ def test_a_lightly_loaded_node_does_not_wait():
 
 @pytest.mark.parametrize(("in_progress", "group"), [(10, 10), (500, FULL_GROUP)])
 def test_requests_wait_until_their_group_is_large_enough(in_progress, group):
-    scene = Scene()
+    scene = FrontendHarness()
     ask(scene, in_progress)
     assert not ask(scene, group - 1)
     assert len(ask(scene, 1)) == group
 
 
 def test_responses_release_the_waiting_requests():
-    scene = Scene()
+    scene = FrontendHarness()
     tokens = ask(scene, 10)
     assert not ask(scene, 2)
     assert len(forwarded(scene.say("applier", Responses(tuple((token, OK, b"") for token in tokens))))) == 2
 
 
 def test_later_requests_do_not_extend_the_delay():
-    scene = Scene()
+    scene = FrontendHarness()
     ask(scene, 10)
     for _ in range(2):
         due_ms = scene.context.clock.now_ms + MAX_GROUP_DELAY_MS
@@ -56,7 +56,7 @@ def test_later_requests_do_not_extend_the_delay():
 
 @pytest.mark.parametrize(("slow", "other"), [(WRITE, READ), (READ, WRITE)])
 def test_reads_and_writes_do_not_wait_for_each_other(slow, other):
-    scene = Scene()
+    scene = FrontendHarness()
     ask(scene, 8, slow)
     assert not ask(scene, 1, slow)
     for _ in range(MIN_IN_PROGRESS):
@@ -67,7 +67,7 @@ def test_reads_and_writes_do_not_wait_for_each_other(slow, other):
 
 
 def test_watches_do_not_wait_for_a_group():
-    scene = Scene()
+    scene = FrontendHarness()
     ask(scene, 10)
     assert ask(scene, 1, WATCH)
 

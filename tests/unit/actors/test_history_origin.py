@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.snapshot_scene import Scene
+from tests.unit.actors.applier_harness import ApplierHarness
 from tests.unit.statemachine.driver import one, resumed
 from zraft.messages import Apply, Entry, EntryKind, TakeSnapshot
 from zraft.protocol.codec import Op, encode_command
@@ -34,7 +34,7 @@ def write(scene, key):
 def scene(monkeypatch):
     """An applier whose only key is `QUIET`, and whose snapshots have only the end of the history."""
     monkeypatch.setattr(history, "SAVED_WEIGHT", 1)
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     configure(scene)
     apply(scene, EntryKind.COMMAND, encode_command(0, 0, 0, Op.OPEN_SESSION))
     write(scene, QUIET)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.unit.actors.json_scene import HERE, NEW, THERE, Scene
+from tests.unit.actors.json_gateway_harness import HERE, NEW, THERE, JsonGatewayHarness
 from tests.wording import mentions
 from zraft.actors import json_gateway as module
 from zraft.actors.json_gateway import MAX_RUNNING_READS, RETRY_MS, TIMEOUT_SECONDS, JsonGateway
@@ -19,7 +19,7 @@ from zraft.protocol.wire.clients import ResponseStatus, pack_responses, unpack_r
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return JsonGatewayHarness()
 
 
 def test_set_and_get(scene):
@@ -301,7 +301,7 @@ def test_an_idle_gateway_wakes_only_for_discovery(scene):
 
 def test_late_responses_to_a_previous_incarnation_are_discarded():
     """Both incarnations number their requests from 1, but each has links of its own."""
-    scene = Scene()
+    scene = JsonGatewayHarness()
     scene.line(1, op="get", key="b")
     assert scene.cluster.sent
     scene.cluster.inbox.append((HERE, pack_responses(1, [(1, ResponseStatus.OK, encode_result(0, None, 5))])))
@@ -339,7 +339,7 @@ def test_a_full_port_is_retried_despite_steady_traffic(scene):
 
 
 def test_only_a_few_reads_run_at_once_and_writes_do_not_wait_for_them():
-    scene, count = Scene(), 3 * MAX_RUNNING_READS
+    scene, count = JsonGatewayHarness(), 3 * MAX_RUNNING_READS
     scene.line(1, op="set", key="k", value="v")
     scene.serve()
     scene.responses()
@@ -353,7 +353,7 @@ def test_only_a_few_reads_run_at_once_and_writes_do_not_wait_for_them():
 
 
 def test_the_timeout_of_a_read_includes_its_wait():
-    scene, count = Scene(), 3 * MAX_RUNNING_READS
+    scene, count = JsonGatewayHarness(), 3 * MAX_RUNNING_READS
     for number in range(count):
         scene.line(number, op="get", key="k")
     scene.pass_time(TIMEOUT_SECONDS + 0.5)

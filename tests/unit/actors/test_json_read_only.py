@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.unit.actors.json_scene import Scene
+from tests.unit.actors.json_gateway_harness import JsonGatewayHarness
 
 
 @pytest.mark.parametrize("fields", [{"op": "set", "value": "v"}, {"op": "delete"}], ids=["set", "delete"])
 def test_a_read_only_port_rejects_writes(fields):
-    scene = Scene()
+    scene = JsonGatewayHarness()
     scene.actor.may_write = False
     scene.line(1, key="k", **fields)
     scene.line(1, op="get", key="k")

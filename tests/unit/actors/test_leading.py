@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import Scene
+from tests.unit.actors.consensus_harness import ConsensusHarness
 from zraft.actors.frontend.leadership import GRACE_MS
 from zraft.client.core.link import REPEAT_AFTER_SECONDS
 from zraft.messages import HeartbeatResponse, LeaderChanged, Leading
@@ -19,7 +19,7 @@ def hear_from_n2(scene):
 
 @pytest.mark.parametrize("heartbeat_ms", [50, 2_000])
 def test_each_confirmation_comes_well_before_the_previous_one_ends(heartbeat_ms):
-    scene = Scene(settings=Settings((3 * heartbeat_ms, 6 * heartbeat_ms), heartbeat_ms))
+    scene = ConsensusHarness(settings=Settings((3 * heartbeat_ms, 6 * heartbeat_ms), heartbeat_ms))
     scene.elect()
     ends_ms = confirmations(scene)
     for _ in range(40):
@@ -33,7 +33,7 @@ def test_each_confirmation_comes_well_before_the_previous_one_ends(heartbeat_ms)
 
 def test_the_only_voter_needs_no_further_confirmation():
     """It serves without ticks, and no peer message could confirm it."""
-    scene = Scene(1)
+    scene = ConsensusHarness(1)
     while scene.raft.leader is None:
         scene.tick()
         scene.sync()
@@ -41,7 +41,7 @@ def test_the_only_voter_needs_no_further_confirmation():
 
 
 def test_a_new_leader_is_confirmed_before_it_is_announced_and_for_less_than_a_retry_takes():
-    scene = Scene()
+    scene = ConsensusHarness()
     scene.elect()
     leading, changed = scene.context.taken_for("frontend")[-2:]
     assert changed == LeaderChanged("n1", True)
@@ -49,7 +49,7 @@ def test_a_new_leader_is_confirmed_before_it_is_announced_and_for_less_than_a_re
 
 
 def test_peer_messages_confirm_a_leader_without_ticks_but_requests_do_not():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.clock.now_ms += 1_000
     scene.say("frontend")
     assert not confirmations(scene)
@@ -58,7 +58,7 @@ def test_peer_messages_confirm_a_leader_without_ticks_but_requests_do_not():
 
 
 def test_confirmations_do_not_fill_the_mailbox_of_a_hung_frontend():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.context.full_mailboxes.add("frontend")
     scene.clock.now_ms += 1_000
     hear_from_n2(scene)
@@ -66,6 +66,6 @@ def test_confirmations_do_not_fill_the_mailbox_of_a_hung_frontend():
 
 
 def test_a_follower_confirms_nothing():
-    scene = Scene()
+    scene = ConsensusHarness()
     scene.tick(1_000)
     assert not confirmations(scene)

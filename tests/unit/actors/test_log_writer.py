@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
+from tests.unit.actors.log_writer_harness import BROKEN, FULL, LogWriterHarness, append, written
 from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import REPORT_INTERVAL_MS, RETRY_FULL_DISK_MS, TAIL_ENTRIES
@@ -30,11 +30,11 @@ from zraft.storage.log.wal import WriteAheadLog
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return LogWriterHarness()
 
 
 def test_an_empty_store_is_reported_as_fresh():
-    assert Scene().recover() == Recovered(None, (0, 0), 0, (), (), (), 0, 77)
+    assert LogWriterHarness().recover() == Recovered(None, (0, 0), 0, (), (), (), 0, 77)
 
 
 def test_what_was_appended_is_recovered(scene):
@@ -106,7 +106,7 @@ def test_a_restarted_consensus_is_not_told_of_the_writes_of_its_predecessor(scen
 
 def test_a_large_backlog_is_split_into_separately_acknowledged_writes(monkeypatch):
     monkeypatch.setattr(module, "MAX_WRITE_BYTES", 30)
-    scene = Scene()
+    scene = LogWriterHarness()
     sent = scene.say(*(append(number, number, responses=(("n2", 0, b"%d" % number),)) for number in range(1, 6)))
     assert sent == [
         ("transport", Outbound((("n2", 0, b"1"), ("n2", 0, b"2")))),
@@ -120,7 +120,7 @@ def test_a_large_backlog_is_split_into_separately_acknowledged_writes(monkeypatc
 
 def test_remaining_appends_wait_if_the_disk_fills_between_writes(monkeypatch):
     monkeypatch.setattr(module, "MAX_WRITE_BYTES", 1)
-    scene = Scene()
+    scene = LogWriterHarness()
     deliver(scene.actor, "consensus", append(1, 1))
     deliver(scene.actor, "consensus", append(2, 2))
 
@@ -149,8 +149,10 @@ def test_responses_without_entries_are_sent_in_order(scene):
 
 
 def test_no_response_is_sent_before_the_fsync():
-    syncs = Scene().disk.syncs
-    for scene in killed_at_each_point(Scene, lambda scene: scene.say(append(1, 1, responses=(("n2", 0, b"vote"),)))):
+    syncs = LogWriterHarness().disk.syncs
+    for scene in killed_at_each_point(
+        LogWriterHarness, lambda scene: scene.say(append(1, 1, responses=(("n2", 0, b"vote"),)))
+    ):
         assert scene.disk.syncs > syncs or not scene.context.sent
 
 

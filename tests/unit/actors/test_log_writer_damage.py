@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.log_writer_scene import FULL, Scene
+from tests.unit.actors.log_writer_harness import FULL, LogWriterHarness
 from tests.unit.fake_bus import FakeContext
 from tests.wording import mentions
 from zraft.actors.log_writer import LogWriter
@@ -18,7 +18,7 @@ FIRST = "/data/0000000000000001.wal"
 @pytest.fixture
 def scene():
     """A log of two entries, the first of which is in a sealed segment."""
-    scene = Scene()
+    scene = LogWriterHarness()
     for index in (1, 2):
         scene.say(Append(index, None, ((index, 1, 1, b"x" * 40_000, False),), (), None))
     return scene

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
+from tests.unit.actors.log_writer_harness import BROKEN, FULL, LogWriterHarness, append, written
 from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS
@@ -18,7 +18,7 @@ def large(index, sequence=0, responses=()):
 
 def grown(last=20):
     """Return a scene with the entries 1 to `last`, in many segments."""
-    scene = Scene()
+    scene = LogWriterHarness()
     for index in range(1, last + 1):
         scene.say(large(index))
     assert scene.log is not None
@@ -38,7 +38,7 @@ def scene():
 
 
 def test_a_reset_is_ordered_with_the_surrounding_appends():
-    scene = Scene()
+    scene = LogWriterHarness()
     sent = scene.say(
         append(1, 1, count=3, hard_state=(2, "n2"), responses=(("n2", 0, b"1"),)),
         append(2, hard_state=(5, "n3"), reset=(100, 4), responses=(("n2", 0, b"2"),)),
@@ -60,7 +60,7 @@ def test_a_reset_is_ordered_with_the_surrounding_appends():
 
 
 def test_two_resets_in_one_batch_are_applied_in_order():
-    scene = Scene()
+    scene = LogWriterHarness()
     sent = scene.say(append(1, 1), append(2, 101, term=4, reset=(100, 4)), append(3, reset=(200, 6)))
     assert [message for _, message in sent] == [Appended(1), Appended(2), Appended(3)]
     answer = scene.recover()
@@ -68,7 +68,7 @@ def test_two_resets_in_one_batch_are_applied_in_order():
 
 
 def test_a_full_disk_blocks_a_reset_and_later_appends():
-    scene = Scene()
+    scene = LogWriterHarness()
     scene.say(append(1, 1, count=3))
     scene.disk.fail("write", FULL)
     assert scene.say(append(2, reset=(100, 4)), append(3, 101, term=5)) == [("consensus", DiskFullChanged(True))]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.snapshot_scene import behind, entries, machine_after
+from tests.unit.actors.applier_harness import behind, entries, machine_after
 from zraft.actors.applier import reads, watches
 from zraft.actors.applier.actor import Applier
 from zraft.flow.fair_queue import FairQueue, next_token

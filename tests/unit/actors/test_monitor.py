@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.unit.actors.monitor_scene import SOURCES, Scene
+from tests.unit.actors.monitor_harness import SOURCES, MonitorHarness
 from tests.unit.fake_bus import run_batch
 from tests.wording import mentions
 from zraft.actors.monitor import metrics
@@ -20,7 +20,7 @@ from zraft.messages import StatusResponse
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return MonitorHarness()
 
 
 def test_an_up_to_date_node_with_a_leader_is_ready(scene):
@@ -129,7 +129,7 @@ def test_metrics_have_help_type_and_values():
     times = Latencies()
     times.add(3, 4)
     times.add(20_000)
-    scene = Scene()
+    scene = MonitorHarness()
     scene.get("/metrics?name=x")
     scene.say(log_write_times=times.report(), actors={"applier": {"incarnation": 3, "queue": 7, "stalled": False}})
     status, text = scene.answer()
@@ -222,7 +222,7 @@ def test_a_recovering_node_reports_no_leader(scene):
 
 def test_the_service_manager_is_notified_of_readiness_and_changes():
     said = []
-    scene = Scene(said.append)
+    scene = MonitorHarness(said.append)
     for fields in (
         {"role": "recovering"},
         {"role": "follower", "loading": True},

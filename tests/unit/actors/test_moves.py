@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import OK, Scene, ask, asked, members, refusal, stored
+from tests.unit.actors.consensus_harness import OK, ConsensusHarness, ask, asked, members, refusal, stored
 from tests.wording import mentions
 from zraft.actors.consensus.addresses import NOTICE_INTERVAL_MS, AddressBook
 from zraft.actors.consensus.join_check import OLD_ADDRESS_MS
@@ -29,7 +29,7 @@ THREE = Membership(9, members(3), level=LEVEL_4)
 
 
 def leader(level=LEVEL_4):
-    scene = Scene()
+    scene = ConsensusHarness()
     scene.stores = {"n2": 22, "n3": 33}
     scene.raft.levels |= {"n2": level, "n3": level}
     return scene.lead()
@@ -141,7 +141,7 @@ def append_config(scene, membership):
 
 
 def test_a_member_that_missed_a_move_follows_the_notice_until_its_log_changes():
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     append_config(scene, THREE._replace(stores={"n3": 33}))
     notice = MoveNotice(*NEW, "\n".join(OLD))
     scene.taken()
@@ -156,7 +156,7 @@ def test_a_member_that_missed_a_move_follows_the_notice_until_its_log_changes():
 
 
 def test_a_member_that_has_moved_notifies_the_others_while_it_has_no_leader():
-    scene = Scene(recovered=stored(5))
+    scene = ConsensusHarness(recovered=stored(5))
     scene.actor.phase.addresses.overrides = {"n1": NEW}
     scene.tick()
     append_config(scene, at(THREE, n1=NEW))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import Scene, propose
+from tests.unit.actors.consensus_harness import ConsensusHarness, propose
 from zraft.messages import AppendEntries, AppendResponse, Heartbeat, Read
 
 MIN_MS = 10
@@ -11,7 +11,7 @@ MIN_MS = 10
 @pytest.fixture
 def scene():
     """A leader under steady writes, which prefers n2."""
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.peers_say(("n3", AppendResponse(1, True, 1, 0, 0)))
     quorum = scene.raft.leader.preferred_quorum
     quorum.members, quorum.batched, quorum.batched_index = ("n2",), ("n3",), 1

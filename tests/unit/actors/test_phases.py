@@ -2,7 +2,15 @@
 
 import pytest
 
-from tests.unit.actors.consensus_scene import FRESH, NO_SNAPSHOT, NOT_LEADER, OK, Scene, applied_response, stored
+from tests.unit.actors.consensus_harness import (
+    FRESH,
+    NO_SNAPSHOT,
+    NOT_LEADER,
+    OK,
+    ConsensusHarness,
+    applied_response,
+    stored,
+)
 from zraft.actors.consensus.actor import Starting
 from zraft.actors.consensus.repair import Repair
 from zraft.actors.consensus.running import Running
@@ -38,14 +46,14 @@ MIB = 1 << 20
 @pytest.fixture(params=[None, DAMAGED, stored(3)], ids=["starting", "repair", "running"])
 def any_phase(request):
     """A node that does not lead."""
-    scene = Scene(recovered=request.param)
+    scene = ConsensusHarness(recovered=request.param)
     scene.taken()
     return scene
 
 
 def started_after(*messages):
     """Return a running node that received these (sender, message) pairs while it was starting."""
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     for sender, message in messages:
         scene.say(sender, message)
     scene.say("log_writer", FRESH)
@@ -55,7 +63,7 @@ def started_after(*messages):
 
 def test_all_phases_handle_the_same_messages():
     """A message that a phase omits would go to the handler of the phase before it."""
-    starting, repair, running = (Scene(recovered=state).actor.phase for state in (None, DAMAGED, stored(3)))
+    starting, repair, running = (ConsensusHarness(recovered=state).actor.phase for state in (None, DAMAGED, stored(3)))
     assert (type(starting), type(repair), type(running)) == (Starting, Repair, Running)
     assert set(starting.handlers()) == set(repair.handlers()) == set(running.handlers())
 
@@ -103,35 +111,35 @@ def test_a_quota_and_a_volume_that_arrive_during_startup_reach_the_configuration
 
 
 def test_a_log_that_opens_again_does_not_end_a_repair():
-    scene = Scene(recovered=DAMAGED)
+    scene = ConsensusHarness(recovered=DAMAGED)
     with pytest.raises(DataDamaged, match=DAMAGED.reason):
         scene.say("log_writer", stored(3))
 
 
 @pytest.mark.parametrize(("name", "kind"), [("transport", Identity), ("election_timer", Arm)])
 def test_a_repair_configures_a_restarted_actor_again(name, kind):
-    scene = Scene(recovered=DAMAGED)
+    scene = ConsensusHarness(recovered=DAMAGED)
     [first] = scene.context.taken_for(name)
     scene.restarted(name)
     assert type(first) is kind and scene.context.taken_for(name) == [first]
 
 
 def test_a_running_node_reports_a_log_that_no_longer_opens():
-    scene = Scene(recovered=stored(3))
+    scene = ConsensusHarness(recovered=stored(3))
     scene.restarted("log_writer")
     with pytest.raises(DataDamaged, match=DAMAGED.reason):
         scene.say("log_writer", DAMAGED)
 
 
 def test_a_running_node_restarts_consensus_if_the_start_of_its_log_was_lost():
-    scene = Scene(recovered=stored(3))
+    scene = ConsensusHarness(recovered=stored(3))
     scene.restarted("log_writer")
     with pytest.raises(RestartActor, match="start of the log"):
         scene.say("log_writer", Recovered((4, "n1"), (3, 3), 3, (), (), (), 9, 77))
 
 
 def test_unreadable_entries_need_a_repair_only_if_the_applier_waits_for_them():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.say("log_writer", LogRead("n3", 1, (), "checksum mismatch"))
     assert scene.actor.status()["role"] == "leader"
     with pytest.raises(DataDamaged, match="checksum mismatch"):

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.unit.actors.monitor_scene import Scene
+from tests.unit.actors.monitor_harness import MonitorHarness
 from tests.unit.fake_bus import run_batch
 from zraft.actors.monitor.metrics import expose
 from zraft.actors.monitor.queue_metrics import (
@@ -27,7 +27,7 @@ HOSTILE += [b"\\", "\u2028".encode(), b"x" * 900 + b"1", b"x" * 900 + b"2", b"\x
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return MonitorHarness()
 
 
 def scrape(scene, connection=1, **fields):

@@ -8,8 +8,8 @@ import msgpack
 import pytest
 
 from tests.unit.actors import simulated
-from tests.unit.actors.frontend_scene import BUSY, NOT_LEADER, OK
-from tests.unit.actors.snapshot_scene import Scene, command, entries
+from tests.unit.actors.applier_harness import ApplierHarness, command, entries
+from tests.unit.actors.frontend_harness import BUSY, NOT_LEADER, OK
 from zraft.errors import Unavailable
 from zraft.messages import Apply, CancelReads, ReadAt, RestoreSnapshot, TakeSnapshot, Watch
 from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query, encode_result
@@ -35,7 +35,7 @@ def put_item(index):
 
 @pytest.fixture
 def scene():
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     scene.say(entries(1, 10), polls(1, 2))
     assert scene.responses() == []
     return scene
@@ -91,7 +91,7 @@ def test_the_poll_of_a_closed_connection_is_dropped(scene):
 
 def test_an_item_in_an_installed_snapshot_wakes_a_client(scene):
     """The revision does not show the change, because a state that replaces another can have any."""
-    ahead = Scene().begin()
+    ahead = ApplierHarness().begin()
     noop = command(1)._replace(term=9)
     ahead.say(entries(1, 9), put_item(10), Apply(11, pack_entries([noop]), ()), TakeSnapshot(9, 0))
     ahead.deliver()

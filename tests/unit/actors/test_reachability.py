@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.unit.actors.consensus_scene import Scene, stored
+from tests.unit.actors.consensus_harness import ConsensusHarness, stored
 from tests.wording import mentions
 from zraft.actors.consensus.reachability import REPEAT_INTERVALS_MS
 from zraft.messages import Heartbeat, HeartbeatResponse, LeaderChanged, VoteResponse
@@ -45,7 +45,7 @@ def assert_logged(lines, *templates):
 
 
 def test_the_first_election_logs_missing_members(lines):
-    scene = Scene()
+    scene = ConsensusHarness()
     for _ in range(60):
         scene.tick(50)
         scene.peers_say(("n2", VoteResponse(1, True, True)))
@@ -62,7 +62,7 @@ def causes(scene):
     [({"n2": "go n2", "n3": "go n3"}, "`go n2` ... `go n3`"), ({"n2": "go n2"}, "start them ... network")],
 )
 def test_the_log_and_the_frontend_get_the_cause_and_what_to_run(lines, commands, advice):
-    scene = Scene(start_commands=commands)
+    scene = ConsensusHarness(start_commands=commands)
     for _ in range(60):
         scene.tick(50)
     (line,) = lines()
@@ -74,7 +74,7 @@ def test_the_log_and_the_frontend_get_the_cause_and_what_to_run(lines, commands,
 
 
 def test_a_cause_does_not_outlast_the_next_leader():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     pass_time(scene, 5000)
     assert mentions(causes(scene)[-1], "no quorum ... if they are not running ... zraft-cli health ... full disk")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
@@ -84,7 +84,7 @@ def test_a_cause_does_not_outlast_the_next_leader():
 
 
 def test_a_removed_node_does_not_blame_the_quorum(lines):
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     scene.raft.removed_at = 2
     for _ in range(60):
         scene.tick(50)
@@ -93,7 +93,7 @@ def test_a_removed_node_does_not_blame_the_quorum(lines):
 
 
 def test_a_member_with_an_empty_directory_names_the_command_that_works_for_it(lines):
-    scene = Scene()
+    scene = ConsensusHarness()
     scene.peers_say(("n2", Heartbeat(3, 0, 1)))
     for _ in range(60):
         scene.tick(50)
@@ -102,7 +102,7 @@ def test_a_member_with_an_empty_directory_names_the_command_that_works_for_it(li
 
 @pytest.mark.slow
 def test_an_unreachable_member_is_logged_once_and_then_rarely(lines):
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     pass_time(scene, 3000, "n2", "n3")
     assert lines() == []
     silent = "n3 ... unreachable ... 2 of 3 ... quorum"
@@ -115,14 +115,14 @@ def test_an_unreachable_member_is_logged_once_and_then_rarely(lines):
 
 
 def test_one_failure_among_five_nodes_logs_no_quorum_warning(lines):
-    scene = Scene(5).lead()
+    scene = ConsensusHarness(5).lead()
     pass_time(scene, 3000, "n2", "n3", "n4")
     (line,) = lines()
     assert mentions(line, "n5 ... unreachable ... 4 of 5") and "quorum" not in line
 
 
 def test_loss_and_recovery_of_quorum_are_logged(lines):
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     pass_time(scene, 5000)
     assert_logged(lines, "no quorum ... n2, n3 ... not responding")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
@@ -131,14 +131,14 @@ def test_loss_and_recovery_of_quorum_are_logged(lines):
 
 
 def test_a_local_pause_does_not_make_peers_unreachable(lines):
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.tick(60_000)
     pass_time(scene, 300, "n2", "n3")
     assert lines() == []
 
 
 def test_a_local_pause_does_not_count_as_leaderless_time(lines):
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     for ms in (*[50] * 20, 60_000, *[50] * 10):
         scene.tick(ms)
         scene.peers_say(("n2", VoteResponse(scene.raft.current_term, False, True)))
@@ -148,7 +148,7 @@ def test_a_local_pause_does_not_count_as_leaderless_time(lines):
 
 
 def test_unreachable_peers_stay_unreachable_after_a_pause(lines):
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     for ms in (*[50] * 400, 5_000, *[50] * 100):
         scene.tick(ms)
         scene.sync()
@@ -156,7 +156,7 @@ def test_unreachable_peers_stay_unreachable_after_a_pause(lines):
 
 
 def test_changes_of_the_leader_are_counted():
-    scene = Scene(recovered=stored(2))
+    scene = ConsensusHarness(recovered=stored(2))
     for term, leader in ((5, "n2"), (5, "n2"), (6, "n3")):
         scene.peers_say((leader, Heartbeat(term, 0, 0)))
         scene.tick(250)
@@ -164,7 +164,7 @@ def test_changes_of_the_leader_are_counted():
 
 
 def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     pass_time(scene, 5000)
     lines()
     while scene.raft.role is not RaftRole.LEADER:
@@ -177,7 +177,7 @@ def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
 
 
 def test_a_joining_node_without_advertised_addresses_names_the_required_options(lines):
-    scene = Scene(size=0)
+    scene = ConsensusHarness(size=0)
     for _ in range(60):
         scene.tick(50)
     assert_logged(lines, "members add n1 --peer ADDR --client ADDR")

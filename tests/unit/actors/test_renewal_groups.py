@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.frontend_scene import COMMAND, OK, READ, UNKNOWN, WRITE, Scene
+from tests.unit.actors.frontend_harness import COMMAND, OK, READ, UNKNOWN, WRITE, FrontendHarness
 from zraft.bus.latencies import Latencies
 from zraft.flow import limits
 from zraft.messages import LeaderChanged, Responses
@@ -28,7 +28,7 @@ def wake(scene):
 
 def fleet(leader="n1", age_ms=limits.NEW_LEADER_MS):
     """Return a frontend on which just enough clients have renewed, none of which had to wait."""
-    scene = Scene()
+    scene = FrontendHarness()
     if leader:
         scene.say("consensus", LeaderChanged(leader, True))
     scene.context.clock.now_ms += age_ms

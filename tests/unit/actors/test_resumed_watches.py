@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.unit.actors.snapshot_scene import Scene
+from tests.unit.actors.applier_harness import ApplierHarness
 from tests.unit.leftovers import leftovers
 from tests.unit.statemachine.driver import one, resumed
 from zraft.actors.applier.actor import Applier
@@ -47,7 +47,7 @@ class Node:
 
     def __init__(self, cluster_id=7):
         self.cluster_id = cluster_id
-        self.scene = Scene().begin()
+        self.scene = ApplierHarness().begin()
         self.time_ms, self.changes, self.origin = 100, [], 0
         self.configure(epoch=EPOCH)
         self.apply(EntryKind.COMMAND, encode_command(0, 0, 0, Op.OPEN_SESSION))

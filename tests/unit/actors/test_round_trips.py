@@ -1,6 +1,6 @@
 """The leader measures how long each member takes to answer a heartbeat."""
 
-from tests.unit.actors.consensus_scene import Scene, ask
+from tests.unit.actors.consensus_harness import ConsensusHarness, ask
 from zraft.actors.consensus.round_trips import MAX_OUTSTANDING
 from zraft.messages import Heartbeat, HeartbeatResponse, QuotaNotice, Read, StallNotice
 from zraft.raft import Settings
@@ -22,7 +22,7 @@ def measured(scene):
 
 
 def test_each_member_is_measured_once_even_after_a_lost_heartbeat():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     heartbeat(scene)
     answer = heartbeat(scene)
     scene.clock.now_ms += 3
@@ -34,7 +34,7 @@ def test_each_member_is_measured_once_even_after_a_lost_heartbeat():
 
 
 def test_a_member_that_is_several_heartbeats_away_is_measured():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     sent = []
     for _ in range(10):
         answer = heartbeat(scene)
@@ -47,7 +47,7 @@ def test_a_member_that_is_several_heartbeats_away_is_measured():
 
 
 def test_a_silent_member_takes_bounded_memory_and_is_measured_when_it_returns():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     for _ in range(MAX_OUTSTANDING + 5):
         scene.peers_say(("n2", heartbeat(scene)))
     assert len(scene.actor.phase.round_trips.waiting["n3"]) == MAX_OUTSTANDING
@@ -56,7 +56,7 @@ def test_a_silent_member_takes_bounded_memory_and_is_measured_when_it_returns():
 
 
 def test_a_heartbeat_that_repeats_the_round_of_a_read_measures_nothing():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     scene.say("frontend", Read(((1, b"query"),)))
     answer = heartbeat(scene)
     scene.peers_say(("n2", answer), ("n3", answer))
@@ -64,7 +64,7 @@ def test_a_heartbeat_that_repeats_the_round_of_a_read_measures_nothing():
 
 
 def test_a_deposed_leader_stops_measuring():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     heartbeat(scene)
     assert scene.actor.phase.round_trips.waiting.keys() == {"n2", "n3"}
     for _ in range(2 * Settings().election_timeout_ms[1] // 12):
@@ -73,7 +73,7 @@ def test_a_deposed_leader_stops_measuring():
 
 
 def test_a_removed_member_is_forgotten_even_if_it_answers_late():
-    scene = Scene().lead()
+    scene = ConsensusHarness().lead()
     for _ in range(20):
         answer = heartbeat(scene)
         scene.peers_say(("n2", answer), ("n3", answer))

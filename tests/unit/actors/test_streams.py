@@ -8,10 +8,9 @@ import random
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.actors.frontend_scene import OK, PARTIAL, STREAM, A
-from tests.unit.actors.frontend_scene import Scene as FrontendScene
-from tests.unit.actors.snapshot_scene import Scene, entries
-from tests.unit.actors.watch_scene import ALL, changes, one, watch
+from tests.unit.actors.applier_harness import ApplierHarness, entries
+from tests.unit.actors.frontend_harness import OK, PARTIAL, STREAM, A, FrontendHarness
+from tests.unit.actors.watch_requests import ALL, changes, one, watch
 from zraft.actors.applier import watches
 from zraft.flow.limits import STREAM_RESPONSES
 from zraft.messages import Responses, Watch
@@ -30,7 +29,7 @@ def scene(monkeypatch):
     """An applier whose entry N created revision N - 2, up to revision 8. Its history holds 12 revisions."""
     monkeypatch.setattr(history, "HISTORY_BYTES", 17_500)
     monkeypatch.setattr(history, "SLACK_BYTES", 0)
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     scene.say(entries(1, 10))
     scene.responses()
     return scene
@@ -134,7 +133,7 @@ def test_a_change_is_encoded_once_however_many_slices_it_takes(scene, monkeypatc
 
 
 def test_the_frontend_keeps_a_stream_until_its_final_response():
-    scene = FrontendScene()
+    scene = FrontendHarness()
     [(_, message)] = scene.ask((7, STREAM, b"query"))
     [(token, _)] = message.watches
     rows = [(PARTIAL, b"1"), (PARTIAL, b"2"), (OK, b"3"), (PARTIAL, b"4")]

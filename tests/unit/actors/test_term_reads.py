@@ -1,6 +1,6 @@
 """How consensus serves term reads and term requests."""
 
-from tests.unit.actors.consensus_scene import NOT_LEADER, OK, Scene, members
+from tests.unit.actors.consensus_harness import NOT_LEADER, OK, ConsensusHarness, members
 from zraft.messages import AppendResponse, Heartbeat, ReadAt, ReadInTerm, TermRequest
 from zraft.protocol.wire.clients import TermCondition, TermReport, pack_condition, pack_term_report, unpack_term_report
 from zraft.raft import Membership
@@ -11,7 +11,7 @@ STORES = {"n2": 22, "n3": 33, "n4": 44, "n5": 55}
 
 def leading(size=3, commit=True):
     """Return the leader of term 1, which knows the store IDs of its peers."""
-    scene = Scene(size)
+    scene = ConsensusHarness(size)
     scene.stores = STORES
     scene.elect()
     if commit:
@@ -87,7 +87,7 @@ def test_in_joint_consensus_the_confirming_voter_must_complete_both_quorums():
 
 
 def test_a_recovering_node_rejects_term_reads():
-    scene = Scene(recovered=None)
+    scene = ConsensusHarness(recovered=None)
     scene.say("frontend", READS)
     assert [status for _, status, _ in scene.responses()] == [NOT_LEADER, NOT_LEADER]
 
@@ -115,6 +115,6 @@ def test_a_term_is_not_reported_until_it_is_durable():
 
 
 def test_a_fresh_or_recovering_node_reports_no_term():
-    for scene in (Scene(recovered=None), Scene()):
+    for scene in (ConsensusHarness(recovered=None), ConsensusHarness()):
         scene.say("frontend", TermRequest((8,)))
         assert scene.responses() == [(8, OK, b"")]

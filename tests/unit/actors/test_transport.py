@@ -5,7 +5,7 @@ import logging
 import msgpack
 import pytest
 
-from tests.unit.actors.transport_scene import ADDRESSES, CLUSTER, PEERS, STORE, Scene, frame
+from tests.unit.actors.transport_harness import ADDRESSES, CLUSTER, PEERS, STORE, TransportHarness, frame
 from tests.wording import mentions
 from zraft.actors.transport import MAX_TEMPORARY_LINKS
 from zraft.messages import (
@@ -34,11 +34,11 @@ def inbound(*bodies, sender="n2", meant=0):
 
 @pytest.fixture
 def scene():
-    return Scene()
+    return TransportHarness()
 
 
 def test_inbound_frames_are_batched_into_one_message():
-    sent = Scene().frames(frame(b"a", b"b"), frame(b"c", sender="n3"), frame(b"d"))
+    sent = TransportHarness().frames(frame(b"a", b"b"), frame(b"c", sender="n3"), frame(b"d"))
     assert sent == [("consensus", Inbound((inbound(b"a", b"b"), inbound(b"c", sender="n3"), inbound(b"d"))))]
 
 
@@ -140,12 +140,12 @@ def test_many_different_bad_frames_do_not_fill_the_log(scene, caplog):
 
 def test_an_unknown_cluster_id_matches_any_cluster():
     """A follower learns the cluster ID from its first entries."""
-    assert Scene(cluster_id=0).frames(frame(b"a", cluster=5)) == [("consensus", Inbound((inbound(b"a"),)))]
-    assert Scene().frames(frame(b"a", cluster=0)) == [("consensus", Inbound((inbound(b"a"),)))]
+    assert TransportHarness(cluster_id=0).frames(frame(b"a", cluster=5)) == [("consensus", Inbound((inbound(b"a"),)))]
+    assert TransportHarness().frames(frame(b"a", cluster=0)) == [("consensus", Inbound((inbound(b"a"),)))]
 
 
 def test_nothing_is_received_before_the_identity_is_known():
-    scene = Scene(cluster_id=-1)
+    scene = TransportHarness(cluster_id=-1)
     assert scene.frames(frame(b"a")) == []
     scene.say(Identity(CLUSTER, STORE, False, PEERS))
     assert scene.frames(frame(b"b")) == [("consensus", Inbound((inbound(b"b"),)))]
@@ -156,7 +156,7 @@ def test_nothing_is_sent_before_the_identity_is_known():
 
     Without a store ID, a delayed response could be counted after its store was replaced (new-disk-is-a-new-node).
     """
-    scene = Scene(cluster_id=-1)
+    scene = TransportHarness(cluster_id=-1)
     scene.say(Outbound((("n2", 0, b"a"),)))
     assert scene.port.sent == [] and scene.actor.status()["peer_dropped_out"] == 1
     scene.say(Identity(CLUSTER, STORE, False, PEERS), Outbound((("n2", 0, b"b"),)))
@@ -207,7 +207,7 @@ def test_an_unknown_node_of_this_cluster_gets_a_temporary_link(scene):
 
 def test_a_sender_that_knows_the_store_id_is_accepted_without_a_cluster_id():
     """A bootstrap member that has been down since the first election may not know any of the current members."""
-    scene = Scene(cluster_id=0)
+    scene = TransportHarness(cluster_id=0)
     assert scene.frames(frame(b"a", sender="n7", meant=STORE)) == [
         ("consensus", Inbound((inbound(b"a", sender="n7", meant=STORE),)))
     ]
@@ -289,7 +289,7 @@ def test_a_new_store_at_the_same_address_needs_no_extra_link(scene):
 
 def test_an_identity_probe_describes_the_remote_node():
     """Probes work across clusters, so that a rejection can name the other cluster."""
-    asking, asked = Scene(), Scene(cluster_id=-1)
+    asking, asked = TransportHarness(), TransportHarness(cluster_id=-1)
     asked.actor.node = "n4"
     asked.say(Identity(0xDEF, 44, True, {}))
     asking.say(FindNode("tcp://four"))
@@ -317,7 +317,7 @@ def test_malformed_identity_probes_are_dropped(scene):
 )
 def test_a_joining_node_accepts_only_frames_for_its_store_id(meant, why, caplog):
     """Frames for a previous, wiped data directory are dropped."""
-    scene = Scene(cluster_id=-1)
+    scene = TransportHarness(cluster_id=-1)
     scene.say(Identity(0, STORE, True, {}))
     taken = scene.frames(frame(b"a", meant=meant))
     assert taken == ([] if why else [("consensus", Inbound((inbound(b"a", meant=meant),)))])

@@ -7,7 +7,7 @@ from typing import get_type_hints
 import msgpack
 import pytest
 
-from tests.unit.actors import frontend_scene, json_scene, monitor_scene, transport_scene
+from tests.unit.actors import frontend_harness, json_gateway_harness, monitor_harness, transport_harness
 from tests.unit.fuzz.mutation import mutate, mutate_bytes
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from tests.unit.statemachine.random_commands import Draw
@@ -51,12 +51,12 @@ def peer_message(rng):
 
 def test_client_frames(fuzz):
     def case(rng):
-        scene, kind = frontend_scene.Scene(), rng.choice(list(RequestKind))
+        scene, kind = frontend_harness.FrontendHarness(), rng.choice(list(RequestKind))
         body = BODIES.get(kind, encode_query(Query.GET, b"k"))
-        scene.frames((frontend_scene.B, mutate(rng, clients.pack_requests([(1, kind, body)]))))
-        scene.ask((2, kind, mutate(rng, body)), client=frontend_scene.B)
+        scene.frames((frontend_harness.B, mutate(rng, clients.pack_requests([(1, kind, body)]))))
+        scene.ask((2, kind, mutate(rng, body)), client=frontend_harness.B)
         scene.ask((3, RequestKind.PING, b""))
-        assert scene.answers() == [(3, frontend_scene.OK, b"")]
+        assert scene.answers() == [(3, frontend_harness.OK, b"")]
 
     fuzz(case, 600)
 
@@ -81,11 +81,11 @@ def test_peer_messages(fuzz):
 
 def test_peer_frames(fuzz):
     def case(rng):
-        scene, body = transport_scene.Scene(), peer_message(rng)
+        scene, body = transport_harness.TransportHarness(), peer_message(rng)
         receiver, part = rng.choice(("n1", "")), rng.choice(((), (100, 0, len(body))))
-        frame = peers.PeerFrame(transport_scene.CLUSTER, "n2", 22, "tcp://two", receiver, 0, (body,), 2, part)
+        frame = peers.PeerFrame(transport_harness.CLUSTER, "n2", 22, "tcp://two", receiver, 0, (body,), 2, part)
         scene.frames(mutate(rng, peers.pack_peer_frame(frame)))
-        assert scene.frames(transport_scene.frame(b"next"))
+        assert scene.frames(transport_harness.frame(b"next"))
 
     fuzz(case, 600)
 
@@ -133,7 +133,7 @@ def test_membership_changes(fuzz):
 
 def test_every_json_line_gets_one_response(fuzz):
     def case(rng):
-        scene = json_scene.Scene()
+        scene = json_gateway_harness.JsonGatewayHarness()
         op, names = rng.choice(list(FIELDS.items()))
         line = mutate(rng, json.dumps({"op": op, "id": [1], **dict.fromkeys(names, "text")}).encode())
         line = line.replace(b"\n", b" ")
@@ -148,7 +148,7 @@ def test_every_json_line_gets_one_response(fuzz):
 
 def test_every_http_request_gets_one_response(fuzz):
     def case(rng):
-        scene = monitor_scene.Scene()
+        scene = monitor_harness.MonitorHarness()
         scene.send(mutate_bytes(rng, b"GET /readyz?verbose HTTP/1.1\r\nHost: n1\r\n\r\n") or b"G")
         if not scene.tcp.finished:
             scene.send(b"")

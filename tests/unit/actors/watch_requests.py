@@ -1,4 +1,4 @@
-"""Watch requests for the keys of `snapshot_scene.entries`."""
+"""Watch requests for the keys of `applier_harness.entries`."""
 
 from zraft.protocol.codec import Query, encode_query
 

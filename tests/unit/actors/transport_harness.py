@@ -15,7 +15,7 @@ PEERS = {"n2": Peer("tcp://two", 22), "n3": Peer("tcp://three", 0)}
 OWN = Address("tcp://one-client", "tcp://one")
 
 
-class Scene:
+class TransportHarness:
     def __init__(self, cluster_id=CLUSTER):
         self.port = FakePort()
         self.context = FakeContext("transport", ports={"peers": self.port})

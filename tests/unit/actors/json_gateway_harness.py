@@ -11,7 +11,7 @@ from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_respons
 HERE, THERE, NEW = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7104"
 
 
-class Scene:
+class JsonGatewayHarness:
     """A gateway connected to a fake leader. `serve` responds to the pending requests."""
 
     def __init__(self):

@@ -10,7 +10,7 @@ from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import WriteAheadLog
 
 
-class Scene:
+class LogWriterHarness:
     """A log_writer on a disk in memory. `restart` starts another incarnation on the same disk."""
 
     def __init__(self):
@@ -65,6 +65,6 @@ BROKEN = OSError(errno.EIO, "broken")
 
 
 def written(*appends):
-    scene = Scene()
+    scene = LogWriterHarness()
     scene.say(*appends)
     return scene

@@ -49,8 +49,8 @@ KEPT = (
 )
 
 
-class Scene:
-    created = None  # a list, while `conftest` collects the scenes of a test
+class FrontendHarness:
+    created = None  # a list, while `conftest` collects the harnesses of a test
 
     def __init__(self, incarnation=1, chaos=True, **options):
         if self.created is not None:

@@ -47,7 +47,7 @@ def machine_after(last):
     return machine
 
 
-class Scene:
+class ApplierHarness:
     """`applier` and `writer` on one disk.
 
     `deliver` passes on the waiting messages. `restart` and `restart_writer` start new incarnations.
@@ -147,7 +147,7 @@ def restored(data):
 
 @cache
 def image_with_snapshot(last):
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     scene.say(entries(1, last), TakeSnapshot(9, 0))
     scene.deliver()
     return scene.disk.image()
@@ -160,7 +160,7 @@ def taken(last):
 
 def behind(last, snapshot):
     """An applier at `last` on whose disk a snapshot from the leader has just been stored."""
-    scene = Scene().begin()
+    scene = ApplierHarness().begin()
     scene.say(entries(1, last))
     data = files_of(taken(snapshot))[snapshot]
     for offset in range(0, len(data), 100_000):

@@ -9,7 +9,7 @@ SOURCES = ("log_writer", "consensus", "applier", "supervisor")
 HEALTHY = {"role": "follower", "leader": "n2", "commit_index": 9, "last_applied": 9, "disk_full": False}
 
 
-class Scene:
+class MonitorHarness:
     def __init__(self, notify=None):
         self.tcp = FakeTcpPort()
         self.context = FakeContext("monitor", 1, ports={"http": self.tcp})

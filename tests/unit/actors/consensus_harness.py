@@ -50,7 +50,7 @@ def progress(last_applied):
     return Applied(last_applied, 0, False)
 
 
-class Scene:
+class ConsensusHarness:
     """Node n1 in a cluster of `size` nodes. `writes`, `to_peers` and `responses` drain the messages that it sent."""
 
     def __init__(self, size=3, recovered=FRESH, applied=0, snapshot=NO_SNAPSHOT, settings=None, start_commands=None):
