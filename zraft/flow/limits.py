@@ -85,9 +85,13 @@ WRITE_QUANTUM = 1_000  # a lane's share of each round of the queue
 MAX_FIRST_COST = 10_000
 """The most that an idle lane pays before its first command goes. Many ranges are small, so one scan must not wait until
 every other connection has had the share of a large one."""
-MIN_IN_PROGRESS, FULL_GROUP, MAX_GROUP_DELAY_MS = 4, 128, 2  # see `GroupCommit`
-MAX_RENEWAL_DELAY_MS, NEW_LEADER_MS = 50, 2_000  # see `RenewalGroup`; a client pings after twice this delay
-MIN_RENEWERS, RECENT_RENEWAL_MS = 16, 750  # a lease with a TTL of up to 2 s is renewed more often than this
+MIN_IN_PROGRESS = 4  # requests; with fewer, `GroupCommit` delays none
+FULL_GROUP = 128  # requests; a group of this size is sent at once
+MAX_GROUP_DELAY_MS = 2
+MAX_RENEWAL_DELAY_MS = 50  # in a `RenewalGroup`; a client pings after twice this delay
+NEW_LEADER_MS = 2_000  # for this long after its election, a leader delays no renewal
+MIN_RENEWERS = 16  # other connections that have renewed recently; with fewer, a renewal is not delayed
+RECENT_RENEWAL_MS = 750  # a lease with a TTL of up to 2 s is renewed more often than this
 
 # ---- the bus and the log: a leader responds BUSY, and a follower discards what it receives -----------------------
 

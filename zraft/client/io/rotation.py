@@ -120,7 +120,7 @@ class Rotation:
         # Another name does not own this client's session and leases, so it never replaces a key that works.
         newest = self._file.newest
         is_rotated = newest != used and newest.name == used.name
-        return [newest] if is_rotated and _is_connected(self._dealers[endpoint]) else []
+        return [newest] if is_rotated and self._dealers[endpoint].is_writable() else []
 
     def _end_trials(self, now: float) -> None:
         for (endpoint, key), (dealer, ends_at) in list(self._trials.items()):
@@ -132,10 +132,6 @@ class Rotation:
 
     def _successful_key(self, endpoint: str) -> Key | None:
         for key in self._file.keys() if self._trials else ():
-            if (trial := self._trials.get((endpoint, key))) is not None and _is_connected(trial.dealer):
+            if (trial := self._trials.get((endpoint, key))) is not None and trial.dealer.is_writable():
                 return key
         return None
-
-
-def _is_connected(dealer: Dealer) -> bool:
-    return bool(int(dealer.socket.getsockopt(zmq.EVENTS)) & zmq.POLLOUT)
