@@ -15,7 +15,8 @@ from zraft.protocol.status import LASTING_DISCONNECT_MS
 
 Use = Literal["client", "peer"]
 USES: tuple[Use, ...] = ("client", "peer")
-LINK_REMEDY = "correct the wrong file, or check the proxy"
+ADDRESS_REMEDY = "compare `cluster` in the configuration files of both nodes, and correct the wrong file"
+LINK_REMEDY = f"{ADDRESS_REMEDY}, or check the proxy"
 
 
 def find_mismatches(cluster: ClusterView) -> list[tuple[str, str]]:
@@ -52,7 +53,7 @@ def _of_client_addresses(nodes: Sequence[Report]) -> Iterator[tuple[str, str]]:
     for node, member in permutations(nodes, 2):
         port = ports.get(_address(node, member, "client"))
         if port and (mismatch := address_mismatch(node, member, "client")):
-            yield f"{node['node']} redirects clients to {port}, and {mismatch}", "correct the wrong file"
+            yield f"{node['node']} redirects clients to {port}, and {mismatch}", ADDRESS_REMEDY
 
 
 def link_mismatches(cluster: ClusterView, min_ms: int = 0) -> dict[Link, str]:
@@ -69,7 +70,7 @@ def address_mismatch(node: Report, member: Report, use: Use) -> str:
     used, own = _address(node, member, use), _address(member, member, use)
     if not used or not own or used == own:
         return ""
-    return f"has {used} as the {use} address of {member['node']}, which itself has {own}"
+    return f"uses {used} as the {use} address of {member['node']}, but {member['node']} reports {own}"
 
 
 def _address(node: Report, member: Report, use: Use) -> str:

@@ -61,6 +61,7 @@ def test_a_wrong_peer_address_between_followers_is_a_problem(three, unconnected)
     status, text = health()
     (line,) = text.splitlines()
     assert status == 1 and mentions(line, f"n3 ... no connection to n2 ... {OTHER} ... {member(2)['peer']}")
+    assert mentions(line, "`cluster` ... configuration files")
     assert mentions(run("health", "--can-stop", "n1").stdout, f"not stop n1 ... {OTHER}")
     assert [run("health", "--can-stop", node).exit_code for node in ("n2", "n3")] == [0, 0]
 
