@@ -6,9 +6,11 @@ from tests.sampling import sampled
 from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
 from tests.unit.storage.wal_model import STEPS, STORE_ID, Contents, Script, contents_of, open_log, run_steps
 from zraft.storage.errors import SyncFailed
-from zraft.storage.log.format import Batch, HardState
+from zraft.storage.log.format import BATCH_BODY_BYTES, DATA_START, RECORD_HEADER_BYTES, Batch, HardState
 
 pytestmark = pytest.mark.slow
+
+SECTOR_BYTES = 512  # a crash keeps or loses each sector independently
 
 
 @pytest.fixture(scope="module")
@@ -84,16 +86,19 @@ def test_an_overwritten_tail_never_comes_back():
     (cut-only-torn-tails)."""
     disk = MemoryDisk()
     script = Script(disk)
-    first, second = Batch(1, 1, 1, b"a" * 456), Batch(2, 1, 1, b"b" * 100)
+    # The first record fills exactly one sector, so a crash can lose it and keep the second record intact.
+    payload = b"a" * (SECTOR_BYTES - RECORD_HEADER_BYTES - BATCH_BODY_BYTES)
+    second_start = DATA_START + SECTOR_BYTES
+    first, second = Batch(1, 1, 1, payload), Batch(2, 1, 1, b"b" * 100)
     images = []
     disk.after = lambda: images.append(disk.image())
     script.append([first, second])
     written = images[0].after_crash("kept")
     path = next(name for name in written.names if name.endswith(".wal"))
     inode = written.names[path]
-    assert bytes(inode.view[8192 + 512 : 8192 + 516]) == b"zRec"
+    assert bytes(inode.view[second_start:]).startswith(b"zRec"), "the second record starts the next sector"
     torn = bytearray(inode.durable)
-    torn[8192 : 8192 + 512] = bytes(512)
+    torn[DATA_START:second_start] = bytes(SECTOR_BYTES)
     inode.durable = bytes(torn)
     inode.view = torn
     log = open_log(written)
