@@ -194,3 +194,12 @@ def test_prefix_end_of_prefixes_without_a_successor():
     assert prefix_end(b"") is None
     assert prefix_end(b"\xff\xff") is None
     assert prefix_end(b"a\xff") == b"b"
+
+
+@pytest.mark.parametrize(
+    ("query", "word"),
+    [((Query.READ, 0), "max_bytes"), ((Query.LEASES, None, 9, ""), "owner"), ((Query.LEASES, "1", 9), "lease")],
+)
+def test_a_malformed_query_is_rejected(query, word):
+    with pytest.raises(CodecError, match=word):
+        encode_query(*query)

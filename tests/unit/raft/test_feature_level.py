@@ -19,7 +19,7 @@ from tests.unit.raft.membership_scenes import (
 from tests.wording import mentions
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
 from zraft.protocol.levels import HIGHEST_LEVEL
-from zraft.raft.change import ChangeRejected, requested_revision
+from zraft.raft.change import ChangeRejected, is_finalize_upgrade, requested_revision
 
 
 def announce(cluster, level=2, *names):
@@ -301,3 +301,8 @@ def test_the_revision_advances_only_at_level_4_and_one_change_at_a_time(cluster)
 def test_an_invalid_revision_is_refused(rest):
     with pytest.raises(ChangeRejected, match="`revision`"):
         requested_revision(f'{{"op": "advance-revision", {rest}}}'.encode())
+
+
+@pytest.mark.parametrize("data", [b"", b"{", b"\xff"])
+def test_a_membership_request_that_is_not_json_is_no_special_request(data):
+    assert (is_finalize_upgrade(data), requested_revision(data)) == (False, None)

@@ -3,10 +3,10 @@
 Safety rule: leases-last.
 """
 
-from tests.unit.statemachine.driver import chunks_of, one, restored
+from tests.unit.statemachine.driver import User, chunks_of, one, restored
 from zraft.protocol.codec import Op, Query, ResultCode, pack_batch
 from zraft.protocol.txn_schema import Delete, Put
-from zraft.statemachine import write_set
+from zraft.statemachine import leases, write_set
 
 
 def test_lease_expires_at_the_first_entry_past_its_ttl_and_deletes_its_keys(user):
@@ -119,3 +119,11 @@ def test_expiry_heap_stays_bounded(user):
         user.do(Op.RENEW, (7,))
         user.do(Op.REVOKE, 7)
     assert sum(map(len, user.machine._store.leases._queues)) < 200
+
+
+def test_the_keys_of_a_lease_must_fit_into_a_response(monkeypatch):
+    monkeypatch.setattr(leases, "MAX_LISTED_BYTES", 3)
+    user = User(level=4)
+    user.do(Op.GRANT, 1, 60_000), user.transact([], (Put(b"long", b"", 1),))
+    code, text = user.query(Query.LEASE, 1)
+    assert code != ResultCode.OK and "by prefix" in text

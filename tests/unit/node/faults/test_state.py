@@ -188,3 +188,9 @@ def test_rule_for_an_unknown_peer_is_rejected_atomically():
     message = faults.set({"links": {"n2": {"in": CUT}, "n1": {"in": CUT}}, "disk": {"full": True}})
     assert mentions(message, "rules: ... 'n1' ... n2, n3")
     assert (faults.in_force(), faults.disk) == (before, HEALTHY_DISK)
+
+
+@pytest.mark.parametrize("ms", [b"-1", b"1.5", b"true"])
+def test_a_stall_needs_a_valid_duration(ms):
+    with pytest.raises(InvalidRequest, match="ms: "):
+        parse_fault(b'{"op": "stall-actor", "actor": "applier", "ms": %s}' % ms)
