@@ -171,8 +171,8 @@ async def until_committed(
                 if now() >= deadline:
                     raise
             except Unavailable as error:
-                if is_retry:
-                    text = f"transact: gave up after conflicts with other writers ({error}); nothing was written"
+                if backoff.conflicts:  # they may have used up the time, but the cluster may also have failed since
+                    text = f"{error} (earlier conflicts with other writers: {backoff.conflicts}); nothing was written"
                     raise with_reason(type(error)(text), reason_of(error)) from error
                 raise
             is_retry = True

@@ -103,13 +103,13 @@ class Backoff:
     def __init__(self, waiting: Waiting, deadline: float = inf) -> None:
         self._waiting = waiting
         self._deadline = deadline
-        self._conflicts = 0
+        self.conflicts = 0
         self._factor = 1.0
 
     async def after_conflict(self, started: float) -> None:
         """Pause if the attempt that began at `started` was the last of a burst."""
-        self._conflicts += 1
-        if self._conflicts % BURST_ATTEMPTS == 0:
+        self.conflicts += 1
+        if self.conflicts % BURST_ATTEMPTS == 0:
             now = self._waiting.now()
             self._factor = min(self._factor * 4, 1024)
             # Pauses shrink towards the deadline, which favors the callers that have waited longest.

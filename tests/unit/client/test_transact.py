@@ -8,7 +8,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
-from tests.wording import facts
+from tests.wording import facts, mentions
 from zraft.protocol.kinds import RequestKind
 from zraft.txn import key
 
@@ -97,6 +97,27 @@ def test_persistent_conflicts_raise_unavailable_at_the_deadline(client):
         client.transact(function, timeout=1.0)
     assert len(calls) == 3
     assert client.get("b") is None
+
+
+@pytest.mark.parametrize("first_failure", ["conflict", "compaction"])
+def test_an_outage_during_a_retry_is_not_blamed_on_conflicts(node, client, first_failure):
+    calls = []
+
+    def function(t):
+        calls.append(1)
+        if len(calls) == 2:
+            node.stop()
+        t.get("a")
+        if first_failure == "compaction":
+            raise zraft.RevisionCompacted(7)
+        client.set("a", "")
+        t.set("b", "")
+
+    with pytest.raises(zraft.Unavailable) as caught:
+        client.transact(function, timeout=1.0)
+    cause, *history = str(caught.value).split(" (earlier conflicts ")
+    assert mentions(cause, "get: timed out") and "conflict" not in cause
+    assert history == (["with other writers: 1); nothing was written"] if first_failure == "conflict" else [])
 
 
 def test_persistent_compaction_errors_are_raised_at_the_deadline(node, client):
