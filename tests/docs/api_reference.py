@@ -68,6 +68,8 @@ SELF_EVIDENT_PARAMETERS = (
     "name: The key to read.",
     "name: The new node's name.",
     "name: The node's name.",
+    "name: The node or its name.",
+    "node: The node or its name.",
     "least_ms: The minimum delay in milliseconds.",
     "most_ms: The maximum delay in milliseconds.",
     "node: The `Node` to wait for.",
