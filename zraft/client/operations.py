@@ -370,7 +370,7 @@ class Operations:
         """Atomically add to the integer in `key`, which counts as 0 if it does not exist.
 
         The value is a signed 64-bit integer in decimal, without spaces, a plus sign or leading zeros. Unlike `set`,
-        this keeps the key's lease or TTL. `zraft.recipes.Counter` also works below feature level 4, and beyond 64 bits.
+        this keeps the key's lease or TTL. `zraft.recipes.Counter` also allows any integer and any feature level.
 
         Args:
             key: The key that holds the integer.
