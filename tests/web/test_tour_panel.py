@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 from zraft.local.cluster import eventually
 
 RESULTS = {
-    "Write a key": "is applied on n1, n2, n3.*wrote nothing else.*three log entries",
+    "Write a key": "is applied on n1, n2, n3.*wrote nothing else.*several log entries",
     "Kill an applier": "rebuilt its state",
     "Isolate the leader": "won the election.*pre-votes",
     "Write to a minority": "Not acknowledged",

@@ -190,8 +190,8 @@ STEPS = (
         "§5.3 Log replication",
         "Write a key",
         _write,
-        note="This write takes up to three log entries: one opens the client's session, one stores the key, and before "
-        "feature level 5 one grants its lease. While any lease exists, the leader also logs its clock once a "
+        note="This write can take several log entries: the client opens a session before it stores its first key. "
+        "The key has a lease, so that it expires. While any lease exists, the leader also logs its clock once a "
         "second, so that its successor knows when leases expire. That is why the log grows without writes.",
     ),
     TourStep(
