@@ -20,15 +20,14 @@ PAIRS = {label: new_pair() for label in ("old", "new", "other", "cluster")}
 class FakeDealer:
     def __init__(self, scene, endpoint, label):
         self.scene, self.endpoint, self.label = scene, endpoint, label
-        self.socket = self
         self.is_resolved = not scene.resolves_slowly
 
     def maintain(self):
         self.is_resolved = True
 
-    def getsockopt(self, option):
+    def is_writable(self):
         is_up = self.is_resolved and self.endpoint not in self.scene.silent
-        return zmq.POLLOUT if is_up and not self.last_error() else 0
+        return is_up and not self.last_error()
 
     def last_error(self):
         is_rejected = self.endpoint not in self.scene.silent and self.label not in self.scene.accepted[self.endpoint]
