@@ -165,3 +165,18 @@ def test_the_named_configurations_and_source_files_exist():
     commands = " ".join(step.text for step in steps("raft.md") if isinstance(step, Command))
     paths = re.findall(r"configs/\w+\.yaml", commands) + re.findall(r"`(zraft/[\w/]+\.py)`", PAGE)
     assert paths and [path for path in paths if not (ROOT / path).is_file()] == []
+
+
+@pytest.mark.parametrize(
+    ("line", "is_shown"),
+    [
+        ("n1 ** entries 17..18 after 16/5 as of entry 19; commit 17, durable up to 17", True),
+        ("n1 ** entries 17..17 after 16/5 as of entry 19; commit 17, durable up to 17", False),
+        ("n1 ** entries 18..18 after 16/5 as of entry 19; commit 17, durable up to 17", False),
+        ("n1 ** entries 17..18 after 15/5 as of entry 19; commit 17, durable up to 17", False),
+        ("n1 ** entries 17..18 after 16/5 as of entry 20; commit 17, durable up to 17", False),
+    ],
+)
+def test_only_the_terms_of_an_excerpt_may_differ_freely(line, is_shown):
+    excerpt = "20:20:45.452930 n1 ** entries 7..8 after 6/2 as of entry 9; commit 7, durable up to 7\n"
+    assert has_excerpt([line], excerpt, {}, shift=10) == is_shown

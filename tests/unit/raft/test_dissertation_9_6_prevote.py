@@ -37,6 +37,21 @@ def test_stickiness_ends_after_the_minimum_election_timeout(cluster):
     assert cluster.network.pop().message.granted is True
 
 
+def test_an_older_log_is_noted_as_the_reason_for_a_refusal_only_without_a_live_leader(cluster):
+    cluster.propose(cluster["n1"], b"missed by n3")
+    cluster.run(MIN_TIMEOUT_MS)
+    voter, request = cluster["n2"], Packet("n3", "n2", RequestVote(2, 1, 1, True, False))
+    voter.raft.election_deadline_ms += 10_000
+    voter.notes.clear()
+    cluster.deliver(request)
+    assert voter.notes == [], "an outdated node could fill the log of a working cluster"
+    for _ in range(MIN_TIMEOUT_MS // 10):
+        cluster.now_ms += 10
+        cluster.tick(voter)
+    cluster.deliver(request)
+    assert voter.notes == ["refusing to vote for n3: its log ends at 1/1, which is older than 2/1 here"]
+
+
 def test_stickiness_ends_when_the_leader_is_deposed(cluster):
     log = cluster["n2"].raft.log
     for pre_vote, transfer in ((False, True), (True, False)):
