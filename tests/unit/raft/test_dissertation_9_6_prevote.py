@@ -45,7 +45,7 @@ def test_an_older_log_is_noted_as_the_reason_for_a_refusal_only_without_a_live_l
     voter.notes.clear()
     cluster.deliver(request)
     assert voter.notes == [], "an outdated node could fill the log of a working cluster"
-    for _ in range(MIN_TIMEOUT_MS // 10):
+    while voter.raft.is_sticky():
         cluster.now_ms += 10
         cluster.tick(voter)
     cluster.deliver(request)

@@ -116,7 +116,8 @@ def _not_named(session: CliSession, cluster: ClusterView) -> set[str]:
 
 def _other_is_cut_off(session: CliSession, cluster: ClusterView) -> bool:
     """Return whether the leader does not hear a member that `-e` omits."""
-    return any(cluster.members.get(name, {}).get("active") is False for name in _not_named(session, cluster))
+    others = _not_named(session, cluster)
+    return any(member.get("active") is False for name, member in cluster.members.items() if name in others)
 
 
 def _check_health(session: CliSession) -> None:
