@@ -452,7 +452,7 @@ def _config_of(status: Report) -> Path | None:
     from zraft.cli.chaos_commands.processes import process_of
 
     try:
-        return process_of(status).config.resolve()
+        return process_of(status).config.source.resolve()
     except Failure:
         return None
 

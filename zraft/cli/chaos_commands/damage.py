@@ -69,7 +69,7 @@ def _config_of_running(cluster: ClusterView, node: str) -> Config:
     if node in cluster.missing:
         text = "if it is stopped, pass its configuration file with -c"
         raise Failure(f"{node} is not responding: {text}", ExitStatus.UNAVAILABLE)
-    return load_config(process_of(find(cluster, node)).config)
+    return process_of(find(cluster, node)).config
 
 
 def _risk(cluster: ClusterView, config: Config, is_stopped: bool) -> str:
@@ -103,7 +103,7 @@ def _running_problem(report: Report) -> str:
         return "it has active faults, which `zraft-chaos heal` removes"
     # The node may not have found earlier damage yet. For a node on another machine, its status is all there is.
     with suppress(Failure):
-        return _damage_in(load_config(process_of(report).config).data_dir, report["snapshot_index"])
+        return _damage_in(process_of(report).config.data_dir, report["snapshot_index"])
     return ""
 
 

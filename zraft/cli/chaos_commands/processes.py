@@ -8,7 +8,8 @@ import signal
 import socket
 import subprocess
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -21,7 +22,8 @@ from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, terminable
 from zraft.cli.shared.session import CliSession
 from zraft.diagnosis import Report
 from zraft.errors import ConfigError
-from zraft.node.config import load_config
+from zraft.node.config import Config, load_config
+from zraft.node.config.reader import NODE_VARIABLE
 from zraft.system.commands import how_to_run, shell_path
 
 EXIT_SECONDS = 5.0
@@ -33,10 +35,10 @@ _POLL_SECONDS = 0.01
 
 
 class NodeOnThisMachine(NamedTuple):
-    """The process ID and configuration file of a node that runs on this machine."""
+    """The process ID and configuration of a node that runs on this machine."""
 
     pid: int
-    config: Path
+    config: Config
 
 
 @cli.command("kill-node")
@@ -51,6 +53,7 @@ def kill_node_command(session: CliSession, node: str) -> None:
     """
     cluster, node = survey_for(session, node)
     found = process_of(find(cluster, node))
+    variable = f"{NODE_VARIABLE}={node} " if _has_variable(node, found.pid) else ""
     _signal(node, found.pid, signal.SIGKILL)
     deadline = time.monotonic() + EXIT_SECONDS
     while _config_of(node, found.pid) is not None:
@@ -59,7 +62,7 @@ def kill_node_command(session: CliSession, node: str) -> None:
                 f"{node} (process {found.pid}) is still running after {EXIT_SECONDS:g} s", ExitStatus.UNAVAILABLE
             )
         time.sleep(_POLL_SECONDS)
-    again = f"{how_to_run('zraft-node')} {shell_path(found.config)}"
+    again = f"{variable}{how_to_run('zraft-node')} {shell_path(found.config.source)}"
     echo(f"killed {node} (process {found.pid}); start it again: {again}")
 
 
@@ -115,8 +118,7 @@ def process_of(report: Report) -> NodeOnThisMachine:
     if config is None:
         raise Failure(
             f"process {pid} on this machine is not the zraft-node of {node}: "
-            "if the node runs on another host or in a container, run this command there; "
-            f"if its configuration omits `node`, set ZRAFT_NODE={node}",
+            "if the node runs on another host or in a container, run this command there",
             ExitStatus.FAILED,
         )
     return NodeOnThisMachine(pid, config)
@@ -133,16 +135,34 @@ def is_this_machine(endpoint: str) -> bool:
     return True
 
 
-def _config_of(node: str, pid: int) -> Path | None:
-    """Return the configuration file of process `pid`, or None if the process does not run this node."""
+def _config_of(node: str, pid: int) -> Config | None:
+    """Return the configuration of process `pid`, or None if the process does not run this node."""
     command, directory = _command_of(pid)
     names = [Path(argument).name for argument in command]
     begin = next((place for place, name in enumerate(names) if name in ("zraft.cli.node", "zraft-node")), len(names))
     for path in (directory / argument for argument in command[begin + 1 :] if not argument.startswith("-")):
-        with suppress(ConfigError):
-            if load_config(path).node == node:
-                return path
+        with suppress(ConfigError), _named(node) if _has_variable(node, pid) else nullcontext():
+            if (config := load_config(path)).node == node:
+                return config
     return None
+
+
+def _has_variable(node: str, pid: int) -> bool:
+    """Return whether the environment of a process is known to name this node."""
+    with suppress(OSError):
+        return f"{NODE_VARIABLE}={node}".encode() in (PROC / str(pid) / "environ").read_bytes().split(b"\0")
+    return False
+
+
+@contextmanager
+def _named(node: str) -> Iterator[None]:
+    """Read files as that node does. Its name can also be part of their paths."""
+    own, os.environ[NODE_VARIABLE] = os.environ.get(NODE_VARIABLE), node
+    try:
+        yield
+    finally:
+        del os.environ[NODE_VARIABLE]
+        os.environ.update({} if own is None else {NODE_VARIABLE: own})
 
 
 def _command_of(pid: int) -> tuple[list[str], Path]:

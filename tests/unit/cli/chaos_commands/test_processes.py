@@ -81,15 +81,18 @@ def test_kill_node(client, sleepers, arguments):
     assert process.wait(5) == -signal.SIGKILL
 
 
-def test_kill_node_needs_the_name_that_the_file_omits(client, sleepers, monkeypatch):
+def test_kill_node_takes_a_name_that_the_file_omits_from_the_process(client, sleepers, monkeypatch):
     (sleepers.directory / "n2.yaml").write_text(CONFIG.replace("node: n2", ""))
-    process = sleepers.start("zraft.cli.node", "n2.yaml")
-    report_as_n2(client, process)
-    assert mentions(run("kill-node", "n2").stderr, "omits `node` ... ZRAFT_NODE=n2")
-    assert process.poll() is None
-    monkeypatch.setenv("ZRAFT_NODE", "n2")
-    assert "ZRAFT_NODE" not in run("kill-node", "n2").stderr
-    assert process.wait(5) == -signal.SIGKILL
+    processes = {}
+    for name in ("n2", "n1"):
+        monkeypatch.setenv("ZRAFT_NODE", name)
+        processes[name] = sleepers.start("zraft.cli.node", "n2.yaml")
+    report_as_n2(client, processes["n1"])
+    assert "is not the zraft-node of n2" in run("kill-node", "n2").stderr
+    report_as_n2(client, processes["n2"])
+    assert mentions(run("kill-node", "n2").stdout, "start it again: ZRAFT_NODE=n2 ... zraft-node ... n2.yaml")
+    assert (processes["n2"].wait(5), processes["n1"].poll()) == (-signal.SIGKILL, None)
+    assert os.environ["ZRAFT_NODE"] == "n1"
 
 
 def test_pause(client, sleepers, monkeypatch):
