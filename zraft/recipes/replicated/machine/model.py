@@ -7,7 +7,7 @@ import decimal
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextvars import Context
 from copy import copy, deepcopy
 from typing import Any, TypeVar
@@ -71,6 +71,12 @@ def _mark(method: F, kind: str) -> F:
     return method
 
 
+def _commands_of_bases(cls: type[Any]) -> list[str]:
+    """Look only at functions, because other attributes of a base class, such as pydantic's, can raise on any access."""
+    members = [(name, each) for base in cls.__mro__ for name, each in vars(base).items() if inspect.isfunction(each)]
+    return [name for name, function in members if vars(function).get("_zraft_kind") == "command"]
+
+
 def _detached(outcome: Outcome) -> Outcome:
     if outcome.error is None:
         return outcome
@@ -99,6 +105,8 @@ class Model:
             raise TypeError(f"{self.name}.version is reserved for the class version, and must be a positive int")
         self.commands, self.queries = self._methods("command"), self._methods("query")
         self.methods = {*self.commands, *self.queries}
+        # An override need not repeat the decorator to replay the calls that its base class has logged.
+        self._replayable = {*self.commands, *_commands_of_bases(cls)}
         self._signatures = {name: signature_of(each) for name, each in (self.commands | self.queries).items()}
         self.has_snapshot = all(hasattr(cls, name) and name not in self._signatures for name in ("snapshot", "restore"))
         if not self.has_snapshot and not dataclasses.is_dataclass(cls):
@@ -231,14 +239,14 @@ class Model:
 
     def run(self, state: object, call: bytes) -> Outcome:
         """Execute a call from the log. Raises only local failures, which include a call that this code cannot read."""
-        return _detached(self._isolated(self._run, state, call, self._codec))
+        return _detached(self._isolated(self._run, state, call, self._codec, self._replayable))
 
     def query(self, state: object, call: bytes) -> Outcome:
         """Execute a query in the caller's context."""
         variables = getattr(state, "__dict__", {})
         uncached = cached_names(self.cls).difference(variables)
         try:
-            outcome = self._run(state, call, self._query_codec)
+            outcome = self._run(state, call, self._query_codec, self.methods)
         except LOCAL_FAILURES as error:
             outcome = Outcome(error=error)
         finally:
@@ -246,10 +254,11 @@ class Model:
                 variables.pop(name, None)
         return _detached(outcome)
 
-    def _run(self, state: object, call: bytes, codec: Codec) -> Outcome:
+    def _run(self, state: object, call: bytes, codec: Codec, allowed: Container[str]) -> Outcome:
         name, args, kwargs = codec.unpack(call)
-        if not hasattr(state, name):
-            raise VersionMismatch(f"the log calls {self.name}.{name}, which this code lacks: deploy the class with it")
+        if name not in allowed:  # whoever may write the log must not choose among the other attributes
+            advice = "deploy the class that has it as a @command"
+            raise VersionMismatch(f"the log calls {self.name}.{name}, which this code lacks: {advice}")
         if kwargs and (renamed := self._recorded_names.get(name)):
             own_names = {recorded: own for own, recorded in renamed.items()}
             kwargs = {own_names.get(keyword, keyword): value for keyword, value in kwargs.items()}

@@ -21,9 +21,12 @@ def attributes(state: object) -> dict[str, Any]:
     if dataclasses.is_dataclass(cls):
         names = field_names(cls)
     else:
-        slots = [name for base in cls.__mro__ for name, each in vars(base).items() if ismemberdescriptor(each)]
-        names = [name for name in [*slots, *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
+        names = [name for name in [*_slots(cls), *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
     return {name: getattr(state, name) for name in names if hasattr(state, name)}
+
+
+def _slots(cls: type) -> list[str]:
+    return [name for base in cls.__mro__ for name, each in vars(base).items() if ismemberdescriptor(each)]
 
 
 def defining_class(cls: type, name: str) -> type | None:
@@ -87,8 +90,12 @@ class SnapshotState:
     def decode(self, data: bytes) -> Any:
         snapshot, lost = unpack_parts(data) if is_extended(data) else (data, {})
         state = self._cls.restore(self._codec.unpack(snapshot))
+        declared = field_names(type(state)) if dataclasses.is_dataclass(state) else _slots(type(state))
         for name, part in lost.items():
-            object.__setattr__(state, name, self._codec.unpack(part))
+            if name in declared:
+                object.__setattr__(state, name, self._codec.unpack(part))
+            else:  # a stored name must not select a property's setter
+                vars(state)[name] = self._codec.unpack(part)
         return state
 
 

@@ -7,7 +7,6 @@ manifest covers are deleted. They are normally kept for one more interval, for l
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 
 from zraft.client.txn import Comparison, Operation, delete, entry, key, prefix, put, txn
@@ -17,12 +16,13 @@ from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
 from zraft.recipes.replicated.machine.replica import PendingCheckpoint
 from zraft.recipes.replicated.runtime.log_reader import LogReader
+from zraft.recipes.replicated.runtime.logs import one_line_logger
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import Reserve
 from zraft.recipes.replicated.store.layout import NO, YES, Layout
 from zraft.recipes.replicated.store.loading import read_status, request_checkpoint
 
-log = logging.getLogger("zraft.recipes.replicated.checkpoints")  # not guaranteed, but kept for existing log filters
+log = one_line_logger("zraft.recipes.replicated.checkpoints")  # not guaranteed, but kept for existing log filters
 
 TAKEOVER_SECONDS = 2.0
 """A claim that makes no progress for this long is taken over. Safety does not depend on it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,11 +20,12 @@ from zraft.recipes.replicated.runtime.checksums import Checksums
 from zraft.recipes.replicated.runtime.confirmation import MIN_CHECKPOINT_BYTES_PER_SECOND
 from zraft.recipes.replicated.runtime.lifecycle import Lifecycle
 from zraft.recipes.replicated.runtime.log_reader import LogReader
+from zraft.recipes.replicated.runtime.logs import one_line_logger
 from zraft.recipes.replicated.runtime.workers import Runner, Worker
 from zraft.recipes.replicated.store.layout import Layout
 from zraft.recipes.replicated.store.loading import request_checkpoint
 
-log = logging.getLogger("zraft.recipes.replicated.engine")  # not guaranteed, but kept for existing log filters
+log = one_line_logger("zraft.recipes.replicated.engine")  # not guaranteed, but kept for existing log filters
 
 CHECKSUM_SECONDS = 2.0
 """How long closing waits for the commands in flight, and then for the cluster to take a checksum."""

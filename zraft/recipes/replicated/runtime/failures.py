@@ -12,7 +12,6 @@ of success, ran the same code, and the error is one that arguments cause.
 from __future__ import annotations
 
 import errno
-import logging
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -25,11 +24,12 @@ from zraft.recipes.replicated.machine.code import is_same_code
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.machine.replica import CallFailure, Place, TrialReplica
 from zraft.recipes.replicated.runtime.log_reader import LogReader
+from zraft.recipes.replicated.runtime.logs import one_line_logger
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import NO, YES, Layout, code_of
 from zraft.recipes.replicated.store.loading import skips_in
 
-log = logging.getLogger("zraft.recipes.replicated.failures")  # not guaranteed, but kept for existing log filters
+log = one_line_logger("zraft.recipes.replicated.failures")  # not guaranteed, but kept for existing log filters
 
 POLL_SECONDS = 0.05
 CALLER_SECONDS = 0.5

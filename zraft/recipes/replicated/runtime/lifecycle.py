@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 
 from zraft.client import txn
@@ -16,11 +15,12 @@ from zraft.recipes.replicated.machine.values import is_extended
 from zraft.recipes.replicated.runtime.confirmation import Confirmation
 from zraft.recipes.replicated.runtime.failures import Resolution
 from zraft.recipes.replicated.runtime.log_reader import LogReader, Overruled, Restored
+from zraft.recipes.replicated.runtime.logs import one_line_logger
 from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import NO, YES, Layout
 
-log = logging.getLogger("zraft.recipes.replicated.lifecycle")  # not guaranteed, but kept for existing log filters
+log = one_line_logger("zraft.recipes.replicated.lifecycle")  # not guaranteed, but kept for existing log filters
 
 RETRY_SECONDS = 0.5
 RECOVERY_POLL_SECONDS = 1.0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -20,13 +19,14 @@ from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.outcome import Outcome, detached
 from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema
 from zraft.recipes.replicated.machine.replica import LocalFailure, Place, Replica, skipped_by
+from zraft.recipes.replicated.runtime.logs import one_line_logger
 from zraft.recipes.replicated.runtime.phases import Phase, PhaseMachine
 from zraft.recipes.replicated.runtime.verification import Verification
 from zraft.recipes.replicated.runtime.workers import Notifier
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.layout import LOADING, YES, Layout, code_of
 
-log = logging.getLogger("zraft.recipes.replicated.follower")  # not guaranteed, but kept for existing log filters
+log = one_line_logger("zraft.recipes.replicated.follower")  # not guaranteed, but kept for existing log filters
 
 SLOW_SECONDS = 1.0
 _READABLE = (Phase.FOLLOWING, Phase.STALLED)

@@ -1,0 +1,24 @@
+"""The loggers of a replica. Its errors quote names from the store, with which a writer could forge a log line."""
+
+from __future__ import annotations
+
+import logging
+
+from zraft.errors import escape_controls
+
+
+def one_line_logger(name: str) -> logging.Logger:
+    """Return a logger that escapes line breaks and control characters in the arguments of its messages."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape_arguments)
+    return logger
+
+
+def _escape_arguments(record: logging.LogRecord) -> bool:
+    record.args = tuple(map(_escaped, record.args or ()))
+    return True
+
+
+def _escaped(argument: object) -> object:
+    escaped = escape_controls(text := str(argument)).replace("\n", "\\n")
+    return argument if escaped == text else escaped
