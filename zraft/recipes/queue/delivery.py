@@ -88,7 +88,8 @@ class Delivery:
         self.token = claim.token
 
     def __str__(self) -> str:
-        return f"job {self.id} of queue {self._source.layout.name.decode(errors='replace')!r}"
+        # A producer can write any key, so the id could forge a line of the log.
+        return f"job {repr(self.id)[1:-1]} of queue {self._source.layout.name.decode(errors='replace')!r}"
 
     @property
     def id(self) -> str:

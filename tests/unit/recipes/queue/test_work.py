@@ -88,6 +88,19 @@ async def test_failures_are_logged_and_retried_until_the_queue_is_empty(node, le
 
 
 @at_both_levels
+@in_virtual_time
+async def test_the_key_of_a_job_cannot_forge_a_log_line(node, level, caplog):
+    async def fail(item):
+        raise ValueError
+
+    queue = await filled(node, 0, max_attempts=1)
+    await queue._client.set(queue._layout.name + b"/items/x\nERROR \x1b[2J", "")
+    await queue.work(fail, until_empty=True)
+    assert r"job x\nERROR \x1b[2J of" in caplog.text
+    assert all(record.getMessage().isprintable() for record in caplog.records)
+
+
+@at_both_levels
 @pytest.mark.parametrize("grace", [0, 1])
 @in_virtual_time
 async def test_a_stop_at_any_moment_uses_up_no_attempt(node, level, grace):
