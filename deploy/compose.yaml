@@ -15,7 +15,7 @@ x-node: &node
   stop_grace_period: 30s
   ulimits: {nofile: 65536}  # after `error setting rlimit`, lower this to the engine's own limit
   healthcheck:
-    test: python3 -c "import urllib.request; urllib.request.urlopen('http://127.0.0.1:7401/readyz', timeout=5)"
+    test: python3 -I -c "import urllib.request; urllib.request.urlopen('http://127.0.0.1:7401/readyz', timeout=5)"
     interval: 10s
 
 services:

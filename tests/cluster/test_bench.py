@@ -54,6 +54,14 @@ def test_profile_starts_a_cluster_and_plots_the_results(tmp_path):
     assert plot.read_text().count("polyline") == 3
 
 
+def test_the_workers_import_nothing_from_the_working_directory(cluster, tmp_path, monkeypatch):
+    (tmp_path / "random.py").write_text("open('was-imported', 'w').close()")
+    monkeypatch.setattr(sys, "path", [each for each in sys.path if each])  # as for an installed program
+    monkeypatch.chdir(tmp_path)
+    bench("-e", cluster.endpoints[0], "put", *SHORT, "-n", "1")
+    assert not (tmp_path / "was-imported").exists()
+
+
 @pytest.mark.exclusive
 def test_benchmarks_an_existing_cluster(cluster):
     endpoints = [word for endpoint in cluster.endpoints for word in ("-e", endpoint)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import Any, NamedTuple
 from zraft.bench import cpu
 from zraft.bench.load import Outcome, Plan
 from zraft.errors import ZraftError
+from zraft.local.process import python_command, python_environment
 
 CLIENT_BOUND = 0.9
 """The CPU utilization at which a client, rather than the cluster, may be the bottleneck."""
@@ -89,7 +89,8 @@ class Clients:
     def __init__(self, plans: Sequence[Plan]) -> None:
         self._processes = [
             subprocess.Popen(
-                [sys.executable, "-m", "zraft.bench.worker"],
+                python_command("zraft.bench.worker"),
+                env=python_environment(),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
