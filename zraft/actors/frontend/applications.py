@@ -25,6 +25,8 @@ def as_seen_by(permissions: Permissions | None, status: NodeStatus, applications
         return {**status, "applications": applications}
     own, readable = permissions.name, permissions.read.prefixes
     quotas, owners = status.get("prefix_quotas", []), status.get("lease_owners", {})
+    if "access" in status and status["access"]["trouble"]:  # the text can quote any line of the access list
+        status = {**status, "access": {**status["access"], "trouble": "see the node's log"}}
     return {
         **status,
         "applications": {own: applications[own]} if own in applications else {},
