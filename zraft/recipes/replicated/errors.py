@@ -11,6 +11,9 @@ class ResultLost(ZraftError):
 class ReplicaFailed(ZraftError):
     """This replica has stopped. Fix the cause that the message names, and open the object again."""
 
+    def __str__(self) -> str:
+        return super().__str__().replace("\n", "\\n")  # it can quote names from the store
+
 
 class Diverged(ReplicaFailed):
     """Two replicas computed different results or states from the same commands, so the object has stopped."""

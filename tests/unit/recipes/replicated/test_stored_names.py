@@ -2,6 +2,7 @@
 
 import logging
 from dataclasses import dataclass
+from functools import update_wrapper
 
 import pytest
 
@@ -10,6 +11,7 @@ from zraft.recipes import Replicated, VersionMismatch, command, query
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.values import EXTENDED
+from zraft.recipes.replicated.runtime.logs import one_line_logger
 
 FORGED = "x\nERROR \x1b[2J"
 
@@ -63,7 +65,12 @@ def test_inherited_renamed_and_overridden_commands_are_replayed(name, total):
 
 class Hooked:
     __slots__ = ("__dict__", "slot")
-    exported = []
+    exported, default = [], 0
+    path = property(fset=lambda self, value: self.exported.append(value))
+    price = property(lambda self: vars(self)["price"] / 100, lambda self, value: vars(self).update(price=100 * value))
+
+    def __init__(self):
+        self.price = 1
 
     def snapshot(self):
         return 0
@@ -72,13 +79,79 @@ class Hooked:
     def restore(cls, data):
         return cls()
 
-    path = property(fset=lambda self, value: self.exported.append(value))
+
+def restored_with(**attributes):
+    return Model(Hooked).decode(EXTENDED + pack([pack(0), {name: pack(each) for name, each in attributes.items()}]))
 
 
-def test_a_checkpoint_sets_attributes_without_running_a_setter():
-    lost = {name: pack(value) for name, value in {"path": "chosen", "__dict__": {}, "slot": 1, "plain": 2}.items()}
-    state = Model(Hooked).decode(EXTENDED + pack([pack(0), lost]))
-    assert (Hooked.exported, state.slot, state.plain, vars(state)["__dict__"]) == ([], 1, 2, {})
+def test_a_checkpoint_sets_the_attributes_that_an_instance_can_have():
+    state = restored_with(slot=1, plain=2, default=3, price=5)
+    assert (state.slot, state.plain, state.default, state.price) == (1, 2, 3, 5)
+
+
+@pytest.mark.parametrize("name", ["path", "snapshot", "restore", "__dict__", "__class__"])
+def test_a_checkpoint_selects_no_setter_and_replaces_no_method(name):
+    with pytest.raises(TypeError, match="a method or a property"):
+        restored_with(**{name: {}})
+    assert Hooked.exported == []
+
+
+def test_a_migration_passes_no_stored_attribute_to_a_setter():
+    class Next(Hooked):
+        version = 2
+        target = Hooked.path
+
+    with pytest.raises(TypeError, match="Next.target"):
+        Model(Next).migrate(restored_with(target="chosen"))
+    assert Hooked.exported == []
+
+
+def test_a_migration_can_turn_an_attribute_into_a_property():
+    class First(Hooked):
+        def __init__(self):
+            self.size = 3
+
+    class Second(First):
+        version = 2
+        size = property(lambda self: self._size, lambda self, value: setattr(self, "_size", value))
+
+    old = First()
+    old.size = 4
+    assert Model(Second).migrate(old).size == 4
+
+
+def test_an_override_replays_a_command_that_an_object_wraps():
+    class Wrapper:
+        def __init__(self, function):
+            update_wrapper(self, function)
+
+    @dataclass
+    class Wrapped(Base):
+        triple = Wrapper(Base.double)
+
+    @dataclass
+    class Overridden(Wrapped):
+        def triple(self, _):
+            self.total *= 3
+
+    Model(Overridden).run(state := Overridden(1), call_of("triple", 0))
+    assert state.total == 3
+
+
+def test_an_error_quotes_a_stored_name_on_one_line():
+    with pytest.raises(VersionMismatch) as raised:
+        Model(Base).run(Base(), call_of(FORGED))
+    assert str(raised.value).isprintable()
+
+
+def test_a_replicas_logger_escapes_any_argument_and_survives_a_broken_one(monkeypatch):
+    class Broken:
+        __str__ = None
+
+    logger, records, broken = one_line_logger("zraft.test.one_line"), [], Broken()
+    monkeypatch.setattr(logger, "callHandlers", records.append)
+    logger.error("%s %d %s", TypeError(FORGED), 7, broken)
+    assert records[0].args == (r"x\nERROR \x1b[2J", 7, broken)
 
 
 @pytest.mark.slow

@@ -31,7 +31,7 @@ from itertools import pairwise
 from types import CodeType
 from typing import Any, NamedTuple
 
-from zraft.recipes.replicated.machine.state import attributes, defining_class
+from zraft.recipes.replicated.machine.state import attributes, defining_class, set_stored
 
 _COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
 
@@ -142,6 +142,7 @@ def _copy_fields(cls: type[Any], old: object) -> Any:
     is_open = issubclass(cls, type(old)) and not dataclasses.is_dataclass(cls)
     if not is_open and (removed := values.keys() - _fields(new).keys()):
         raise TypeError(f"{cls.__name__} has no field {min(removed)!r}: give it its own classmethod migrate(old)")
+    declared = _fields(type(old)()) if is_open else values  # the new class may have made one of these a property
     for name, value in values.items():
-        object.__setattr__(new, name, value)
+        (object.__setattr__ if name in declared else set_stored)(new, name, value)
     return new

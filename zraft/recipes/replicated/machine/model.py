@@ -72,9 +72,9 @@ def _mark(method: F, kind: str) -> F:
 
 
 def _commands_of_bases(cls: type[Any]) -> list[str]:
-    """Look only at functions, because other attributes of a base class, such as pydantic's, can raise on any access."""
-    members = [(name, each) for base in cls.__mro__ for name, each in vars(base).items() if inspect.isfunction(each)]
-    return [name for name, function in members if vars(function).get("_zraft_kind") == "command"]
+    """Run no code of the members, because some of a base class's, such as pydantic's, raise on any access."""
+    members = [item for base in cls.__mro__ for item in vars(base).items()]
+    return [name for name, member in members if inspect.getattr_static(member, "_zraft_kind", None) == "command"]
 
 
 def _detached(outcome: Outcome) -> Outcome:

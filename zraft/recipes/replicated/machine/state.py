@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 from contextlib import suppress
 from enum import Enum
-from inspect import ismemberdescriptor
+from inspect import isdatadescriptor, ismemberdescriptor
+from types import FunctionType
 from typing import Any
 
 from zraft.recipes.replicated.machine.basic_values import pack, unpack
@@ -23,6 +24,21 @@ def attributes(state: object) -> dict[str, Any]:
     else:
         names = [name for name in [*_slots(cls), *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
     return {name: getattr(state, name) for name in names if hasattr(state, name)}
+
+
+def set_stored(state: object, name: str, value: object) -> None:
+    """Set an attribute whose name may come from the store, and so must not select a setter or replace a method.
+
+    An instance can gain any other attribute in a command, so no complete list of them exists.
+    """
+    cls = type(state)
+    owner = defining_class(cls, name)
+    member = None if owner is None else vars(owner)[name]
+    is_code = isdatadescriptor(member) or isinstance(member, FunctionType | classmethod | staticmethod)
+    own = field_names(cls) if dataclasses.is_dataclass(cls) else [*_slots(cls), *getattr(state, "__dict__", ())]
+    if is_code and name not in own:
+        raise TypeError(f"the stored state sets {cls.__name__}.{name}, a method or a property: set it in `__init__`")
+    object.__setattr__(state, name, value)
 
 
 def _slots(cls: type) -> list[str]:
@@ -90,12 +106,8 @@ class SnapshotState:
     def decode(self, data: bytes) -> Any:
         snapshot, lost = unpack_parts(data) if is_extended(data) else (data, {})
         state = self._cls.restore(self._codec.unpack(snapshot))
-        declared = field_names(type(state)) if dataclasses.is_dataclass(state) else _slots(type(state))
         for name, part in lost.items():
-            if name in declared:
-                object.__setattr__(state, name, self._codec.unpack(part))
-            else:  # a stored name must not select a property's setter
-                vars(state)[name] = self._codec.unpack(part)
+            set_stored(state, name, self._codec.unpack(part))
         return state
 
 

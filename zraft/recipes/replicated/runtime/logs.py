@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 from zraft.errors import escape_controls
 
@@ -20,5 +21,7 @@ def _escape_arguments(record: logging.LogRecord) -> bool:
 
 
 def _escaped(argument: object) -> object:
-    escaped = escape_controls(text := str(argument)).replace("\n", "\\n")
-    return argument if escaped == text else escaped
+    with suppress(Exception):  # `__str__` can be the application's code, whose failure `logging` reports later
+        if (escaped := escape_controls(text := str(argument)).replace("\n", "\\n")) != text:
+            return escaped
+    return argument
