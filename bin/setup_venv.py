@@ -205,7 +205,7 @@ def _set_up(extra):
             os.remove(MARKER)
         if python:
             _report(f"creating the virtualenv with {python.executable}")
-            _prepare("python -m venv", [python.executable, "-m", "venv", "--clear", "--without-pip", VENV], lock)
+            _prepare("python -m venv", [python.executable, "-I", "-m", "venv", "--clear", "--without-pip", VENV], lock)
         if needs_pip:
             _report("installing pip in the virtualenv")
             _prepare("pip's installer", pip_installer, lock)
@@ -271,7 +271,9 @@ def _probe(program):
 
     try:
         command = [program, "-c", PROBE]
-        output = subprocess.check_output(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=30)
+        environment = dict(os.environ, PYTHONSAFEPATH="1")  # since 3.13, `-c` imports a module before it runs the code
+        streams = {"stdin": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        output = subprocess.check_output(command, env=environment, timeout=30, **streams)
         return SimpleNamespace(**json.loads(output.splitlines()[-1]))
     except (OSError, subprocess.SubprocessError, ValueError, TypeError, IndexError):
         return None
@@ -391,7 +393,7 @@ def _install(extra, lock):
     if extra == "test" and _install_with_uv(ROOT + suffix, lock):
         return
     status, output = _run(
-        [VENV_PYTHON, "-m", "pip", "install"] + PIP_OPTIONS + ["--editable", ROOT + suffix], lock, LOG
+        [VENV_PYTHON, "-I", "-m", "pip", "install"] + PIP_OPTIONS + ["--editable", ROOT + suffix], lock, LOG
     )
     if status == 0:
         return
@@ -403,7 +405,7 @@ def _install(extra, lock):
 
 def _install_with_uv(target, lock):
     """Try to install with uv, which resolves the many test dependencies much faster. Return whether it worked."""
-    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + PIP_OPTIONS + ["uv>=0.13"], lock, LOG)
+    status, output = _run([VENV_PYTHON, "-I", "-m", "pip", "install"] + PIP_OPTIONS + ["uv>=0.13"], lock, LOG)
     # uv does not read pip's configuration, so it would bypass a private index.
     has_own_index = any(line.startswith("Looking in indexes") and PYPI not in line for line in output)
     if status != 0 or has_own_index:

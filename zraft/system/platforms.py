@@ -6,10 +6,14 @@ Modules must be importable on Windows, so they import Unix-only modules under `I
 from __future__ import annotations
 
 import os
+import sys
 
 from zraft.errors import ZraftError
 
 IS_UNIX = hasattr(os, "fork")
+
+SAFE_PATH = ("-P",) if sys.version_info >= (3, 11) else ()
+"""Options for `python -c`, which since 3.13 imports `linecache` from the working directory before it runs the code."""
 
 
 def require_unix(what: str) -> None:

@@ -28,6 +28,7 @@ from zraft.local.process import NodeProcess, Signals, stop_all
 from zraft.node.config import load_config
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.system.commands import how_to_run
+from zraft.system.platforms import SAFE_PATH
 
 pytestmark = pytest.mark.slow
 
@@ -547,7 +548,9 @@ def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypat
     prints = "import sys, time; print(*sys.argv[1:], flush=True); time.sleep(60)"
     command = processes.program_command
     monkeypatch.setattr(
-        processes, "program_command", lambda *given: [sys.executable, "-c", prints, *command(*given)[3:]]
+        processes,
+        "program_command",
+        lambda *given: [sys.executable, "-c", prints, *command(*given)[3 + len(SAFE_PATH) :]],
     )
     monkeypatch.setattr("zraft.local.ports.is_free", lambda port: True)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]

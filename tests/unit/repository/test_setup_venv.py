@@ -370,7 +370,7 @@ def test_uv_installs_the_test_extra_unless_it_fails_or_pip_has_a_private_index(s
     monkeypatch.setattr(set_up, "_run", lambda command, lock, log: commands.append(command) or next(results, (0, [])))
     set_up._install("test", None)
     assert [
-        "uv" if command[0].endswith("uv") else command[2] for command in commands if "--editable" in command
+        "uv" if command[0].endswith("uv") else command[3] for command in commands if "--editable" in command
     ] == tools
 
 
