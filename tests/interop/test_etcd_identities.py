@@ -148,9 +148,9 @@ def test_a_revocation_on_the_nodes_ends_the_wait_for_a_lock_or_an_election(
     clients, admin, caller = (
         (folder / "clients").read_text(),
         Caller(secured, pki, "admin"),
-        Caller(secured, pki, "late"),
+        Caller(secured, pki, "waiter"),
     )
-    directory.add(folder, "late", Role.WRITE)
+    directory.add(folder, "waiter", Role.WRITE)
     eventually("the new identity is served", lambda: caller.call("kv/put", key=OUTSIDE) == OK, 30)
     name = base64.b64encode(b"contended").decode()
     assert admin.call("lease/grant", ID=70, TTL=600) == admin.call("lock/lock", name=name, lease=70) == OK
