@@ -38,10 +38,11 @@ class Requests:
             if getattr(step, "name", "") == "watch" and (query := decode_query(step.body))[0] == Query.CHANGES:
                 _, start, _, details = query[1]
                 self.watched.add((start, details.previous, details.keys_only))
-                if error := self.error_for(start):
+                batch = await execute(step, *arguments)
+                if error := self.error_for(start):  # afterwards, or a query that is under way would escape a new rule
                     raise error
-            else:
-                self.others += 1
+                return batch
+            self.others += 1
             return await execute(step, *arguments)
 
         client._execute = recording
@@ -300,7 +301,7 @@ async def test_the_feeds_separate_if_the_shared_one_lags(client, api, monkeypatc
 
 @with_api
 async def test_after_dropped_revisions_the_shared_feed_continues_at_the_newest(client, api):
-    stream, shared = await sharing(api), api._feeds.shared
+    requests, stream, shared = Requests(client), await sharing(api), api._feeds.shared
     last, skips = write_at_once(client, ["other"] * 10 + [KEYS[2]]), []
 
     def drop_next_revision(start):
@@ -308,7 +309,7 @@ async def test_after_dropped_revisions_the_shared_feed_continues_at_the_newest(c
             skips.append(shared.revision)
             return Compacted(shared.revision + 1)
 
-    Requests(client).error_for = drop_next_revision
+    requests.error_for = drop_next_revision
     assert await stream.revisions_until(last) == [last]
     await until(lambda: shared.state is State.LIVE)
     assert len(set(skips)) == 1
