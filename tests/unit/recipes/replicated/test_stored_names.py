@@ -7,6 +7,8 @@ from functools import update_wrapper
 import pytest
 
 from tests.unit.eventually import eventually
+from tests.unit.recipes.replicated.scene import logged, opened
+from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Replicated, VersionMismatch, command, query
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.model import Model
@@ -162,3 +164,24 @@ def test_a_stored_name_cannot_forge_a_log_line(client, caplog):
         eventually(lambda: any(record.levelno == logging.ERROR for record in caplog.records))
     assert r"x\nERROR \x1b[2J" in caplog.text
     assert all(record.getMessage().isprintable() for record in caplog.records)
+
+
+@pytest.mark.slow
+@in_virtual_time
+async def test_an_applications_error_cannot_forge_a_log_line(node, caplog):
+    class Labelled(Hooked):
+        label = None
+
+        @command
+        def set_label(self, label):
+            self.label = label
+
+        def snapshot(self):
+            if self.label:
+                raise ValueError(f"unknown label {self.label}")
+            return 0
+
+    async with opened(node, Labelled) as replica:
+        await replica.call.set_label(FORGED)
+    [record] = logged(caplog, logging.ERROR)
+    assert record.getMessage().endswith(r"unknown label x\nERROR \x1b[2J")
