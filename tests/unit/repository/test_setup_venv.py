@@ -350,6 +350,13 @@ setup_venv.run("zraft-cli")
     assert subprocess.check_output(command, cwd=SOURCE.parent, env=environment, text=True).startswith("zraft-cli ")
 
 
+@pytest.mark.parametrize("extra", ["plain", "test"])
+def test_no_step_imports_from_the_working_directory(set_up, commands, extra):
+    set_up.ensure_venv(extra)
+    options = {(each[each.index("-m") + 1], "-I" in each[: each.index("-m")]) for each in commands if "-m" in each}
+    assert options == {("venv", True), ("ensurepip", True), ("pip", True)}
+
+
 def test_wheels_are_preferred_to_newer_sources(set_up, commands):
     set_up.ensure_venv("etcd")
     assert ["--prefer-binary" in command for command in commands if "pip" in command] == [True]
