@@ -1,6 +1,7 @@
 """Whoever may write an object's keys chooses the names in them. They select no code, and cannot forge a log line."""
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import update_wrapper
 
@@ -69,7 +70,7 @@ class Hooked:
     __slots__ = ("__dict__", "slot")
     exported, default = [], 0
     path = property(fset=lambda self, value: self.exported.append(value))
-    price = property(lambda self: vars(self)["price"] / 100, lambda self, value: vars(self).update(price=100 * value))
+    price = property(lambda self: vars(self).get("price", 0) / 100, lambda self, n: vars(self).update(price=100 * n))
 
     def __init__(self):
         self.price = 1
@@ -82,6 +83,11 @@ class Hooked:
         return cls()
 
 
+@pytest.fixture(autouse=True)
+def nothing_exported():
+    Hooked.exported.clear()
+
+
 def restored_with(**attributes):
     return Model(Hooked).decode(EXTENDED + pack([pack(0), {name: pack(each) for name, each in attributes.items()}]))
 
@@ -91,33 +97,87 @@ def test_a_checkpoint_sets_the_attributes_that_an_instance_can_have():
     assert (state.slot, state.plain, state.default, state.price) == (1, 2, 3, 5)
 
 
-@pytest.mark.parametrize("name", ["path", "snapshot", "restore", "__dict__", "__class__"])
-def test_a_checkpoint_selects_no_setter_and_replaces_no_method(name):
-    with pytest.raises(TypeError, match="a method or a property"):
+@pytest.mark.parametrize("name", ["path", "__dict__", "__class__"])
+def test_a_checkpoint_selects_no_setter(name):
+    with pytest.raises(TypeError, match=f"Hooked.{name}"):
         restored_with(**{name: {}})
     assert Hooked.exported == []
 
 
-def test_a_migration_passes_no_stored_attribute_to_a_setter():
-    class Next(Hooked):
-        version = 2
-        target = Hooked.path
+class Reviving(Hooked):
+    """Its `restore` skips `__init__`, and accepts any attribute."""
 
-    with pytest.raises(TypeError, match="Next.target"):
-        Model(Next).migrate(restored_with(target="chosen"))
+    @classmethod
+    def restore(cls, data):
+        state = cls.__new__(cls)
+        vars(state).update(data or {})
+        return state
+
+
+def test_a_snapshot_cannot_permit_a_setter():
+    with pytest.raises(TypeError, match="Reviving.path"):
+        Model(Reviving).decode(EXTENDED + pack([pack({"path": 1}), {"path": pack("chosen")}]))
     assert Hooked.exported == []
 
 
-def test_a_migration_can_turn_an_attribute_into_a_property():
-    class First(Hooked):
-        def __init__(self):
-            self.size = 3
+class Growing(Reviving):
+    """`rates` keeps its value under its own name, as validating descriptors and Werkzeug's `cached_property` do."""
 
-    class Second(First):
+    rates = property(lambda self: list(vars(self).get("rates", ())), lambda self, new: vars(self).update(rates=new))
+    fee = property(lambda self: vars(self).get("fee", 0) / 100, lambda self, new: vars(self).update(fee=100 * new))
+
+    def __init__(self):
+        self.fee = 1
+
+    def total(self):
+        return 0
+
+
+@pytest.mark.parametrize(("name", "value"), [("fee", 5), ("rates", [2]), ("total", 7)])
+def test_a_checkpoint_keeps_an_attribute_with_the_name_of_a_property_or_method(name, value):
+    model, state = Model(Growing), Growing()
+    setattr(state, name, value)
+    assert getattr(model.decode(model.encode(state)), name) == value
+
+
+@pytest.mark.parametrize("name", ["target", "path"])
+def test_a_migration_passes_no_stored_attribute_to_a_setter(name):
+    class First(Hooked):
+        path = property(lambda self: "default", Hooked.path.fset)
+
+    class Next(First):
         version = 2
-        size = property(lambda self: self._size, lambda self, value: setattr(self, "_size", value))
+        target = Hooked.path
 
     old = First()
+    vars(old)[name] = "chosen"
+    with suppress(TypeError):
+        Model(Next).migrate(old)
+    assert Hooked.exported == []
+
+
+class SizeFromInit(Hooked):
+    def __init__(self):
+        vars(self).update(size=3)
+
+
+class SizeFromClass(Hooked):
+    size = 3
+
+
+class SizeFromCommand(Hooked):
+    @command
+    def resize(self, size):
+        self.size = size
+
+
+@pytest.mark.parametrize("first", [SizeFromInit, SizeFromClass, SizeFromCommand])
+def test_a_migration_can_turn_an_attribute_into_a_property(first):
+    class Second(first):
+        version = 2
+        size = property(lambda self: getattr(self, "_size", 0), lambda self, value: setattr(self, "_size", value))
+
+    old = first()
     old.size = 4
     assert Model(Second).migrate(old).size == 4
 

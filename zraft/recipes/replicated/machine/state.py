@@ -6,7 +6,6 @@ import dataclasses
 from contextlib import suppress
 from enum import Enum
 from inspect import isdatadescriptor, ismemberdescriptor
-from types import FunctionType
 from typing import Any
 
 from zraft.recipes.replicated.machine.basic_values import pack, unpack
@@ -22,27 +21,28 @@ def attributes(state: object) -> dict[str, Any]:
     if dataclasses.is_dataclass(cls):
         names = field_names(cls)
     else:
-        names = [name for name in [*_slots(cls), *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
+        slots = [name for base in cls.__mro__ for name, each in vars(base).items() if ismemberdescriptor(each)]
+        names = [name for name in [*slots, *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
     return {name: getattr(state, name) for name in names if hasattr(state, name)}
 
 
 def set_stored(state: object, name: str, value: object) -> None:
-    """Set an attribute whose name may come from the store, and so must not select a setter or replace a method.
+    """Set an attribute whose name may come from the store, and so must not select a setter.
 
-    An instance can gain any other attribute in a command, so no complete list of them exists.
+    An instance can gain any attribute in a command, so no complete list of them exists. A property is stored only if it
+    keeps its value under its own name, and its setter runs only if a new instance shows that. Otherwise the value is
+    written directly, which is correct if the getter returns it.
     """
     cls = type(state)
     owner = defining_class(cls, name)
     member = None if owner is None else vars(owner)[name]
-    is_code = isdatadescriptor(member) or isinstance(member, FunctionType | classmethod | staticmethod)
-    own = field_names(cls) if dataclasses.is_dataclass(cls) else [*_slots(cls), *getattr(state, "__dict__", ())]
-    if is_code and name not in own:
-        raise TypeError(f"the stored state sets {cls.__name__}.{name}, a method or a property: set it in `__init__`")
-    object.__setattr__(state, name, value)
-
-
-def _slots(cls: type) -> list[str]:
-    return [name for base in cls.__mro__ for name, each in vars(base).items() if ismemberdescriptor(each)]
+    if not isdatadescriptor(member) or ismemberdescriptor(member) or name in _declared_by(cls):
+        object.__setattr__(state, name, value)
+        return
+    vars(state)[name] = value
+    if (kept := getattr(state, name, _MISSING)) is not value and _differs(value, kept):
+        advice = "set it in `__init__`, or for an upgrade in `migrate`"
+        raise TypeError(f"the stored state cannot set the property {cls.__name__}.{name}: {advice}")
 
 
 def defining_class(cls: type, name: str) -> type | None:
