@@ -392,9 +392,7 @@ def _install(extra, lock):
     _report(f"installing zraft{suffix} and its dependencies")
     if extra == "test" and _install_with_uv(ROOT + suffix, lock):
         return
-    status, output = _run(
-        [VENV_PYTHON, "-I", "-m", "pip", "install"] + PIP_OPTIONS + ["--editable", ROOT + suffix], lock, LOG
-    )
+    status, output = _run(_pip_install("--editable", ROOT + suffix), lock, LOG)
     if status == 0:
         return
     if any(sign in line for line in output for sign in NO_NETWORK_SIGNS):
@@ -403,9 +401,14 @@ def _install(extra, lock):
     raise SetUpFailed(f"pip exited with status {status}: {errors[-1]} (details: {LOG})")
 
 
+def _pip_install(*arguments):
+    """Run pip through this file. `-m` would import from the working directory, and `-I` would ignore PYTHONPATH."""
+    return [VENV_PYTHON, os.path.abspath(__file__), "pip", "install", *PIP_OPTIONS, *arguments]
+
+
 def _install_with_uv(target, lock):
     """Try to install with uv, which resolves the many test dependencies much faster. Return whether it worked."""
-    status, output = _run([VENV_PYTHON, "-I", "-m", "pip", "install"] + PIP_OPTIONS + ["uv>=0.13"], lock, LOG)
+    status, output = _run(_pip_install("uv>=0.13"), lock, LOG)
     # uv does not read pip's configuration, so it would bypass a private index.
     has_own_index = any(line.startswith("Looking in indexes") and PYPI not in line for line in output)
     if status != 0 or has_own_index:
@@ -450,3 +453,9 @@ def _write_marker(extra):
 def _report(text):
     sys.stderr.write(f"zraft set-up: {text}\n")
     sys.stderr.flush()
+
+
+if __name__ == "__main__":  # see `_pip_install`
+    import runpy
+
+    runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)

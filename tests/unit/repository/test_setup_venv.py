@@ -354,7 +354,19 @@ setup_venv.run("zraft-cli")
 def test_no_step_imports_from_the_working_directory(set_up, commands, extra):
     set_up.ensure_venv(extra)
     options = {(each[each.index("-m") + 1], "-I" in each[: each.index("-m")]) for each in commands if "-m" in each}
-    assert options == {("venv", True), ("ensurepip", True), ("pip", True)}
+    assert options == {("venv", True), ("ensurepip", True)}
+
+
+@pytest.mark.slow
+def test_pip_sees_pythonpath_but_not_the_working_directory(set_up, tmp_path):
+    """Nix and environment modules provide the dependencies through PYTHONPATH, often without a package index."""
+    for directory in ("provided", "working"):
+        (tmp_path / directory).mkdir()
+        (tmp_path / directory / "pip.py").write_text(f"import sys; print({directory!r}, sys.argv[1], sys.argv[-1])")
+    (tmp_path / "working" / "runpy.py").write_text("raise SystemExit(1)")
+    command, environment = [sys.executable, *set_up._pip_install("x")[1:]], {"PYTHONPATH": str(tmp_path / "provided")}
+    output = subprocess.check_output(command, cwd=tmp_path / "working", env=os.environ | environment, text=True)
+    assert output == "provided install x\n"
 
 
 def test_wheels_are_preferred_to_newer_sources(set_up, commands):
@@ -377,7 +389,7 @@ def test_uv_installs_the_test_extra_unless_it_fails_or_pip_has_a_private_index(s
     monkeypatch.setattr(set_up, "_run", lambda command, lock, log: commands.append(command) or next(results, (0, [])))
     set_up._install("test", None)
     assert [
-        "uv" if command[0].endswith("uv") else command[3] for command in commands if "--editable" in command
+        "uv" if command[0].endswith("uv") else command[2] for command in commands if "--editable" in command
     ] == tools
 
 
