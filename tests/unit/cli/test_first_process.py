@@ -3,8 +3,12 @@
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
+
+from zraft.system.first_process import exit_on_sigterm
 
 pytestmark = pytest.mark.slow
 
@@ -42,3 +46,10 @@ def test_any_other_process_is_killed_by_the_signal():
 
 def test_an_ignored_signal_stays_ignored():
     assert status_of(SERVICES[0], "click", "--version", inherited="SIG_IGN") == 0
+
+
+def test_a_command_in_another_thread_leaves_the_signal_to_the_application(monkeypatch):
+    monkeypatch.setattr("zraft.system.first_process.os", SimpleNamespace(getpid=lambda: 1))
+    monkeypatch.setattr(signal, "getsignal", lambda number: signal.SIG_DFL)
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(exit_on_sigterm).exception() is None
