@@ -68,7 +68,7 @@ def _survey(session: CliSession, client: Client, seconds: float, needs_links: bo
         may_recover = link_mismatches(cluster) and waited < seconds
         is_doubtful = cluster.silent_links or cluster.missing_links(0 if needs_links else LASTING_DISCONNECT_MS)
         awaits_link = may_recover or is_doubtful and waited < LINK_SECONDS
-        if awaits_link and not needs_links and _other_is_cut_off(session, cluster):
+        if awaits_link and not needs_links and _only_others_are_cut_off(session, cluster):
             awaits_link = False  # the links would yield only notes, and a probe may have a short timeout
         if not (is_behind and waited < seconds or awaits_link):
             return cluster
@@ -114,10 +114,11 @@ def _not_named(session: CliSession, cluster: ClusterView) -> set[str]:
     return {cluster.name_of(report) for report in cluster.reports}.difference(named)
 
 
-def _other_is_cut_off(session: CliSession, cluster: ClusterView) -> bool:
-    """Return whether the leader does not hear a member that `-e` omits."""
+def _only_others_are_cut_off(session: CliSession, cluster: ClusterView) -> bool:
+    """Return whether the leader does not hear a member that `-e` omits, while the named nodes have no problem."""
     others = _not_named(session, cluster)
-    return any(member.get("active") is False for name, member in cluster.members.items() if name in others)
+    is_unheard = any(member.get("active") is False for name, member in cluster.members.items() if name in others)
+    return is_unheard and all(problem.node in others for problem in diagnose(cluster) if problem.node)
 
 
 def _check_health(session: CliSession) -> None:

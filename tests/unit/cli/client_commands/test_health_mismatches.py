@@ -215,6 +215,18 @@ def test_a_member_that_is_cut_off_neither_fails_nor_delays_the_check_of_another(
     assert run("health", "-e", three.n3["endpoint"]).exit_code == 1
 
 
+def test_the_check_of_a_restarted_node_waits_for_its_link_although_a_member_is_cut_off(three, monkeypatch):
+    def reconnect(seconds):
+        three.sleep(seconds)
+        three.n2["leader"], three.n1["members"][1]["active"] = "n1", True
+
+    isolate_n3(three)
+    three.n2["leader"], three.n1["members"][1]["active"] = None, False
+    monkeypatch.setattr("zraft.cli.client_commands.health.time.sleep", reconnect)
+    assert run("health", "-e", three.n2["endpoint"]).exit_code == 0
+    assert 0 < three.seconds < 1
+
+
 def test_the_check_of_a_member_that_is_cut_off_waits_to_name_its_address(three):
     isolate_n3(three, ["n3"])
     assert OTHER in run("health", "-e", three.n3["endpoint"]).stdout
