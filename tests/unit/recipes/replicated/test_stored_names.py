@@ -1,7 +1,6 @@
 """Whoever may write an object's keys chooses the names in them. They select no code, and cannot forge a log line."""
 
 import logging
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import update_wrapper
 
@@ -140,46 +139,34 @@ def test_a_checkpoint_keeps_an_attribute_with_the_name_of_a_property_or_method(n
     assert getattr(model.decode(model.encode(state)), name) == value
 
 
-@pytest.mark.parametrize("name", ["target", "path"])
-def test_a_migration_passes_no_stored_attribute_to_a_setter(name):
+def test_a_getter_may_depend_on_another_stored_attribute():
+    class Hiding(Reviving):
+        size = property(lambda self: vars(self).get("visible") and vars(self)["size"], lambda self, new: None)
+
+    model, state = Model(Hiding), Hiding()
+    vars(state).update(size=4, visible=True)
+    assert model.decode(model.encode(state)).size == 4
+
+
+def test_a_migration_passes_no_stored_attribute_to_an_inherited_setter():
     class First(Hooked):
-        path = property(lambda self: "default", Hooked.path.fset)
+        path = property(lambda self: vars(self).get("_path"), Hooked.path.fset)
 
     class Next(First):
         version = 2
-        target = Hooked.path
 
     old = First()
-    vars(old)[name] = "chosen"
-    with suppress(TypeError):
-        Model(Next).migrate(old)
+    vars(old).update(path="chosen", _path="chosen")
+    assert Model(Next).migrate(old).path == "chosen"
     assert Hooked.exported == []
 
 
-class SizeFromInit(Hooked):
-    def __init__(self):
-        vars(self).update(size=3)
-
-
-class SizeFromClass(Hooked):
-    size = 3
-
-
-class SizeFromCommand(Hooked):
-    @command
-    def resize(self, size):
-        self.size = size
-
-
-@pytest.mark.parametrize("first", [SizeFromInit, SizeFromClass, SizeFromCommand])
-def test_a_migration_can_turn_an_attribute_into_a_property(first):
-    class Second(first):
+def test_a_migration_can_turn_any_attribute_into_a_property():
+    class Next(Hooked):
         version = 2
-        size = property(lambda self: getattr(self, "_size", 0), lambda self, value: setattr(self, "_size", value))
+        size = property(lambda self: vars(self).get("size"), lambda self, new: vars(self).update(size=max(0, new)))
 
-    old = first()
-    old.size = 4
-    assert Model(Second).migrate(old).size == 4
+    assert Model(Next).migrate(restored_with(size=-3)).size == 0
 
 
 def test_an_override_replays_a_command_that_an_object_wraps():

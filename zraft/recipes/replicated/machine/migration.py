@@ -142,16 +142,5 @@ def _copy_fields(cls: type[Any], old: object) -> Any:
     is_open = issubclass(cls, type(old)) and not dataclasses.is_dataclass(cls)
     if not is_open and (removed := values.keys() - _fields(new).keys()):
         raise TypeError(f"{cls.__name__} has no field {min(removed)!r}: give it its own classmethod migrate(old)")
-    known = _plain_attributes(type(old)) if is_open else values  # the new class may have made one of these a property
-    for name, value in values.items():
-        (object.__setattr__ if name in known else set_stored)(new, name, value)
+    set_stored(new, values, type(old))
     return new
-
-
-def _plain_attributes(cls: type[Any]) -> set[str]:
-    """Return the attributes of a new instance, and the names in the class and its methods that are not properties."""
-    members = [item for base in cls.__mro__ for item in vars(base).items()]
-    names = {name for name, _ in members}
-    for code in (_code_of(member) for _, member in members if inspect.isfunction(member)):
-        names.update(code.co_names if code else ())
-    return names - {name for name, member in members if inspect.isdatadescriptor(member)} | _fields(cls()).keys()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Mapping
 from contextlib import suppress
 from enum import Enum
 from inspect import isdatadescriptor, ismemberdescriptor
@@ -26,23 +27,30 @@ def attributes(state: object) -> dict[str, Any]:
     return {name: getattr(state, name) for name in names if hasattr(state, name)}
 
 
-def set_stored(state: object, name: str, value: object) -> None:
-    """Set an attribute whose name may come from the store, and so must not select a setter.
+def set_stored(state: object, values: Mapping[str, object], source: type) -> None:
+    """Set the attributes of an instance of `source`. Their names come from the store, so they must not select a setter.
 
     An instance can gain any attribute in a command, so no complete list of them exists. A property is stored only if it
     keeps its value under its own name, and its setter runs only if a new instance shows that. Otherwise the value is
-    written directly, which is correct if the getter returns it.
+    written directly, which is correct if the getter returns it. A property that `source` lacks is a new version's way
+    to take over an attribute, so its setter runs.
     """
     cls = type(state)
+    direct = [name for name in values if _has_setter(source, name) and _has_setter(cls, name)]
+    direct = [name for name in direct if name not in _declared_by(cls)]
+    for name, value in values.items():
+        if name in direct:
+            vars(state)[name] = value
+        else:
+            object.__setattr__(state, name, value)
+    for name in direct:
+        if (kept := getattr(state, name, _MISSING)) is not values[name] and _differs(values[name], kept):
+            raise TypeError(f"the stored state cannot set the property {cls.__name__}.{name}: set it in `__init__`")
+
+
+def _has_setter(cls: type, name: str) -> bool:
     owner = defining_class(cls, name)
-    member = None if owner is None else vars(owner)[name]
-    if not isdatadescriptor(member) or ismemberdescriptor(member) or name in _declared_by(cls):
-        object.__setattr__(state, name, value)
-        return
-    vars(state)[name] = value
-    if (kept := getattr(state, name, _MISSING)) is not value and _differs(value, kept):
-        advice = "set it in `__init__`, or for an upgrade in `migrate`"
-        raise TypeError(f"the stored state cannot set the property {cls.__name__}.{name}: {advice}")
+    return owner is not None and isdatadescriptor(member := vars(owner)[name]) and not ismemberdescriptor(member)
 
 
 def defining_class(cls: type, name: str) -> type | None:
@@ -106,8 +114,7 @@ class SnapshotState:
     def decode(self, data: bytes) -> Any:
         snapshot, lost = unpack_parts(data) if is_extended(data) else (data, {})
         state = self._cls.restore(self._codec.unpack(snapshot))
-        for name, part in lost.items():
-            set_stored(state, name, self._codec.unpack(part))
+        set_stored(state, {name: self._codec.unpack(part) for name, part in lost.items()}, self._cls)
         return state
 
 
