@@ -90,7 +90,10 @@ def test_a_trace_shows_an_election_and_resumes_after_a_restart(cluster):
         wait_until_traced(trace, [former])
         assert f"tracing {former} again" in trace.printed
         cluster.run("zraft-cli", "delete", "absent", "--timeout", "30", status=1)
-        wait_for_lines(trace, f"{former} consensus -> applier Apply .*DELETE.*")
+        wait_for_lines(trace, r".* Apply \d+/\d+ DELETE")
+        index, term = map(int, re.search(r"Apply (\d+)/(\d+) DELETE", trace.printed).groups())
+        # A node that catches up applies several entries at once, of which the trace names only the first and the last.
+        wait_for_lines(trace, rf"{former} consensus -> applier Apply .*\b{index + 1}/{term} CLOSE_SESSION")
 
 
 def test_a_node_that_is_down_at_the_start_is_traced_once_it_runs(cluster):
