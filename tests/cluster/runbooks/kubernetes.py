@@ -73,7 +73,9 @@ class Kubernetes:
                 return self._create_pod("job", job["template"]["spec"]).process.wait()
             case ["apply" | "replace"] as request if flags == ["-f", "-"]:
                 with open(streams[0], closefd=False) as stdin:
-                    self._change(request, flags, stdin.read())
+                    if not (body := stdin.read()):  # the command that feeds the pipe was interrupted
+                        raise Failed(f"error: no objects passed to {request[0]}")
+                self._change(request, flags, body)
             case ["apply", file]:
                 self._change(["apply"], flags, (self.home / file).read_text())
             case request:
