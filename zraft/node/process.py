@@ -115,7 +115,7 @@ def open_log(config: Config, disk: Disk, step: Callable[[], None]) -> WriteAhead
 
 
 def open_snapshots(config: Config, disk: Disk, step: Callable[[], None]) -> SnapshotStore:
-    return SnapshotStore.open(disk, str(config.data_dir), StartupProgress("reading snapshot bytes", step))
+    return SnapshotStore.open(disk, str(config.data_dir), StartupProgress("reading snapshot bytes", step), config.node)
 
 
 def classes_of(config: Config) -> ActorClasses:

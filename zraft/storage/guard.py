@@ -12,12 +12,13 @@ class DiskErrorGuard:
     """Turns every `OSError` in a ``with guard(...)`` block into a `StorageError`.
 
     After a failed or interrupted operation the on-disk state is unknown, so the store rejects all further calls.
-    `stop_reason` is empty until that happens. `what` names the store in error messages.
+    `stop_reason` is empty until that happens. `what` and `node` name the store and its node in error messages.
     """
 
-    def __init__(self, what: str) -> None:
+    def __init__(self, what: str, node: str) -> None:
         self.stop_reason = ""
         self._what = what
+        self._node = node
 
     def check(self) -> None:
         """Raise `SyncFailed` if the store has failed or was closed."""
@@ -37,9 +38,11 @@ class DiskErrorGuard:
         if if_full and is_full(error):
             return DiskFull(f"{path}: no space ({error}): {if_full}: free some space")
         self.stop_reason = f"{doing} {path} failed: {error}"
-        return SyncFailed(
-            f"{self.stop_reason}: stopping, because the on-disk state is unknown: check the disk and restart the node"
-        )
+        cause, remedy = "the on-disk state is unknown", "check the disk and restart the node"
+        if isinstance(error, FileNotFoundError):
+            cause = "a file or the data directory was deleted or unmounted"
+            remedy += f", and if all its data is lost run `zraft-cli members replace {self._node}`"
+        return SyncFailed(f"{self.stop_reason}: stopping, because {cause}: {remedy}")
 
 
 @dataclass(slots=True)
