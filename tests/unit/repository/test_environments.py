@@ -39,9 +39,19 @@ def test_the_tests_ignore_the_variables_of_the_users_cluster():
     assert "ZRAFT_REQUIRE_ALL" in kept and own.keys().isdisjoint(kept)
 
 
+# None in sys.modules is not the same: it raises an error where a search would merely find nothing.
+PYTEST_WITHOUT = """
+import sys, pytest
+from importlib.machinery import PathFinder
+find = PathFinder.find_spec
+PathFinder.find_spec = lambda name, *args, **kwargs: None if name == {package!r} else find(name, *args, **kwargs)
+sys.exit(pytest.main({arguments}))
+"""
+
+
 def plain_pytest(*arguments, without="flask", **variables):
     arguments = ["-q", "-p", "no:cacheprovider", *map(str, arguments)]
-    program = f"import sys, pytest; sys.modules[{without!r}] = None; sys.exit(pytest.main({arguments}))"
+    program = PYTEST_WITHOUT.format(package=without, arguments=arguments)
     variables = {"ZRAFT_REQUIRE_ALL": "", "ZRAFT_TEST_ALL_PACKAGES": "", **variables}
     done = python(program, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", **variables)
     return done.returncode, done.stdout + done.stderr

@@ -13,19 +13,27 @@ if {is_held}:
     holder = threading.Thread(target=parsing._lock.acquire)
     holder.start()
     holder.join()
+if {runs_all_hooks}:
+    ctypes.pythonapi.PyOS_BeforeFork()
 if ctypes.PyDLL(None).fork():
+    if {runs_all_hooks}:
+        ctypes.pythonapi.PyOS_AfterFork_Parent()
     os.wait()
 else:
     signal.alarm(10)
     ctypes.pythonapi.PyOS_AfterFork_Child()
     print(parsing.parse("1", mode="eval").body.value)
 """
+BEFORE_3_13 = pytest.mark.skipif(
+    sys.version_info >= (3, 13), reason="since 3.13, Python itself aborts if a fork runs only the child's hooks"
+)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_held", [False, True])
-def test_a_server_may_run_only_the_fork_hooks_of_the_child(is_held):
-    program = FORK_FROM_C.format(is_held=is_held)
+@pytest.mark.parametrize("runs_all_hooks", [True, pytest.param(False, marks=BEFORE_3_13)])
+def test_a_server_may_fork_in_c(is_held, runs_all_hooks):
+    program = FORK_FROM_C.format(is_held=is_held, runs_all_hooks=runs_all_hooks)
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30)
     assert (result.stdout, result.stderr) == ("1\n", "")
 
