@@ -113,8 +113,8 @@ COMMON_ERRORS = (
 """These descriptions only repeat that of the exception, so a link to it replaces them."""
 
 EXAMPLES_IN_GUIDES = {
-    "Client.lease", "Client.namespace", "Client.transact", "Lock", "Mirror", "Queue", "Replicated", "Watch", "check",
-    "register_type", "start_node",
+    "Client.lease", "Client.namespace", "Client.transact", "Client.watch", "Lock", "Mirror", "Queue", "Replicated",
+    "Watch", "check", "register_type", "start_node",
 }  # fmt: skip
 """The guide that their page links to has the same example, so only `help()` shows that of the docstring."""
 

@@ -7,54 +7,37 @@ import inspect
 import os
 import random
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from math import inf
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from zraft.client import leases as client_leases
-from zraft.client.administration import AllOperations
+from zraft.client.aio_watch import AsyncWatch as AsyncWatch
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.base import BaseClient
 from zraft.client.core.core import ClientCore
 from zraft.client.core.leases import KeptLease
-from zraft.client.core.position import Selection
-from zraft.client.core.streams import Subscription
 from zraft.client.durations import Duration
-from zraft.client.io.event_loop import EventLoopRunner, Waiters
+from zraft.client.io.event_loop import EventLoopRunner
 from zraft.client.io.sockets import Sockets
-from zraft.client.leases import HeldLease, LeaseId, checked_ttl, lease_id, planned
-from zraft.client.methods import describe, rename_methods, renamed
+from zraft.client.leases import HeldLease, LeaseId, LeaseState, checked_ttl, lease_id, planned
+from zraft.client.methods import rename_methods
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
-from zraft.client.operations import At, Operations, Step, Steps
+from zraft.client.operations import At, Step, Steps
 from zraft.client.pages import AsyncScan
 from zraft.client.processes import grant_to_process
-from zraft.client.requests import Data, Request, checked_key
-from zraft.client.txn import Keys, read
-from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
+from zraft.client.requests import Data, Request, SavedSnapshot, checked_key
+from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult, read
+from zraft.client.usage import PrefixQuota, Usage
+from zraft.client.values import Entries, KeyValue, decode_json, decode_text
 from zraft.client.waiting import TASKS, suspended_seconds
-from zraft.client.watch import BaseWatch, select
+from zraft.client.watch import select
 from zraft.client.writes import Fence
 from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.protocol.query_schema import WatchDetails
 
-P = ParamSpec("P")
 T = TypeVar("T")
-
-
-def awaited(
-    operation: Callable[Concatenate[AllOperations, P], Steps[T]],
-) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
-    """Wrap `operation` as a coroutine method of `AsyncClient`."""
-    operation = renamed(operation, "AsyncClient", operation.__name__)
-
-    async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        timeout: Any = kwargs.get("timeout")
-        return await self._run(operation(self._operations, *args, **kwargs), timeout)
-
-    describe(method, operation)
-    return method
 
 
 class AsyncClient(BaseClient):
@@ -130,65 +113,789 @@ class AsyncClient(BaseClient):
         full = checked_key(prefix)
         return self._namespaces.setdefault(full, _Namespace(self, full))
 
-    set = awaited(Operations.set)
-    get = awaited(Operations.get)
-    if TYPE_CHECKING:  # `awaited` cannot pass overloads on
+    async def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Set `key` to `value`.
 
-        @overload  # type: ignore[no-overload-impl]
-        async def get_text(
-            self, key: Data, default: str, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
-        ) -> str: ...
-        @overload
-        async def get_text(
-            self,
-            key: Data,
-            default: str | None = None,
-            *,
-            revision: int = 0,
-            stale: bool = False,
-            timeout: Duration | None = None,
-        ) -> str | None: ...
-    else:
-        get_text = awaited(Operations.get_text)
-    get_json = awaited(Operations.get_json)
-    set_json = awaited(Operations.set_json)
-    get_entry = awaited(Operations.get_entry)
-    get_many = awaited(Operations.get_many)
-    set_many = awaited(Operations.set_many)
-    range = awaited(Operations.range)
-    revision = awaited(Operations.revision)
-    ping = awaited(Operations.ping)
-    delete = awaited(Operations.delete)
-    delete_prefix = awaited(Operations.delete_prefix)
-    cas = awaited(Operations.cas)
-    increment = awaited(Operations.increment)
-    compact_history = awaited(Operations.compact_history)
-    txn = awaited(Operations.txn)
-    grant_lease = awaited(Operations.grant_lease)
-    renew_lease = awaited(Operations.renew_lease)
-    revoke_lease = awaited(Operations.revoke_lease)
-    show_lease = awaited(Operations.show_lease)
-    leases = awaited(Operations.leases)
-    revoke_leases = awaited(Operations.revoke_leases)
-    usage = awaited(AllOperations.usage)
-    quotas = awaited(AllOperations.quotas)
-    set_quota = awaited(AllOperations.set_quota)
-    remove_quota = awaited(AllOperations.remove_quota)
-    status = awaited(AllOperations.status)
-    members = awaited(AllOperations.members)
-    add_member = awaited(AllOperations.add_member)
-    move_member = awaited(AllOperations.move_member)
-    remove_member = awaited(AllOperations.remove_member)
-    promote_member = awaited(AllOperations.promote_member)
-    replace_member = awaited(AllOperations.replace_member)
-    set_members = awaited(AllOperations.set_members)
-    finalize_upgrade = awaited(AllOperations.finalize_upgrade)
-    advance_revision = awaited(AllOperations.advance_revision)
-    transfer_leadership = awaited(AllOperations.transfer_leadership)
-    inject_fault = awaited(AllOperations.inject_fault)
-    snapshot = awaited(AllOperations.snapshot)
-    read_snapshot = awaited(AllOperations.read_snapshot)
-    record_backup = awaited(AllOperations.record_backup)
+        Args:
+            key: The key to write.
+            value: The new value, at most 1.5 MiB.
+            lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
+            ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
+                `lease`. Without either, the key never expires.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return await self._run(self._operations.set(key, value, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    async def get(
+        self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> bytes | None:
+        """Read the value of a key. By default the read is linearizable: it sees every acknowledged write.
+
+        Args:
+            key: The key to read.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        return await self._run(self._operations.get(key, revision=revision, stale=stale), timeout)
+
+    @overload
+    async def get_text(
+        self, key: Data, default: str, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> str: ...
+    @overload
+    async def get_text(
+        self,
+        key: Data,
+        default: str | None = None,
+        *,
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> str | None: ...
+    async def get_text(
+        self,
+        key: Data,
+        default: str | None = None,
+        *,
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> str | None:
+        """Like `get`, but decode the value as UTF-8.
+
+        Args:
+            key: The key to read.
+            default: The result if the key does not exist.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            DecodeError: The value is not valid UTF-8.
+        """
+        return await self._run(self._operations.get_text(key, default, revision=revision, stale=stale), timeout)
+
+    async def get_json(
+        self, key: Data, default: Any = None, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> Any:
+        """Like `get`, but decode the value as JSON.
+
+        Args:
+            key: The key to read.
+            default: The result if the key does not exist. A stored `null` is always None.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            DecodeError: The value is not valid JSON.
+        """
+        return await self._run(self._operations.get_json(key, default, revision=revision, stale=stale), timeout)
+
+    async def set_json(
+        self,
+        key: Data,
+        value: Any,
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Like `set`, but encode the value as JSON.
+
+        Args:
+            key: The key to write.
+            value: Anything that `json.dumps` accepts, except NaN and infinity.
+            lease, ttl, fence, timeout: See `set`.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            TypeError: The value contains a type that JSON does not have, such as bytes or a set.
+            InvalidRequest: The value is too large, is circular, or contains NaN or infinity.
+        """
+        return await self._run(self._operations.set_json(key, value, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    async def get_entry(
+        self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> KeyValue | None:
+        """Read a key with its value, revisions, version and lease.
+
+        Args:
+            key: The key to read.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The entry, or None if the key does not exist.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        return await self._run(self._operations.get_entry(key, revision=revision, stale=stale), timeout)
+
+    async def get_many(self, keys: Iterable[Data], *, timeout: Duration | None = None) -> list[bytes | None]:
+        """Read many keys in one fast batch.
+
+        The batch is not atomic. To read several keys at the same revision, use `txn` or `range`.
+
+        Args:
+            keys: The keys to read.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The values in the order of `keys`, with None for each key that does not exist.
+        """
+        return await self._run(self._operations.get_many(keys), timeout)
+
+    async def set_many(
+        self,
+        values: Mapping[Any, Data],
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Write many keys in one fast batch.
+
+        The batch is not atomic: after an error, some of the keys may be set. To set several keys atomically, use `txn`.
+
+        Args:
+            values: A mapping of keys to their new values.
+            lease: A lease to attach every key to.
+            ttl: Delete each key after this time. Cannot be combined with `lease`.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held. The message says how many keys were written.
+        """
+        await self._run(self._operations.set_many(values, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    async def range(
+        self,
+        prefix: Data | Keys,
+        *,
+        limit: int | None = None,
+        order: Attribute[Any] | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+        where: Iterable[Comparison] = (),
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> Entries:
+        """Read all keys with a prefix, or in a range.
+
+        A large result is read in pages of up to 4,096 keys or 1 MiB, all at the revision of the first page. If that
+        revision is compacted during the call, the remaining pages show newer data. Pass `revision` to get an error
+        instead. To hold only one page in memory, use `scan`.
+
+        Args:
+            prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
+            limit: The maximum number of entries to return. With 0, the keys are only counted.
+            order: The attribute of `zraft.txn.entry` to sort by, such as `entry.version`. Sorting by value is not
+                supported. The default is to sort by key.
+            descending: Reverse the order.
+            keys_only: Leave the values empty.
+            where: Filters that every returned entry must pass, such as `entry.mod_revision > 7`.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for all pages together. Defaults to the client's timeout.
+
+        Returns:
+            A list of `KeyValue` with the extra attributes `total`, `more` and `revision`.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        steps = self._operations.range(
+            prefix,
+            limit=limit,
+            order=order,
+            descending=descending,
+            keys_only=keys_only,
+            where=where,
+            revision=revision,
+            stale=stale,
+        )
+        return await self._run(steps, timeout)
+
+    async def revision(self, *, timeout: Duration | None = None) -> int:
+        """Read the store's revision, a counter that increases with every change. The read is linearizable.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        return await self._run(self._operations.revision(), timeout)
+
+    async def ping(self, *, timeout: Duration | None = None) -> bool:
+        """Check that the client can reach a leader that has a quorum, and that its credentials are accepted.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Always True.
+
+        Raises:
+            Unavailable: No leader responded in time. The message gives the cause.
+        """
+        return await self._run(self._operations.ping(), timeout)
+
+    async def delete(
+        self, key: Data, *, expected: Data | None = None, fence: Fence | None = None, timeout: Duration | None = None
+    ) -> bool:
+        """Delete a key.
+
+        Args:
+            key: The key to delete.
+            expected: Delete the key only if it has this value.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether a key was deleted.
+
+        Raises:
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return await self._run(self._operations.delete(key, expected=expected, fence=fence), timeout)
+
+    async def delete_prefix(self, prefix: Data, *, fence: Fence | None = None, timeout: Duration | None = None) -> int:
+        """Atomically delete all keys that begin with `prefix`.
+
+        Args:
+            prefix: The prefix of the keys to delete. An empty prefix matches all keys.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The number of deleted keys.
+
+        Raises:
+            InvalidRequest: The prefix matches more than 131,072 keys. Delete them in batches instead.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return await self._run(self._operations.delete_prefix(prefix, fence=fence), timeout)
+
+    async def cas(
+        self,
+        key: Data,
+        expected: Data | None,
+        new: Data,
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Compare and swap: atomically set `key` to `new` if its value is `expected`.
+
+        A key that does not match keeps its value and its expiry.
+
+        Args:
+            key: The key to write.
+            expected: The value that the key must have, or None if the key must not exist.
+            new: The new value.
+            lease: A lease to attach the key to.
+            ttl: Delete the key after this time. Cannot be combined with `lease`.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether the key was set.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return await self._run(self._operations.cas(key, expected, new, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    async def increment(
+        self, key: Data, amount: int = 1, *, fence: Fence | None = None, timeout: Duration | None = None
+    ) -> int:
+        """Atomically add to the integer in `key`, which counts as 0 if it does not exist.
+
+        The value is a signed 64-bit integer in decimal, without spaces, a plus sign or leading zeros. Unlike `set`,
+        this keeps the key's lease or TTL. `zraft.recipes.Counter` also allows any integer and any feature level.
+
+        Args:
+            key: The key that holds the integer.
+            amount: A signed 64-bit integer.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The new value.
+
+        Raises:
+            InvalidRequest: `amount`, the stored value or their sum is not such an integer; nothing was written.
+            LockLost: `fence` is no longer held; nothing was written.
+            Unsupported: The cluster is below feature level 4.
+        """
+        return await self._run(self._operations.increment(key, amount, fence=fence), timeout)
+
+    async def compact_history(self, revision: int, *, timeout: Duration | None = None) -> int:
+        """Discard the history before `revision`, so that it can no longer be read or watched.
+
+        Nodes compact their history automatically to limit memory use. Call this only if old values must become
+        unreadable.
+
+        Args:
+            revision: The oldest revision to keep.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The store's current revision.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        return await self._run(self._operations.compact_history(revision), timeout)
+
+    async def txn(
+        self,
+        compare: Iterable[Comparison],
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+        *,
+        fence: Fence | None = None,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> TxnResult:
+        """Execute an atomic transaction, built from the comparisons and operations in `zraft.txn`.
+
+            await client.txn([key("a").value == "1"], then=[put("a", "2"), delete("b")], otherwise=[get("a")])
+
+        Comparisons see the state before the transaction. Each operation sees the effects of the preceding ones. A
+        transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 elements.
+
+        A transaction without puts, deletes and checks of a lock is a linearizable read, which skips the log.
+
+        Args:
+            compare: The conditions to check.
+            then: The operations to execute if all comparisons hold.
+            otherwise: The operations to execute if any comparison fails.
+            fence: A lock, election or job that must still be held when the write is applied.
+            stale: For such a read, accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            KeyNotFound: A put keeps the value or lease of a key that does not exist.
+            LeaseNotFound: A put refers to a lease that does not exist.
+            LockLost: `fence` is no longer held; neither branch was executed.
+        """
+        return await self._run(self._operations.txn(compare, then, otherwise, fence=fence, stale=stale), timeout)
+
+    async def grant_lease(self, ttl: Duration, lease: int = 0, *, timeout: Duration | None = None) -> LeaseState:
+        """Create a lease that the caller must renew. For automatic renewal, use the `lease` method.
+
+        Args:
+            ttl: How long the lease lasts after each renewal, at least 1 s.
+            lease: The id for the lease, a signed 64-bit integer. With 0, the cluster chooses one.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseExists: The id is already in use.
+        """
+        return await self._run(self._operations.grant_lease(ttl, lease), timeout)
+
+    async def renew_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> LeaseState:
+        """Renew a lease. It is then valid for its TTL, counted from the *start* of this call.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the lease, without its keys.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
+        return await self._run(self._operations.renew_lease(lease), timeout)
+
+    async def revoke_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> int:
+        """Revoke a lease and atomically delete its keys.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The store's revision after the deletion.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
+        return await self._run(self._operations.revoke_lease(lease), timeout)
+
+    async def show_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> LeaseState:
+        """Look up a lease.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the lease, including its remaining time and its keys.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
+        return await self._run(self._operations.show_lease(lease), timeout)
+
+    async def leases(self, *, owner: str | None = None, timeout: Duration | None = None) -> list[LeaseState]:
+        """List all leases. A restricted client sees only its own.
+
+        Args:
+            owner: List only the leases that the restricted client of this name has granted.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The leases sorted by id, without their keys.
+        """
+        return await self._run(self._operations.leases(owner=owner), timeout)
+
+    async def revoke_leases(self, owner: str, *, limit: int | None = None, timeout: Duration | None = None) -> int:
+        """Revoke the leases of one application, and delete their keys. This is not atomic.
+
+        Args:
+            owner: The name of its restricted credentials.
+            limit: The maximum number of leases to revoke.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The number of revoked leases.
+        """
+        return await self._run(self._operations.revoke_leases(owner, limit=limit), timeout)
+
+    async def usage(self, prefix: Data = "", *, limit: int = 20, timeout: Duration | None = None) -> Usage:
+        """Measure what counts against the quota, by prefix and by application. The leader scans the keys.
+
+        A restricted client sees only the keys that it may read, and its own leases.
+
+        Args:
+            prefix: Measure only the keys that begin with this.
+            limit: The maximum number of entries in `prefixes`, up to 1,000.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        return await self._run(self._operations.usage(prefix, limit=limit), timeout)
+
+    async def quotas(self, *, timeout: Duration | None = None) -> list[PrefixQuota]:
+        """List the quotas of prefixes. A restricted client sees those of the prefixes that it may read.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The quotas with their usage, sorted by prefix.
+        """
+        return await self._run(self._operations.quotas(), timeout)
+
+    async def set_quota(self, prefix: Data, size_bytes: int, *, timeout: Duration | None = None) -> PrefixQuota:
+        """Limit the space that the keys under a prefix may take. This requires the admin role.
+
+        A write that would grow them beyond it raises `QuotaExceeded`. Existing data stays intact, even above the limit.
+
+        Args:
+            prefix: The prefix, of 1 to 1,024 bytes. If it already has a quota, that is changed.
+            size_bytes: The limit on the size of the keys and values, plus 256 bytes for each key.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The prefix overlaps another that has a quota, or 1,000 prefixes already have one.
+            Unsupported: The cluster is below feature level 4.
+        """
+        return await self._run(self._operations.set_quota(prefix, size_bytes), timeout)
+
+    async def remove_quota(self, prefix: Data, *, timeout: Duration | None = None) -> bool:
+        """Remove the quota of a prefix, and keep its keys. This requires the admin role.
+
+        Args:
+            prefix: The prefix, exactly as it was passed to `set_quota`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether it had a quota.
+
+        Raises:
+            Unsupported: The cluster is below feature level 4.
+        """
+        return await self._run(self._operations.remove_quota(prefix), timeout)
+
+    async def status(self, *, all_members: bool = False, timeout: Duration | None = None) -> list[dict[str, Any]]:
+        """Request the status of the nodes at the client's endpoints, concurrently.
+
+        Args:
+            all_members: Also include the members that are not among the configured endpoints.
+            timeout: How long to wait for the first response. The other nodes then get 1 s, or more on a distant link.
+
+        Returns:
+            One dict per node. If a node does not respond, its status fields are None and `error` gives the reason.
+        """
+        return await self._run(self._operations.status(all_members=all_members), timeout)
+
+    async def members(self, *, timeout: Duration | None = None) -> list[dict[str, Any]]:
+        """List the members as reported by the leader or, without a leader, by the most up-to-date node.
+
+        Args:
+            timeout: How long to wait for the first response. The other nodes then get 1 s, or more on a distant link.
+
+        Returns:
+            One dict per member, with `id`, `client`, `peer`, `role` ("voter" or "learner") and `outgoing` (whether
+            the change in progress removes it). A leader also reports `match_index` (the last log index replicated to
+            the member) and `active`.
+
+        Raises:
+            Unavailable: No responding node knows the membership.
+        """
+        return await self._run(self._operations.members(), timeout)
+
+    async def add_member(
+        self, node: str, peer: str, client: str, *, learner: bool = False, timeout: Duration | None = None
+    ) -> int:
+        """Add a node to the cluster. The node must already be running with `join: true`, or after `set-aside`.
+
+        It joins as a learner, and becomes a voter once it has caught up. A membership change continues in the
+        background, even if the leader changes; use `members` to follow it.
+
+        Args:
+            node: The id of the new node.
+            peer: The endpoint at which other nodes reach it.
+            client: The endpoint at which clients reach it.
+            learner: Keep it a learner until `promote_member` is called.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node does not respond at both endpoints, holds data, belongs to another cluster or is
+                already a member, or another change is in progress.
+        """
+        return await self._run(self._operations.add_member(node, peer, client, learner=learner), timeout)
+
+    async def move_member(self, node: str, peer: str, client: str, *, timeout: Duration | None = None) -> int:
+        """Change the addresses of a member. It must already be running at the new ones, with its data.
+
+        The other nodes need no restart, and running clients follow. This requires feature level 4.
+
+        Args:
+            node: The id of the member.
+            peer, client: Its new endpoints, as for `add_member`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node is not a member, already has these addresses, does not respond at both with its
+                data, or is still running at its old address.
+        """
+        return await self._run(self._operations.move_member(node, peer, client), timeout)
+
+    async def remove_member(self, node: str, *, timeout: Duration | None = None) -> int:
+        """Remove a member from the cluster. A leader that is removed transfers its leadership.
+
+        Args:
+            node: The id of the member.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: The leader rejected the change, for example because another one is in progress.
+        """
+        return await self._run(self._operations.remove_member(node), timeout)
+
+    async def promote_member(self, node: str, *, timeout: Duration | None = None) -> int:
+        """Promote a learner to a voter once it has caught up.
+
+        Args:
+            node: The id of the learner.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: The node is not a learner, or another change is in progress.
+        """
+        return await self._run(self._operations.promote_member(node), timeout)
+
+    async def replace_member(
+        self, node: str, peer: str | None = None, client: str | None = None, *, timeout: Duration | None = None
+    ) -> int:
+        """Let a node that has lost its data take its own place. It regains its role once it has copied the data.
+
+        The node must be running, with an empty data directory or with one that it has found damaged.
+
+        Args:
+            node: The id of the member.
+            peer: Its new peer endpoint, if it has moved. Requires `client`.
+            client: Its new client endpoint.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: The node does not respond or has its data, or the other voters are not a quorum.
+        """
+        return await self._run(self._operations.replace_member(node, peer, client), timeout)
+
+    async def set_members(
+        self,
+        voters: Iterable[str],
+        nodes: Mapping[str, Mapping[str, str]] | None = None,
+        *,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Replace the set of voters in a single membership change. See `add_member`.
+
+        Args:
+            voters: The ids of all voters after the change.
+            nodes: The endpoints of the voters that are not yet members, in the form `{"n4": {"peer": "tcp://...",
+                "client": "tcp://..."}}`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: A new node cannot join, or another change is in progress.
+        """
+        return await self._run(self._operations.set_members(voters, nodes), timeout)
+
+    async def finalize_upgrade(self, *, timeout: Duration | None = None) -> int:
+        """Enable the features of the version that all members now run.
+
+        If this raises the feature level, it ends rollback to versions without that level. The call is idempotent.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The cluster's feature level.
+
+        Raises:
+            InvalidRequest: A member is down or runs an older version; nothing was changed.
+        """
+        return await self._run(self._operations.finalize_upgrade(), timeout)
+
+    async def advance_revision(self, revision: int, *, timeout: Duration | None = None) -> None:
+        """Make the store's revision at least `revision`, to continue the numbering of another system.
+
+        If the revision jumps, the history is discarded, so watches raise `Compacted`. Keys keep their revisions. The
+        call is idempotent, and requires the admin role.
+
+        Args:
+            revision: The revision to continue from, at most 2^52.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The revision is out of range, or the cluster is below feature level 4.
+        """
+        await self._run(self._operations.advance_revision(revision), timeout)
+
+    async def transfer_leadership(self, to: str | None = None, *, timeout: Duration | None = None) -> None:
+        """Transfer leadership to another voter.
+
+        Args:
+            to: The id of the new leader. By default the current leader chooses its successor.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The node is not a voter, or did not take over in time.
+        """
+        await self._run(self._operations.transfer_leadership(to), timeout)
+
+    async def inject_fault(self, endpoint: str, fault: Mapping[str, Any], *, timeout: Duration | None = None) -> None:
+        """Inject a fault into one node, for testing.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            fault: A JSON-serializable description of the fault, as `zraft-chaos` sends it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The fault is invalid, or the node's configuration does not allow fault injection.
+        """
+        await self._run(self._operations.inject_fault(endpoint, fault), timeout)
+
+    async def snapshot(self, endpoint: str, revision: int = 0, *, timeout: Duration | None = None) -> SavedSnapshot:
+        """Make one node take a snapshot, which lets it compact its log. Wait until the snapshot is durable.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            revision: A revision that the snapshot must include. The node first waits until it has applied it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        return await self._run(self._operations.snapshot(endpoint, revision), timeout)
+
+    async def read_snapshot(
+        self, endpoint: str, index: int, offset: int, *, timeout: Duration | None = None
+    ) -> tuple[bytes, int]:
+        """Download one chunk of a snapshot from a node.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            index: The log index of the snapshot, as returned by `snapshot`.
+            offset: The byte offset at which the chunk starts.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The chunk, and the total size of the snapshot in bytes.
+
+        Raises:
+            InvalidRequest: The node does not have this snapshot.
+        """
+        return await self._run(self._operations.read_snapshot(endpoint, index, offset), timeout)
+
+    async def record_backup(self, endpoint: str, *, timeout: Duration | None = None) -> None:
+        """Tell one node that a backup has just been stored. This resets its metric `zraft_backup_age_seconds`.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        await self._run(self._operations.record_backup(endpoint), timeout)
 
     # Aliases: the names in 0.1.0 and 0.2.0.
     compact = snapshot
@@ -218,9 +925,6 @@ class AsyncClient(BaseClient):
             stale: Accept responses from any node. They may miss recent writes, but need no leader.
             timeout: The time limit for each page. Defaults to the client's timeout.
 
-        Returns:
-            An async iterator of the entries.
-
         Raises:
             RevisionCompacted: The revision was compacted before the last page was read. If newer data is acceptable,
                 scan the keys after the last one received. Starting again fails too if the writes go on.
@@ -249,16 +953,14 @@ class AsyncClient(BaseClient):
         Args:
             key: The key or prefix to watch, or a range from `zraft.txn.between`.
             prefix: Watch all keys that begin with `key`.
-            since: Report the changes after this revision. Defaults to the current revision.
+            since: Report the changes after this revision. Defaults to the current revision. Pass the `revision` of an
+                earlier watch or of a `range` result to continue from it without a gap.
             previous: Include the previous entry in each change. The watch raises `Compacted` if it needs one that a
                 snapshot has dropped.
             keys_only: Leave the values empty.
             puts: Report writes.
             deletes: Report deletions.
             timeout: The time limit for reading the current revision. The watch itself never times out.
-
-        Returns:
-            An endless async iterator of changes.
         """
         start = await self.revision(timeout=timeout) if since is None else since
         details = WatchDetails(previous, keys_only, puts, deletes)
@@ -271,6 +973,8 @@ class AsyncClient(BaseClient):
 
             async with await client.lease(ttl=10) as lease:
                 await client.set("services/web/1", "10.0.0.1:80", lease=lease)
+
+        The attached keys are deleted when the block exits or, if the program dies, when the TTL expires.
 
         Args:
             ttl: How long the lease lasts after each renewal, at least 1 s.
@@ -489,119 +1193,3 @@ class AsyncLease(HeldLease):
     async def __aexit__(self, *_: object) -> None:
         with suppress(ZraftError):  # the lease expires soon anyway
             await self.revoke(timeout=client_leases.REVOKE_SECONDS)
-
-
-class AsyncWatch(BaseWatch):
-    """The `Watch` of an `AsyncClient`, an async iterator. As an async context manager, it closes on exit.
-
-    Tasks that share it receive each change once between them. Canceling a waiting task loses no changes.
-    """
-
-    _waiting = TASKS
-
-    def __init__(
-        self,
-        selection: Selection,
-        since: int,
-        running: Callable[[asyncio.AbstractEventLoop], EventLoopRunner],
-        prefix: bytes,
-    ) -> None:
-        self._waiters = Waiters()
-        self._running = running
-        self._runner: EventLoopRunner | None = None  # that runs the reader's subscription
-        super().__init__(selection, since, self._waiters.wake, prefix)
-
-    async def __aenter__(self) -> AsyncWatch:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
-
-    def __aiter__(self) -> AsyncWatch:
-        return self
-
-    async def __anext__(self) -> Change:
-        reader = self._reader
-        if not (self._closed or reader.has_changes) and self._runs_in(loop := asyncio.get_running_loop()):
-            await self._waiters.wait(loop, inf)  # the usual case, for which `_next` would be slower
-        if not self._closed and (change := reader.next()) is not None:
-            return change
-        try:
-            change = await self._next(self._reader.next, None)
-        except Closed:
-            if not self._closed:
-                raise
-            raise StopAsyncIteration from None
-        assert change is not None  # without a timeout, `next` waits for a change
-        return change
-
-    async def next(self, timeout: Duration | None) -> Change | None:
-        """Wait for the next change.
-
-        Args:
-            timeout: How long to wait, or None to wait forever.
-
-        Returns:
-            The change, or None after the timeout.
-
-        Raises:
-            Compacted, Closed: See `Watch`.
-        """
-        return await self._next(self._reader.next, timeout)
-
-    async def next_batch(self, timeout: Duration | None) -> ChangeBatch | None:
-        """Wait for the next batch of changes. The changes of one revision are never split across batches.
-
-        While nothing changes, an empty batch arrives about every 5 seconds to report the current revision.
-
-        Args:
-            timeout: How long to wait, or None to wait forever.
-
-        Returns:
-            The batch, or None after the timeout.
-
-        Raises:
-            Compacted, Closed: See `Watch`.
-        """
-        return await self._next(self._reader.next_batch, timeout)
-
-    async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
-        loop = asyncio.get_running_loop()
-        deadline = self._deadline(timeout)
-        has_waited = False
-        while not self._closed:
-            taken = take()
-            if taken is not None:
-                return taken
-            subscription = self._reader.subscription
-            if not self._runs_in(loop):
-                await asyncio.sleep(0)  # a watch that keeps failing must let other tasks run
-                if subscription is self._reader.subscription and not self._closed:
-                    self._resume()
-            elif has_waited and loop.time() >= deadline:
-                return None
-            else:
-                await self._waiters.wait(loop, deadline)
-                has_waited = True
-        raise Closed("this watch is closed")
-
-    async def close(self) -> None:
-        """Stop the watch, ending any loop that iterates over it. The call is idempotent."""
-        self._closed = True
-        self._unsubscribe()
-
-    def _runs_in(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Return False if the subscription has ended, or belongs to another loop, as after a fork."""
-        return self._runner is not None and self._runner.loop is loop and not self._reader.subscription.has_ended
-
-    def _act(self, action: Callable[[ClientCore], object]) -> None:
-        if self._runner is not None and self._runs_in(asyncio.get_running_loop()) and self._runner.works():
-            self._runner.act(action)
-
-    def _subscribe(self, subscription: Subscription) -> None:
-        self._reader.subscription = subscription
-        try:
-            self._runner = self._running(asyncio.get_running_loop())
-        except ZraftError as error:
-            return subscription.end(error)
-        self._runner.act(lambda core: core.streams.add(subscription))

@@ -13,6 +13,7 @@ from zraft.client.contention import Turns
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
+from zraft.client.reprs import format_repr, quoted
 from zraft.client.waiting import Waiting
 
 
@@ -48,6 +49,12 @@ class BaseClient:
     def __reduce__(self) -> tuple[Any, tuple[Any, ...]]:
         """Pickle only the settings. The copy opens its own connections and session, as after a fork."""
         return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
+
+    def __repr__(self) -> str:
+        root = vars(self).get("_root_client", self)
+        prefix = quoted(vars(self).get("_namespace_prefix"))
+        endpoints = ",".join(vars(root).get("_endpoints", ()))
+        return format_repr(self, type(root).__name__, endpoints, prefix and f"namespace {prefix}")
 
     @property
     def namespace_prefix(self) -> bytes:

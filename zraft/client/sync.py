@@ -3,59 +3,39 @@
 from __future__ import annotations
 
 import inspect
-import os
 import sys
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import Any, TypeVar, overload
 
 from zraft.client import leases as client_leases
-from zraft.client.administration import AllOperations
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.base import BaseClient
-from zraft.client.core.core import ClientCore
 from zraft.client.core.leases import KeptLease
-from zraft.client.core.position import Selection
-from zraft.client.core.streams import Subscription
 from zraft.client.durations import Duration
-from zraft.client.io.thread import ChangeSignal, ClientThread, run_in_thread
-from zraft.client.leases import HeldLease, LeaseId, checked_ttl, lease_id, planned
-from zraft.client.methods import describe, rename_methods, renamed
+from zraft.client.io.thread import ClientThread, run_in_thread
+from zraft.client.leases import HeldLease, LeaseId, LeaseState, checked_ttl, lease_id, planned
+from zraft.client.methods import rename_methods
 from zraft.client.namespace import in_namespace, nested_prefix, revoke_within
-from zraft.client.operations import At, Operations, Step, Steps
+from zraft.client.operations import At, Step, Steps
 from zraft.client.pages import BlockingScan
 from zraft.client.processes import grant_to_process
-from zraft.client.requests import Data, Request, checked_key
-from zraft.client.txn import Keys, read
-from zraft.client.values import Change, ChangeBatch, KeyValue, decode_json, decode_text
+from zraft.client.requests import Data, Request, SavedSnapshot, checked_key
+from zraft.client.sync_watch import Watch as Watch
+from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult, read
+from zraft.client.usage import PrefixQuota, Usage
+from zraft.client.values import Entries, KeyValue, decode_json, decode_text
 from zraft.client.waiting import THREADS, finish, suspended_seconds
-from zraft.client.watch import BaseWatch, select
+from zraft.client.watch import select
 from zraft.client.writes import Fence
-from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
-from zraft.net.native_threads import native
+from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.protocol.query_schema import WatchDetails
 
-P = ParamSpec("P")
 T = TypeVar("T")
-
-# How often a waiting watch checks that the client's background thread is still alive.
-LIVENESS_CHECK_SECONDS = 1.0
-
-
-def blocking(operation: Callable[Concatenate[AllOperations, P], Steps[T]]) -> Callable[Concatenate[Client, P], T]:
-    """Wrap `operation` as a blocking method of `Client`."""
-    operation = renamed(operation, "Client", operation.__name__)
-
-    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        timeout: Any = kwargs.get("timeout")
-        return self._run(operation(self._operations, *args, **kwargs), timeout)
-
-    describe(method, operation)
-    return method
 
 
 class Client(BaseClient):
@@ -134,65 +114,789 @@ class Client(BaseClient):
         full = checked_key(prefix)
         return self._namespaces.setdefault(full, _Namespace(self, full))
 
-    set = blocking(Operations.set)
-    get = blocking(Operations.get)
-    if TYPE_CHECKING:  # `blocking` cannot pass overloads on
+    def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Set `key` to `value`.
 
-        @overload  # type: ignore[no-overload-impl]
-        def get_text(
-            self, key: Data, default: str, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
-        ) -> str: ...
-        @overload
-        def get_text(
-            self,
-            key: Data,
-            default: str | None = None,
-            *,
-            revision: int = 0,
-            stale: bool = False,
-            timeout: Duration | None = None,
-        ) -> str | None: ...
-    else:
-        get_text = blocking(Operations.get_text)
-    get_json = blocking(Operations.get_json)
-    set_json = blocking(Operations.set_json)
-    get_entry = blocking(Operations.get_entry)
-    get_many = blocking(Operations.get_many)
-    set_many = blocking(Operations.set_many)
-    range = blocking(Operations.range)
-    revision = blocking(Operations.revision)
-    ping = blocking(Operations.ping)
-    delete = blocking(Operations.delete)
-    delete_prefix = blocking(Operations.delete_prefix)
-    cas = blocking(Operations.cas)
-    increment = blocking(Operations.increment)
-    compact_history = blocking(Operations.compact_history)
-    txn = blocking(Operations.txn)
-    grant_lease = blocking(Operations.grant_lease)
-    renew_lease = blocking(Operations.renew_lease)
-    revoke_lease = blocking(Operations.revoke_lease)
-    show_lease = blocking(Operations.show_lease)
-    leases = blocking(Operations.leases)
-    revoke_leases = blocking(Operations.revoke_leases)
-    usage = blocking(AllOperations.usage)
-    quotas = blocking(AllOperations.quotas)
-    set_quota = blocking(AllOperations.set_quota)
-    remove_quota = blocking(AllOperations.remove_quota)
-    status = blocking(AllOperations.status)
-    members = blocking(AllOperations.members)
-    add_member = blocking(AllOperations.add_member)
-    move_member = blocking(AllOperations.move_member)
-    remove_member = blocking(AllOperations.remove_member)
-    promote_member = blocking(AllOperations.promote_member)
-    replace_member = blocking(AllOperations.replace_member)
-    set_members = blocking(AllOperations.set_members)
-    finalize_upgrade = blocking(AllOperations.finalize_upgrade)
-    advance_revision = blocking(AllOperations.advance_revision)
-    transfer_leadership = blocking(AllOperations.transfer_leadership)
-    inject_fault = blocking(AllOperations.inject_fault)
-    snapshot = blocking(AllOperations.snapshot)
-    read_snapshot = blocking(AllOperations.read_snapshot)
-    record_backup = blocking(AllOperations.record_backup)
+        Args:
+            key: The key to write.
+            value: The new value, at most 1.5 MiB.
+            lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
+            ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
+                `lease`. Without either, the key never expires.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return self._run(self._operations.set(key, value, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    def get(
+        self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> bytes | None:
+        """Read the value of a key. By default the read is linearizable: it sees every acknowledged write.
+
+        Args:
+            key: The key to read.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        return self._run(self._operations.get(key, revision=revision, stale=stale), timeout)
+
+    @overload
+    def get_text(
+        self, key: Data, default: str, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> str: ...
+    @overload
+    def get_text(
+        self,
+        key: Data,
+        default: str | None = None,
+        *,
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> str | None: ...
+    def get_text(
+        self,
+        key: Data,
+        default: str | None = None,
+        *,
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> str | None:
+        """Like `get`, but decode the value as UTF-8.
+
+        Args:
+            key: The key to read.
+            default: The result if the key does not exist.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            DecodeError: The value is not valid UTF-8.
+        """
+        return self._run(self._operations.get_text(key, default, revision=revision, stale=stale), timeout)
+
+    def get_json(
+        self, key: Data, default: Any = None, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> Any:
+        """Like `get`, but decode the value as JSON.
+
+        Args:
+            key: The key to read.
+            default: The result if the key does not exist. A stored `null` is always None.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            DecodeError: The value is not valid JSON.
+        """
+        return self._run(self._operations.get_json(key, default, revision=revision, stale=stale), timeout)
+
+    def set_json(
+        self,
+        key: Data,
+        value: Any,
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Like `set`, but encode the value as JSON.
+
+        Args:
+            key: The key to write.
+            value: Anything that `json.dumps` accepts, except NaN and infinity.
+            lease, ttl, fence, timeout: See `set`.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            TypeError: The value contains a type that JSON does not have, such as bytes or a set.
+            InvalidRequest: The value is too large, is circular, or contains NaN or infinity.
+        """
+        return self._run(self._operations.set_json(key, value, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    def get_entry(
+        self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
+    ) -> KeyValue | None:
+        """Read a key with its value, revisions, version and lease.
+
+        Args:
+            key: The key to read.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The entry, or None if the key does not exist.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        return self._run(self._operations.get_entry(key, revision=revision, stale=stale), timeout)
+
+    def get_many(self, keys: Iterable[Data], *, timeout: Duration | None = None) -> list[bytes | None]:
+        """Read many keys in one fast batch.
+
+        The batch is not atomic. To read several keys at the same revision, use `txn` or `range`.
+
+        Args:
+            keys: The keys to read.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The values in the order of `keys`, with None for each key that does not exist.
+        """
+        return self._run(self._operations.get_many(keys), timeout)
+
+    def set_many(
+        self,
+        values: Mapping[Any, Data],
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Write many keys in one fast batch.
+
+        The batch is not atomic: after an error, some of the keys may be set. To set several keys atomically, use `txn`.
+
+        Args:
+            values: A mapping of keys to their new values.
+            lease: A lease to attach every key to.
+            ttl: Delete each key after this time. Cannot be combined with `lease`.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held. The message says how many keys were written.
+        """
+        self._run(self._operations.set_many(values, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    def range(
+        self,
+        prefix: Data | Keys,
+        *,
+        limit: int | None = None,
+        order: Attribute[Any] | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+        where: Iterable[Comparison] = (),
+        revision: int = 0,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> Entries:
+        """Read all keys with a prefix, or in a range.
+
+        A large result is read in pages of up to 4,096 keys or 1 MiB, all at the revision of the first page. If that
+        revision is compacted during the call, the remaining pages show newer data. Pass `revision` to get an error
+        instead. To hold only one page in memory, use `scan`.
+
+        Args:
+            prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
+            limit: The maximum number of entries to return. With 0, the keys are only counted.
+            order: The attribute of `zraft.txn.entry` to sort by, such as `entry.version`. Sorting by value is not
+                supported. The default is to sort by key.
+            descending: Reverse the order.
+            keys_only: Leave the values empty.
+            where: Filters that every returned entry must pass, such as `entry.mod_revision > 7`.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for all pages together. Defaults to the client's timeout.
+
+        Returns:
+            A list of `KeyValue` with the extra attributes `total`, `more` and `revision`.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        steps = self._operations.range(
+            prefix,
+            limit=limit,
+            order=order,
+            descending=descending,
+            keys_only=keys_only,
+            where=where,
+            revision=revision,
+            stale=stale,
+        )
+        return self._run(steps, timeout)
+
+    def revision(self, *, timeout: Duration | None = None) -> int:
+        """Read the store's revision, a counter that increases with every change. The read is linearizable.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        return self._run(self._operations.revision(), timeout)
+
+    def ping(self, *, timeout: Duration | None = None) -> bool:
+        """Check that the client can reach a leader that has a quorum, and that its credentials are accepted.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Always True.
+
+        Raises:
+            Unavailable: No leader responded in time. The message gives the cause.
+        """
+        return self._run(self._operations.ping(), timeout)
+
+    def delete(
+        self, key: Data, *, expected: Data | None = None, fence: Fence | None = None, timeout: Duration | None = None
+    ) -> bool:
+        """Delete a key.
+
+        Args:
+            key: The key to delete.
+            expected: Delete the key only if it has this value.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether a key was deleted.
+
+        Raises:
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return self._run(self._operations.delete(key, expected=expected, fence=fence), timeout)
+
+    def delete_prefix(self, prefix: Data, *, fence: Fence | None = None, timeout: Duration | None = None) -> int:
+        """Atomically delete all keys that begin with `prefix`.
+
+        Args:
+            prefix: The prefix of the keys to delete. An empty prefix matches all keys.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The number of deleted keys.
+
+        Raises:
+            InvalidRequest: The prefix matches more than 131,072 keys. Delete them in batches instead.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return self._run(self._operations.delete_prefix(prefix, fence=fence), timeout)
+
+    def cas(
+        self,
+        key: Data,
+        expected: Data | None,
+        new: Data,
+        *,
+        lease: LeaseId = 0,
+        ttl: Duration | None = None,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Compare and swap: atomically set `key` to `new` if its value is `expected`.
+
+        A key that does not match keeps its value and its expiry.
+
+        Args:
+            key: The key to write.
+            expected: The value that the key must have, or None if the key must not exist.
+            new: The new value.
+            lease: A lease to attach the key to.
+            ttl: Delete the key after this time. Cannot be combined with `lease`.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether the key was set.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
+        return self._run(self._operations.cas(key, expected, new, lease=lease, ttl=ttl, fence=fence), timeout)
+
+    def increment(
+        self, key: Data, amount: int = 1, *, fence: Fence | None = None, timeout: Duration | None = None
+    ) -> int:
+        """Atomically add to the integer in `key`, which counts as 0 if it does not exist.
+
+        The value is a signed 64-bit integer in decimal, without spaces, a plus sign or leading zeros. Unlike `set`,
+        this keeps the key's lease or TTL. `zraft.recipes.Counter` also allows any integer and any feature level.
+
+        Args:
+            key: The key that holds the integer.
+            amount: A signed 64-bit integer.
+            fence: A lock, election or job that must still be held when the write is applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The new value.
+
+        Raises:
+            InvalidRequest: `amount`, the stored value or their sum is not such an integer; nothing was written.
+            LockLost: `fence` is no longer held; nothing was written.
+            Unsupported: The cluster is below feature level 4.
+        """
+        return self._run(self._operations.increment(key, amount, fence=fence), timeout)
+
+    def compact_history(self, revision: int, *, timeout: Duration | None = None) -> int:
+        """Discard the history before `revision`, so that it can no longer be read or watched.
+
+        Nodes compact their history automatically to limit memory use. Call this only if old values must become
+        unreadable.
+
+        Args:
+            revision: The oldest revision to keep.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The store's current revision.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        return self._run(self._operations.compact_history(revision), timeout)
+
+    def txn(
+        self,
+        compare: Iterable[Comparison],
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+        *,
+        fence: Fence | None = None,
+        stale: bool = False,
+        timeout: Duration | None = None,
+    ) -> TxnResult:
+        """Execute an atomic transaction, built from the comparisons and operations in `zraft.txn`.
+
+            client.txn([key("a").value == "1"], then=[put("a", "2"), delete("b")], otherwise=[get("a")])
+
+        Comparisons see the state before the transaction. Each operation sees the effects of the preceding ones. A
+        transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 elements.
+
+        A transaction without puts, deletes and checks of a lock is a linearizable read, which skips the log.
+
+        Args:
+            compare: The conditions to check.
+            then: The operations to execute if all comparisons hold.
+            otherwise: The operations to execute if any comparison fails.
+            fence: A lock, election or job that must still be held when the write is applied.
+            stale: For such a read, accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            KeyNotFound: A put keeps the value or lease of a key that does not exist.
+            LeaseNotFound: A put refers to a lease that does not exist.
+            LockLost: `fence` is no longer held; neither branch was executed.
+        """
+        return self._run(self._operations.txn(compare, then, otherwise, fence=fence, stale=stale), timeout)
+
+    def grant_lease(self, ttl: Duration, lease: int = 0, *, timeout: Duration | None = None) -> LeaseState:
+        """Create a lease that the caller must renew. For automatic renewal, use the `lease` method.
+
+        Args:
+            ttl: How long the lease lasts after each renewal, at least 1 s.
+            lease: The id for the lease, a signed 64-bit integer. With 0, the cluster chooses one.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseExists: The id is already in use.
+        """
+        return self._run(self._operations.grant_lease(ttl, lease), timeout)
+
+    def renew_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> LeaseState:
+        """Renew a lease. It is then valid for its TTL, counted from the *start* of this call.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the lease, without its keys.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
+        return self._run(self._operations.renew_lease(lease), timeout)
+
+    def revoke_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> int:
+        """Revoke a lease and atomically delete its keys.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The store's revision after the deletion.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
+        return self._run(self._operations.revoke_lease(lease), timeout)
+
+    def show_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> LeaseState:
+        """Look up a lease.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the lease, including its remaining time and its keys.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
+        return self._run(self._operations.show_lease(lease), timeout)
+
+    def leases(self, *, owner: str | None = None, timeout: Duration | None = None) -> list[LeaseState]:
+        """List all leases. A restricted client sees only its own.
+
+        Args:
+            owner: List only the leases that the restricted client of this name has granted.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The leases sorted by id, without their keys.
+        """
+        return self._run(self._operations.leases(owner=owner), timeout)
+
+    def revoke_leases(self, owner: str, *, limit: int | None = None, timeout: Duration | None = None) -> int:
+        """Revoke the leases of one application, and delete their keys. This is not atomic.
+
+        Args:
+            owner: The name of its restricted credentials.
+            limit: The maximum number of leases to revoke.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The number of revoked leases.
+        """
+        return self._run(self._operations.revoke_leases(owner, limit=limit), timeout)
+
+    def usage(self, prefix: Data = "", *, limit: int = 20, timeout: Duration | None = None) -> Usage:
+        """Measure what counts against the quota, by prefix and by application. The leader scans the keys.
+
+        A restricted client sees only the keys that it may read, and its own leases.
+
+        Args:
+            prefix: Measure only the keys that begin with this.
+            limit: The maximum number of entries in `prefixes`, up to 1,000.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        return self._run(self._operations.usage(prefix, limit=limit), timeout)
+
+    def quotas(self, *, timeout: Duration | None = None) -> list[PrefixQuota]:
+        """List the quotas of prefixes. A restricted client sees those of the prefixes that it may read.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The quotas with their usage, sorted by prefix.
+        """
+        return self._run(self._operations.quotas(), timeout)
+
+    def set_quota(self, prefix: Data, size_bytes: int, *, timeout: Duration | None = None) -> PrefixQuota:
+        """Limit the space that the keys under a prefix may take. This requires the admin role.
+
+        A write that would grow them beyond it raises `QuotaExceeded`. Existing data stays intact, even above the limit.
+
+        Args:
+            prefix: The prefix, of 1 to 1,024 bytes. If it already has a quota, that is changed.
+            size_bytes: The limit on the size of the keys and values, plus 256 bytes for each key.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The prefix overlaps another that has a quota, or 1,000 prefixes already have one.
+            Unsupported: The cluster is below feature level 4.
+        """
+        return self._run(self._operations.set_quota(prefix, size_bytes), timeout)
+
+    def remove_quota(self, prefix: Data, *, timeout: Duration | None = None) -> bool:
+        """Remove the quota of a prefix, and keep its keys. This requires the admin role.
+
+        Args:
+            prefix: The prefix, exactly as it was passed to `set_quota`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether it had a quota.
+
+        Raises:
+            Unsupported: The cluster is below feature level 4.
+        """
+        return self._run(self._operations.remove_quota(prefix), timeout)
+
+    def status(self, *, all_members: bool = False, timeout: Duration | None = None) -> list[dict[str, Any]]:
+        """Request the status of the nodes at the client's endpoints, concurrently.
+
+        Args:
+            all_members: Also include the members that are not among the configured endpoints.
+            timeout: How long to wait for the first response. The other nodes then get 1 s, or more on a distant link.
+
+        Returns:
+            One dict per node. If a node does not respond, its status fields are None and `error` gives the reason.
+        """
+        return self._run(self._operations.status(all_members=all_members), timeout)
+
+    def members(self, *, timeout: Duration | None = None) -> list[dict[str, Any]]:
+        """List the members as reported by the leader or, without a leader, by the most up-to-date node.
+
+        Args:
+            timeout: How long to wait for the first response. The other nodes then get 1 s, or more on a distant link.
+
+        Returns:
+            One dict per member, with `id`, `client`, `peer`, `role` ("voter" or "learner") and `outgoing` (whether
+            the change in progress removes it). A leader also reports `match_index` (the last log index replicated to
+            the member) and `active`.
+
+        Raises:
+            Unavailable: No responding node knows the membership.
+        """
+        return self._run(self._operations.members(), timeout)
+
+    def add_member(
+        self, node: str, peer: str, client: str, *, learner: bool = False, timeout: Duration | None = None
+    ) -> int:
+        """Add a node to the cluster. The node must already be running with `join: true`, or after `set-aside`.
+
+        It joins as a learner, and becomes a voter once it has caught up. A membership change continues in the
+        background, even if the leader changes; use `members` to follow it.
+
+        Args:
+            node: The id of the new node.
+            peer: The endpoint at which other nodes reach it.
+            client: The endpoint at which clients reach it.
+            learner: Keep it a learner until `promote_member` is called.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node does not respond at both endpoints, holds data, belongs to another cluster or is
+                already a member, or another change is in progress.
+        """
+        return self._run(self._operations.add_member(node, peer, client, learner=learner), timeout)
+
+    def move_member(self, node: str, peer: str, client: str, *, timeout: Duration | None = None) -> int:
+        """Change the addresses of a member. It must already be running at the new ones, with its data.
+
+        The other nodes need no restart, and running clients follow. This requires feature level 4.
+
+        Args:
+            node: The id of the member.
+            peer, client: Its new endpoints, as for `add_member`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node is not a member, already has these addresses, does not respond at both with its
+                data, or is still running at its old address.
+        """
+        return self._run(self._operations.move_member(node, peer, client), timeout)
+
+    def remove_member(self, node: str, *, timeout: Duration | None = None) -> int:
+        """Remove a member from the cluster. A leader that is removed transfers its leadership.
+
+        Args:
+            node: The id of the member.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: The leader rejected the change, for example because another one is in progress.
+        """
+        return self._run(self._operations.remove_member(node), timeout)
+
+    def promote_member(self, node: str, *, timeout: Duration | None = None) -> int:
+        """Promote a learner to a voter once it has caught up.
+
+        Args:
+            node: The id of the learner.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: The node is not a learner, or another change is in progress.
+        """
+        return self._run(self._operations.promote_member(node), timeout)
+
+    def replace_member(
+        self, node: str, peer: str | None = None, client: str | None = None, *, timeout: Duration | None = None
+    ) -> int:
+        """Let a node that has lost its data take its own place. It regains its role once it has copied the data.
+
+        The node must be running, with an empty data directory or with one that it has found damaged.
+
+        Args:
+            node: The id of the member.
+            peer: Its new peer endpoint, if it has moved. Requires `client`.
+            client: Its new client endpoint.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: The node does not respond or has its data, or the other voters are not a quorum.
+        """
+        return self._run(self._operations.replace_member(node, peer, client), timeout)
+
+    def set_members(
+        self,
+        voters: Iterable[str],
+        nodes: Mapping[str, Mapping[str, str]] | None = None,
+        *,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Replace the set of voters in a single membership change. See `add_member`.
+
+        Args:
+            voters: The ids of all voters after the change.
+            nodes: The endpoints of the voters that are not yet members, in the form `{"n4": {"peer": "tcp://...",
+                "client": "tcp://..."}}`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            As for `add_member`.
+
+        Raises:
+            InvalidRequest: A new node cannot join, or another change is in progress.
+        """
+        return self._run(self._operations.set_members(voters, nodes), timeout)
+
+    def finalize_upgrade(self, *, timeout: Duration | None = None) -> int:
+        """Enable the features of the version that all members now run.
+
+        If this raises the feature level, it ends rollback to versions without that level. The call is idempotent.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The cluster's feature level.
+
+        Raises:
+            InvalidRequest: A member is down or runs an older version; nothing was changed.
+        """
+        return self._run(self._operations.finalize_upgrade(), timeout)
+
+    def advance_revision(self, revision: int, *, timeout: Duration | None = None) -> None:
+        """Make the store's revision at least `revision`, to continue the numbering of another system.
+
+        If the revision jumps, the history is discarded, so watches raise `Compacted`. Keys keep their revisions. The
+        call is idempotent, and requires the admin role.
+
+        Args:
+            revision: The revision to continue from, at most 2^52.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The revision is out of range, or the cluster is below feature level 4.
+        """
+        self._run(self._operations.advance_revision(revision), timeout)
+
+    def transfer_leadership(self, to: str | None = None, *, timeout: Duration | None = None) -> None:
+        """Transfer leadership to another voter.
+
+        Args:
+            to: The id of the new leader. By default the current leader chooses its successor.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The node is not a voter, or did not take over in time.
+        """
+        self._run(self._operations.transfer_leadership(to), timeout)
+
+    def inject_fault(self, endpoint: str, fault: Mapping[str, Any], *, timeout: Duration | None = None) -> None:
+        """Inject a fault into one node, for testing.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            fault: A JSON-serializable description of the fault, as `zraft-chaos` sends it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The fault is invalid, or the node's configuration does not allow fault injection.
+        """
+        self._run(self._operations.inject_fault(endpoint, fault), timeout)
+
+    def snapshot(self, endpoint: str, revision: int = 0, *, timeout: Duration | None = None) -> SavedSnapshot:
+        """Make one node take a snapshot, which lets it compact its log. Wait until the snapshot is durable.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            revision: A revision that the snapshot must include. The node first waits until it has applied it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        return self._run(self._operations.snapshot(endpoint, revision), timeout)
+
+    def read_snapshot(
+        self, endpoint: str, index: int, offset: int, *, timeout: Duration | None = None
+    ) -> tuple[bytes, int]:
+        """Download one chunk of a snapshot from a node.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            index: The log index of the snapshot, as returned by `snapshot`.
+            offset: The byte offset at which the chunk starts.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The chunk, and the total size of the snapshot in bytes.
+
+        Raises:
+            InvalidRequest: The node does not have this snapshot.
+        """
+        return self._run(self._operations.read_snapshot(endpoint, index, offset), timeout)
+
+    def record_backup(self, endpoint: str, *, timeout: Duration | None = None) -> None:
+        """Tell one node that a backup has just been stored. This resets its metric `zraft_backup_age_seconds`.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        self._run(self._operations.record_backup(endpoint), timeout)
 
     # Aliases: the names in 0.1.0 and 0.2.0.
     compact = snapshot
@@ -243,6 +947,9 @@ class Client(BaseClient):
         timeout: Duration | None = None,
     ) -> Watch:
         """Watch a key, a prefix or a range for changes.
+
+            for change in client.watch("config/", prefix=True):
+                print(change.key, change.value)
 
         Args:
             key: The key or prefix to watch, or a range from `zraft.txn.between`.
@@ -490,134 +1197,3 @@ class Lease(HeldLease):
     def __exit__(self, *_: object) -> None:
         with suppress(ZraftError):  # the lease expires soon anyway
             self.revoke(timeout=client_leases.REVOKE_SECONDS)
-
-
-class Watch(BaseWatch):
-    """An endless iterator from `Client.watch` that yields every change exactly once, in revision order.
-
-        for change in client.watch("config/", prefix=True):
-            print(change.key, change.value)  # the value is None after a deletion
-
-    A watch survives lost connections, elections and restarts, and waits while the cluster is unavailable. It receives
-    up to 4 MiB of changes in the background. Only one thread may read it at a time. To stop it, drop all references to
-    it or call `close` from any thread. As a context manager, it closes on exit.
-
-    Raises:
-        Compacted: The next changes are no longer in the history, or the cluster was replaced.
-        Closed: The client is closed.
-        InvalidRequest: Another thread is reading the watch.
-    """
-
-    _waiting = THREADS
-
-    def __init__(self, selection: Selection, since: int, serving: Callable[[], ClientThread], prefix: bytes) -> None:
-        self._signal = ChangeSignal()
-        self._serving = serving
-        self._thread: ClientThread | None = None  # that runs the reader's subscription
-        self._read_by: dict[int, int] = {}  # the reading thread by process id, because a fork drops the other threads
-        super().__init__(selection, since, self._signal.announce, prefix)
-
-    def __enter__(self) -> Watch:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def __iter__(self) -> Watch:
-        return self
-
-    def __next__(self) -> Change:
-        try:
-            change = self.next(None)
-        except Closed:
-            if not self._closed:
-                raise
-            change = None
-        if change is None:
-            raise StopIteration
-        return change
-
-    def next(self, timeout: Duration | None) -> Change | None:
-        """Wait for the next change.
-
-        Args:
-            timeout: How long to wait, or None to wait forever.
-
-        Returns:
-            The change, or None after the timeout.
-
-        Raises:
-            Compacted, Closed: See `Watch`.
-        """
-        return self._next(self._reader.next, timeout)
-
-    def next_batch(self, timeout: Duration | None) -> ChangeBatch | None:
-        """Wait for the next batch of changes. The changes of one revision are never split across batches.
-
-        While nothing changes, an empty batch arrives about every 5 seconds to report the current revision.
-
-        Args:
-            timeout: How long to wait, or None to wait forever.
-
-        Returns:
-            The batch, or None after the timeout.
-
-        Raises:
-            Compacted, Closed: See `Watch`.
-        """
-        return self._next(self._reader.next_batch, timeout)
-
-    def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
-        deadline, caller = self._deadline(timeout), native.get_ident()
-        # Not a lock, for which a signal handler that interrupts the reader would wait forever.
-        if self._read_by.setdefault(os.getpid(), caller) != caller:
-            raise InvalidRequest(
-                "another thread is reading this watch: read it in one thread, and pass the changes on in a queue"
-            )
-        try:
-            return (None if self._closed else take()) or self._wait_for(take, deadline)
-        finally:
-            self._read_by = {}  # not `clear()`: a signal handler can raise after a call, which would lose the change
-
-    def _wait_for(self, take: Callable[[], T | None], deadline: float) -> T | None:
-        signal = None
-        while not self._closed:
-            # Checked before the last changes are taken.
-            has_ended = self._reader.subscription.has_ended or self._running_thread() is None
-            taken = take()
-            if taken is not None:
-                return taken
-            if has_ended:
-                self._resume()
-            elif signal is None or signal.is_done:
-                signal = self._signal.expect()
-            elif not signal.wait(min(left := deadline - time.monotonic(), LIVENESS_CHECK_SECONDS)) and left <= 0:
-                return None
-        raise Closed("this watch is closed")
-
-    def close(self) -> None:
-        """Stop the watch, ending any loop that iterates over it. The call is thread-safe and idempotent."""
-        self._closed = True
-        self._signal.announce()
-        self._unsubscribe()
-
-    def _running_thread(self) -> ClientThread | None:
-        """Return the thread of the subscription, unless it no longer serves this caller, as after a fork."""
-        thread = self._thread
-        return thread if thread is not None and thread.serving() is thread else None
-
-    def _subscribe(self, subscription: Subscription) -> None:
-        self._unsubscribe()
-        self._thread, self._reader.subscription = None, subscription
-        try:
-            thread = self._serving()
-            thread.act(lambda core: core.streams.add(subscription))
-        except ZraftError as error:
-            return subscription.end(error)
-        self._thread = thread  # last, so that the next call subscribes again if an exception interrupts this one
-        if self._closed:  # by another thread, which has missed this subscription
-            self._unsubscribe()
-
-    def _act(self, action: Callable[[ClientCore], object]) -> None:
-        if (thread := self._running_thread()) is not None:
-            thread.act(action)

@@ -4,7 +4,6 @@ Each recipe has a class for `Client`, and one with the prefix `Async` for `Async
 """
 
 from zraft.client.methods import rename_methods as _rename_methods
-from zraft.recipes.adapters import sync_method as _sync_method
 from zraft.recipes.counter import AsyncCounter, Counter
 from zraft.recipes.election import AsyncElection, AsyncLeaders, Election, Leaders
 from zraft.recipes.locks import (
@@ -61,7 +60,7 @@ __all__ = [
     "register_type",
 ]
 
-# Most methods come from private base classes, whose names would otherwise appear in errors.
+# Many methods come from private base classes, whose names would otherwise appear in errors.
 for _name in __all__:
     if isinstance(_recipe := globals()[_name], type):
-        _rename_methods(_recipe, _sync_method)
+        _rename_methods(_recipe)

@@ -2,7 +2,10 @@
 
 With an `AsyncClient` its coroutines run in the caller's event loop. For a `Client`, `awaited` makes the same calls
 awaitable. They block instead of waiting for an event loop, so a coroutine that awaits nothing else runs to its end in
-the calling thread: that is what `sync_method` does.
+the calling thread: that is what `finish` does.
+
+The public methods of both classes of a recipe only call those coroutines. They name the base class, as in
+`_Queue._put(self, ...)`, because a user's subclass may have a `_put` of its own.
 """
 
 from __future__ import annotations
@@ -11,9 +14,8 @@ import asyncio
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Coroutine, Iterable
-from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol
 
 from zraft.client.adapters import AnyLease, AsyncAdapter, BlockingAdapter, BlockingWatch
 from zraft.client.aio import AsyncClient, AsyncWatch
@@ -24,12 +26,9 @@ from zraft.client.requests import Data
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison, Keys, Operation, TxnResult
 from zraft.client.values import Entries, KeyValue
-from zraft.client.waiting import Waiting, finish
+from zraft.client.waiting import Waiting
 from zraft.client.writes import Fence
 
-P = ParamSpec("P")
-T = TypeVar("T")
-S = TypeVar("S")
 RecipeWatch = AsyncWatch | BlockingWatch
 
 
@@ -96,16 +95,6 @@ class RecipeClient(Protocol):
     async def watch(
         self, key: Data | Keys, *, since: int, prefix: bool = False, keys_only: bool = False, puts: bool = True
     ) -> RecipeWatch: ...
-
-
-def sync_method(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[S, P], T]:
-    """Turn a recipe's coroutine method into the blocking method for `Client`."""
-
-    @wraps(method)
-    def call(self: S, /, *arguments: P.args, **options: P.kwargs) -> T:
-        return finish(method(self, *arguments, **options))
-
-    return call
 
 
 def awaited(client: Client | AsyncClient) -> RecipeClient:

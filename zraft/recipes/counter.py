@@ -7,15 +7,17 @@ from operator import index
 from typing import SupportsIndex
 
 from zraft.client.aio import AsyncClient
+from zraft.client.reprs import named_repr
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.txn import increment, key
+from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
 from zraft.protocol.integers import is_signed_64
 from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.rejections import Reason, reason_of
-from zraft.recipes.adapters import awaited, check_client, sync_method
+from zraft.recipes.adapters import awaited, check_client
 from zraft.recipes.counter_fallback import Swaps, parse_count
 from zraft.recipes.naming import naming
 
@@ -27,22 +29,10 @@ class _Counter:
         self._swaps = Swaps(self._client, self._key)
         self._last_total = 0  # predicts whether an increment accepts the stored value; a wrong guess costs a request
 
+    def __repr__(self) -> str:
+        return named_repr(self, vars(self).get("_key"))
+
     async def _add(self, amount: int = 1, *, fence: Fence | None = None) -> int:
-        """Add to the counter atomically.
-
-        Args:
-            amount: An integer, which may be negative.
-            fence: A lock, election or job that must still be held when the write is applied.
-
-        Returns:
-            The new value.
-
-        Raises:
-            InvalidRequest: `amount` or the stored value is not an integer.
-            LockLost: `fence` is no longer held; nothing was added.
-            Unavailable: The request timed out; nothing was added.
-            OutcomeUnknown: The request timed out and may have been applied.
-        """
         if not isinstance(amount, SupportsIndex):
             raise InvalidRequest(f"add: amount must be an integer, not {type(amount).__name__}")
         amount = index(amount)
@@ -69,12 +59,6 @@ class _Counter:
         return await self._swaps.add(amount, fence)
 
     async def _value(self) -> int:
-        """Return the current value, or 0 if the key does not exist.
-
-        Raises:
-            InvalidRequest: The stored value is not an integer.
-            Unavailable: The request timed out.
-        """
         with naming("value", self._key):
             return parse_count(self._key, await self._client.get(self._key))
 
@@ -97,8 +81,32 @@ class Counter(_Counter):
         check_client(self, client, Client)
         super().__init__(client, name)
 
-    add = sync_method(_Counter._add)
-    value = sync_method(_Counter._value)
+    def add(self, amount: int = 1, *, fence: Fence | None = None) -> int:
+        """Add to the counter atomically.
+
+        Args:
+            amount: An integer, which may be negative.
+            fence: A lock, election or job that must still be held when the write is applied.
+
+        Returns:
+            The new value.
+
+        Raises:
+            InvalidRequest: `amount` or the stored value is not an integer.
+            LockLost: `fence` is no longer held; nothing was added.
+            Unavailable: The request timed out; nothing was added.
+            OutcomeUnknown: The request timed out and may have been applied.
+        """
+        return finish(_Counter._add(self, amount, fence=fence))
+
+    def value(self) -> int:
+        """Return the current value, or 0 if the key does not exist.
+
+        Raises:
+            InvalidRequest: The stored value is not an integer.
+            Unavailable: The request timed out.
+        """
+        return finish(_Counter._value(self))
 
 
 class AsyncCounter(_Counter):
@@ -108,5 +116,29 @@ class AsyncCounter(_Counter):
         check_client(self, client, AsyncClient)
         super().__init__(client, name)
 
-    add = _Counter._add
-    value = _Counter._value
+    async def add(self, amount: int = 1, *, fence: Fence | None = None) -> int:
+        """Add to the counter atomically.
+
+        Args:
+            amount: An integer, which may be negative.
+            fence: A lock, election or job that must still be held when the write is applied.
+
+        Returns:
+            The new value.
+
+        Raises:
+            InvalidRequest: `amount` or the stored value is not an integer.
+            LockLost: `fence` is no longer held; nothing was added.
+            Unavailable: The request timed out; nothing was added.
+            OutcomeUnknown: The request timed out and may have been applied.
+        """
+        return await _Counter._add(self, amount, fence=fence)
+
+    async def value(self) -> int:
+        """Return the current value, or 0 if the key does not exist.
+
+        Raises:
+            InvalidRequest: The stored value is not an integer.
+            Unavailable: The request timed out.
+        """
+        return await _Counter._value(self)

@@ -11,11 +11,13 @@ from zraft.client import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
 from zraft.client.io.thread import FOREVER_SECONDS
+from zraft.client.reprs import named_repr
 from zraft.client.requests import Data
 from zraft.client.values import KeyValue
+from zraft.client.waiting import finish
 from zraft.errors import Compacted, InvalidRequest, LockLost
 from zraft.protocol.key_layout import name_of
-from zraft.recipes.adapters import RecipeClient, sync_method
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.locks.base import LockBase
 from zraft.recipes.locks.contenders import read_contenders
 from zraft.recipes.naming import naming
@@ -42,31 +44,9 @@ class _Election(LockBase):
         del vars(self)["is_leader"]
 
     async def _campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait to become the leader.
-
-        Args:
-            value: What observers see while this candidate leads, such as its address.
-            timeout: The longest wait. None waits indefinitely, through any outage.
-            blocking: If false, become the leader only if there is none.
-
-        Returns:
-            Whether the caller is now the leader.
-
-        Raises:
-            InvalidRequest: The caller is already the leader and the wait has no limit, or an argument is invalid.
-            Closed: `resign` was called while this call was waiting.
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
-        """
         return await self._enter("campaign", value, timeout, blocking)
 
     async def _resign(self) -> None:
-        """Leave the election.
-
-        A leader gives up its leadership. On a standby, the waiting calls of `campaign` and `run` raise `Closed`.
-
-        Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
-        deleted in the background. It does nothing if this object neither leads nor campaigns.
-        """
         waiters = self._tickets.withdraw_waiters()
         for ticket in waiters:
             await self._end(ticket)
@@ -74,15 +54,6 @@ class _Election(LockBase):
             await self._end_turn()
 
     async def _proclaim(self, value: Data) -> None:
-        """Publish a new value without giving up leadership.
-
-        Args:
-            value: What observers see from now on.
-
-        Raises:
-            InvalidRequest: This candidate is not the leader.
-            Unavailable, OutcomeUnknown: The cluster did not respond in time.
-        """
         acquisition = self.acquisition
         try:
             with naming("proclaim", self._name):
@@ -91,11 +62,6 @@ class _Election(LockBase):
             raise InvalidRequest(f"{self._title}: this candidate is no longer the leader") from None
 
     async def _leader(self) -> KeyValue | None:
-        """Return the leader's key and value, or None if there are no candidates.
-
-        Raises:
-            Unavailable: The cluster did not respond in time.
-        """
         with naming("leader", self._name):
             return next(iter(await read_contenders(self._client, self._name, 1)), None)
 
@@ -113,13 +79,56 @@ class Election(_Election):
         Election(client, "locks/cron").run(job)  # started on every machine, the job runs on one at a time
     """
 
-    campaign = sync_method(_Election._campaign)
-    proclaim = sync_method(_Election._proclaim)
-    resign = sync_method(_Election._resign)
-    leader = sync_method(_Election._leader)
+    def campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+        """Wait to become the leader.
+
+        Args:
+            value: What observers see while this candidate leads, such as its address.
+            timeout: The longest wait. None waits indefinitely, through any outage.
+            blocking: If false, become the leader only if there is none.
+
+        Returns:
+            Whether the caller is now the leader.
+
+        Raises:
+            InvalidRequest: The caller is already the leader and the wait has no limit, or an argument is invalid.
+            Closed: `resign` was called while this call was waiting.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        return finish(_Election._campaign(self, value, timeout, blocking=blocking))
+
+    def proclaim(self, value: Data) -> None:
+        """Publish a new value without giving up leadership.
+
+        Args:
+            value: What observers see from now on.
+
+        Raises:
+            InvalidRequest: This candidate is not the leader.
+            Unavailable, OutcomeUnknown: The cluster did not respond in time.
+        """
+        finish(_Election._proclaim(self, value))
+
+    def resign(self) -> None:
+        """Leave the election.
+
+        A leader gives up its leadership. On a standby, the waiting calls of `campaign` and `run` raise `Closed`.
+
+        Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
+        deleted in the background. It does nothing if this object neither leads nor campaigns.
+        """
+        finish(_Election._resign(self))
+
+    def leader(self) -> KeyValue | None:
+        """Return the leader's key and value, or None if there are no candidates.
+
+        Raises:
+            Unavailable: The cluster did not respond in time.
+        """
+        return finish(_Election._leader(self))
 
     def run(self, function: Callable[[], T], value: Data = b"") -> T:
-        """Wait to become the leader, call `function`, and resign.
+        """Wait to become the leader, run `function`, and resign.
 
         Args:
             function: The leader's work. A loss does not interrupt it, so it should check `is_leader` or use fencing.
@@ -153,13 +162,67 @@ class AsyncElection(_Election):
 
     _client_type = AsyncClient
 
-    campaign = _Election._campaign
-    proclaim = _Election._proclaim
-    resign = _Election._resign
-    leader = _Election._leader
+    async def campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+        """Wait to become the leader.
+
+        Args:
+            value: What observers see while this candidate leads, such as its address.
+            timeout: The longest wait. None waits indefinitely, through any outage.
+            blocking: If false, become the leader only if there is none.
+
+        Returns:
+            Whether the caller is now the leader.
+
+        Raises:
+            InvalidRequest: The caller is already the leader and the wait has no limit, or an argument is invalid.
+            Closed: `resign` was called while this call was waiting.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        return await _Election._campaign(self, value, timeout, blocking=blocking)
+
+    async def proclaim(self, value: Data) -> None:
+        """Publish a new value without giving up leadership.
+
+        Args:
+            value: What observers see from now on.
+
+        Raises:
+            InvalidRequest: This candidate is not the leader.
+            Unavailable, OutcomeUnknown: The cluster did not respond in time.
+        """
+        await _Election._proclaim(self, value)
+
+    async def resign(self) -> None:
+        """Leave the election.
+
+        A leader gives up its leadership. On a standby, the waiting calls of `campaign` and `run` raise `Closed`.
+
+        Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
+        deleted in the background. It does nothing if this object neither leads nor campaigns.
+        """
+        await _Election._resign(self)
+
+    async def leader(self) -> KeyValue | None:
+        """Return the leader's key and value, or None if there are no candidates.
+
+        Raises:
+            Unavailable: The cluster did not respond in time.
+        """
+        return await _Election._leader(self)
 
     async def run(self, function: Callable[[], Awaitable[T]], value: Data = b"") -> T:
-        """Wait to become the leader, await `function()`, and resign. See `Election.run`."""
+        """Wait to become the leader, run `function`, and resign.
+
+        Args:
+            function: The leader's work. A loss does not interrupt it, so it should check `is_leader` or use fencing.
+            value: What observers see while this candidate leads.
+
+        Returns:
+            The result of `function`.
+
+        Raises:
+            Exception: Whatever `campaign` or `function` raises.
+        """
         self._check_function(function)
         await self.campaign(value)
         try:
@@ -170,7 +233,10 @@ class AsyncElection(_Election):
                 await self.resign()
 
     def observe(self) -> AsyncLeaders:
-        """Return an endless asynchronous iterator over the leaders. See `Election.observe`."""
+        """Return an endless iterator over the current leader and each later one.
+
+        It waits through outages, and while there is no leader. Between its steps it holds nothing that must be closed.
+        """
         return AsyncLeaders(self._client, self._name)
 
 
@@ -179,6 +245,9 @@ class _Leaders:
         self._client = client
         self._name = name
         self._reported: tuple[bytes, int] | None = None  # key and mod revision
+
+    def __repr__(self) -> str:
+        return named_repr(self, vars(self).get("_name"))
 
     async def _next(self) -> KeyValue:
         """Wait for a leader or value that has not been reported yet."""
@@ -208,7 +277,8 @@ class _Leaders:
 class Leaders(_Leaders):
     """The iterator that `Election.observe` returns."""
 
-    __next__ = sync_method(_Leaders._next)
+    def __next__(self) -> KeyValue:
+        return finish(_Leaders._next(self))
 
     def __iter__(self) -> Leaders:
         return self
@@ -217,7 +287,8 @@ class Leaders(_Leaders):
 class AsyncLeaders(_Leaders):
     """The iterator that `AsyncElection.observe` returns."""
 
-    __anext__ = _Leaders._next
+    async def __anext__(self) -> KeyValue:
+        return await _Leaders._next(self)
 
     def __aiter__(self) -> AsyncLeaders:
         return self

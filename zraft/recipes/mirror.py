@@ -19,12 +19,13 @@ from typing import Any, overload
 
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
+from zraft.client.reprs import named_repr
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.values import Change, decode_json, decode_text
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
-from zraft.recipes.adapters import RecipeClient, RecipeWatch, awaited, caller, check_client, sync_method
+from zraft.recipes.adapters import RecipeClient, RecipeWatch, awaited, caller, check_client
 from zraft.recipes.pickling import Unpicklable
 from zraft.recipes.starting import StartLock
 from zraft.recipes.waiting import Deadline
@@ -117,6 +118,9 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         """The process that has the updater, and until when its readers wait for a pending reload."""
         self._loaded = False
         self._closed = False
+
+    def __repr__(self) -> str:
+        return named_repr(self, vars(self).get("_prefix"))
 
     @property
     def revision(self) -> int:
@@ -218,19 +222,6 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
             raise kind(f"{self._title} is stale: {error}")
 
     async def _wait_for(self, revision: int, timeout: Duration | None = None) -> bool:
-        """Wait until the mirror includes a revision, for example to read your own write.
-
-        Args:
-            revision: A store revision, such as the result of `client.set`.
-            timeout: The longest time to wait. None waits indefinitely, through any outage.
-
-        Returns:
-            True once the revision is applied, False on timeout.
-
-        Raises:
-            Closed: The mirror or its client was closed first.
-            InvalidRequest: The mirror cannot be read (see `snapshot`), or `on_change` would wait for itself.
-        """
         if type(revision) is not int:
             raise InvalidRequest(f"wait_for: revision must be an integer, not {type(revision).__name__}")
         deadline, pause = Deadline(timeout_seconds(timeout)), PROGRESS_SECONDS
@@ -373,7 +364,21 @@ class Mirror(_Mirror):
         _open_mirrors[id(self)] = self
         self._start()
 
-    wait_for = sync_method(_Mirror._wait_for)
+    def wait_for(self, revision: int, timeout: Duration | None = None) -> bool:
+        """Wait until the mirror includes a revision, for example to read your own write.
+
+        Args:
+            revision: A store revision, such as the result of `client.set`.
+            timeout: The longest time to wait. None waits indefinitely, through any outage.
+
+        Returns:
+            True once the revision is applied, False on timeout.
+
+        Raises:
+            Closed: The mirror or its client was closed first.
+            InvalidRequest: The mirror cannot be read (see `snapshot`), or `on_change` would wait for itself.
+        """
+        return finish(_Mirror._wait_for(self, revision, timeout))
 
     def _start(self) -> None:
         self._thread = threading.Thread(target=self._run_updater, name="zraft-mirror", daemon=True)
@@ -454,7 +459,21 @@ class AsyncMirror(_Mirror):
         self._running: asyncio.Future[None] | None = None
         self._starting = StartLock()
 
-    wait_for = _Mirror._wait_for
+    async def wait_for(self, revision: int, timeout: Duration | None = None) -> bool:
+        """Wait until the mirror includes a revision, for example to read your own write.
+
+        Args:
+            revision: A store revision, such as the result of `client.set`.
+            timeout: The longest time to wait. None waits indefinitely, through any outage.
+
+        Returns:
+            True once the revision is applied, False on timeout.
+
+        Raises:
+            Closed: The mirror or its client was closed first.
+            InvalidRequest: The mirror cannot be read (see `snapshot`), or `on_change` would wait for itself.
+        """
+        return await _Mirror._wait_for(self, revision, timeout)
 
     async def _notify(self, on_change: OnChange, changes: list[Change]) -> None:
         try:

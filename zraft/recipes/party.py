@@ -19,7 +19,6 @@ from zraft.client.requests import Data, checked_value
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
-from zraft.recipes.adapters import sync_method
 from zraft.recipes.locks.acquisition import UNLIMITED, Acquisition
 from zraft.recipes.locks.base import LockBase
 from zraft.recipes.locks.contenders import read_contenders
@@ -45,16 +44,6 @@ class _Party(LockBase):
         return {**vars(self), "_interrupted": None}  # a membership stays with its process
 
     async def _join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
-        """Be a member until `leave` is called, or for up to `ttl` after the client is closed or the program ends.
-
-        Args:
-            data: What other members see, such as this program's address.
-            timeout: The longest wait for the cluster. None waits indefinitely, through any outage.
-
-        Raises:
-            InvalidRequest: This object has already joined, or an argument is invalid.
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
-        """
         value = checked_value(data)
         for ticket in self._tickets.admitted():
             # A program that joins again when it sees `lost` must not fail because the background rejoin was faster.
@@ -66,11 +55,6 @@ class _Party(LockBase):
             raise Unavailable(f"{self._title}: could not join within the timeout")
 
     async def _leave(self) -> None:
-        """End the membership. A `join` that is still waiting for the cluster returns without joining.
-
-        Raises:
-            InvalidRequest: This object has not joined.
-        """
         self._has_left = True
         for ticket in self._tickets.admitted():
             if await self._end(ticket):
@@ -78,11 +62,6 @@ class _Party(LockBase):
         raise InvalidRequest(f"{self._title}: there is nothing to release")
 
     async def _members(self) -> list[KeyValue]:
-        """Return each member's key and data, in the order in which they joined.
-
-        Raises:
-            Unavailable: The cluster did not respond in time.
-        """
         with naming("members", self._name):
             return list(await read_contenders(self._client, self._name))
 
@@ -138,9 +117,34 @@ class Party(_Party):
         addresses = [member.value for member in party.members()]
     """
 
-    join = sync_method(_Party._join)
-    leave = sync_method(_Party._leave)
-    members = sync_method(_Party._members)
+    def join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
+        """Be a member until `leave` is called, or for up to `ttl` after the client is closed or the program ends.
+
+        Args:
+            data: What other members see, such as this program's address.
+            timeout: The longest wait for the cluster. None waits indefinitely, through any outage.
+
+        Raises:
+            InvalidRequest: This object has already joined, or an argument is invalid.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        finish(_Party._join(self, data, timeout=timeout))
+
+    def leave(self) -> None:
+        """End the membership. A `join` that is still waiting for the cluster returns without joining.
+
+        Raises:
+            InvalidRequest: This object has not joined.
+        """
+        finish(_Party._leave(self))
+
+    def members(self) -> list[KeyValue]:
+        """Return each member's key and data, in the order in which they joined.
+
+        Raises:
+            Unavailable: The cluster did not respond in time.
+        """
+        return finish(_Party._members(self))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         run_in_thread(partial(finish, work))
@@ -151,9 +155,34 @@ class AsyncParty(_Party):
 
     _client_type = AsyncClient
 
-    join = _Party._join
-    leave = _Party._leave
-    members = _Party._members
+    async def join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
+        """Be a member until `leave` is called, or for up to `ttl` after the client is closed or the program ends.
+
+        Args:
+            data: What other members see, such as this program's address.
+            timeout: The longest wait for the cluster. None waits indefinitely, through any outage.
+
+        Raises:
+            InvalidRequest: This object has already joined, or an argument is invalid.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        await _Party._join(self, data, timeout=timeout)
+
+    async def leave(self) -> None:
+        """End the membership. A `join` that is still waiting for the cluster returns without joining.
+
+        Raises:
+            InvalidRequest: This object has not joined.
+        """
+        await _Party._leave(self)
+
+    async def members(self) -> list[KeyValue]:
+        """Return each member's key and data, in the order in which they joined.
+
+        Raises:
+            Unavailable: The cluster did not respond in time.
+        """
+        return await _Party._members(self)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.Task(work)

@@ -21,4 +21,4 @@ def test_an_unexpected_argument(cls):
     methods = {"__init__": cls.__init__, **members(cls)}
     for name in filter(lambda name: inspect.isfunction(methods[name]), methods):
         with pytest.raises(TypeError, match=rf"^{cls.__name__}\.{name}\(\) got an unexpected keyword argument 'x'"):
-            methods[name](instance, x=1).send(None)  # a coroutine checks its arguments only once it runs
+            methods[name](instance, x=1)

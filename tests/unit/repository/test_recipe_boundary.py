@@ -55,7 +55,7 @@ def test_the_check_detects_violations(source, is_violation):
 
 
 def test_no_class_of_the_queue_uses_the_private_members_of_another():
-    """The exception is `_Queue._put` and the like, from which the two subclasses make their public methods."""
+    """The exception is `_Queue._put` and the like, which the public methods of the two subclasses call."""
     found = [
         f"{path.name}:{node.lineno}: {ast.unparse(node)}"
         for path in sorted((PACKAGE / "recipes/queue").rglob("*.py"))

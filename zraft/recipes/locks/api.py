@@ -13,7 +13,8 @@ from typing import Generic, TypeVar
 
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
-from zraft.client.requests import Data
+from zraft.client.reprs import named_repr
+from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.errors import InvalidRequest
 from zraft.recipes.adapters import check_client
@@ -104,6 +105,10 @@ class _ReadWriteLock(Generic[AnyLock]):
             self._lock, client, name, ttl=ttl, on_lost=on_lost, timeout=timeout
         )
         self._new_lock()  # validates the arguments now rather than at first use
+        self.__name = checked_key(name)  # a subclass may have its own `_name`
+
+    def __repr__(self) -> str:
+        return named_repr(self, vars(self).get("_ReadWriteLock__name"))
 
     def reader(self) -> AnyLock:
         """Return a new lock that shares the name with other readers, and waits for every other kind of holder."""

@@ -14,6 +14,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from zraft.client.aio import AsyncClient
+from zraft.client.reprs import named_repr
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.waiting import THREADS, finish
@@ -84,8 +85,12 @@ class _Replicated(Generic[T]):
         self._unpicklable = Unpicklable(self)
         self._models = models
         self._methods = {name for each in models for name in each.methods}
-        self._new_engine = partial(Engine, awaited(client), checked_key(name), checkpoint_every, chunk_bytes)
+        self.__name = checked_key(name)  # a subclass may have its own `_name`
+        self._new_engine = partial(Engine, awaited(client), self.__name, checkpoint_every, chunk_bytes)
         self._engine: Engine | None = None
+
+    def __repr__(self) -> str:
+        return named_repr(self, vars(self).get("_Replicated__name"))
 
     def _running(self) -> Engine:
         if self._engine is None:
@@ -364,17 +369,25 @@ class AsyncReplicated(_Replicated[T]):
         return (await self._running().call(name, args, kwargs)).unwrap()
 
     async def changes(self) -> AsyncIterator[int]:
+        """Follow the replica until it is closed. Changes are merged if the reader is slow.
+
+        Yields:
+            The `position`: first the current one, then each time it has advanced, or was reset by a restore.
+        """
         seen: Progress | None = Progress()
         while seen and (seen := await self._running().next_change(seen)):
             yield seen.position
 
     async def upgrade(self) -> None:
+        """Migrate all replicas from `previous` to the new class, and wait for its checkpoint. It is idempotent."""
         await self._running().upgrade()
 
     async def checkpoint(self) -> None:
+        """Publish a checkpoint and trim the log now. This also happens automatically."""
         await self._running().checkpoint()
 
     async def close(self) -> None:
+        """Record a checksum, finish a pending checkpoint, and stop this replica. The object remains in the store."""
         for opening in self._openings:
             opening.cancel()
         async with self._lifecycle:

@@ -1,0 +1,141 @@
+"""Each public method is written out in a blocking and an async class, because editors read only the source.
+
+These tests keep the two alike, and check that both pass all their arguments to the shared implementation.
+"""
+
+import ast
+import inspect
+import pickle
+import re
+import textwrap
+import typing
+from functools import cache
+from unittest import mock
+
+import pytest
+
+import zraft
+from tests.docs.api_reference import members, own_classes
+from zraft import recipes
+from zraft.client.administration import AllOperations
+from zraft.client.waiting import finish
+
+TWINS = {
+    getattr(module, name.removeprefix("Async")): getattr(module, name)
+    for module in (zraft, recipes)
+    for name in module.__all__
+    if name.startswith("Async")
+}
+CLASSES = [*TWINS, *TWINS.values()]
+CLIENTS = [zraft.Client, zraft.AsyncClient]
+OPERATIONS = members(AllOperations)
+
+OWN_DOCSTRINGS = {"Client.lease", "Client.transact", "Mirror.close", "Queue.work", "Watch.close"}
+"""The async versions of these behave differently. All others have a copy of the blocking method's docstring."""
+
+SHARED_COROUTINES = {
+    recipes.Counter: "add value",
+    recipes.Election: "campaign proclaim resign leader",
+    recipes.Item: "done give_back",
+    recipes.Lock: "acquire release locked holders",
+    recipes.Mirror: "wait_for",
+    recipes.Party: "join leave members",
+    recipes.Queue: "put cancel size counts close",
+}
+
+
+def methods(cls):
+    return {name: member for name, member in members(cls).items() if inspect.isfunction(member)}
+
+
+def as_blocking(text):
+    """Remove the words by which the async version of a signature or docstring may differ."""
+    text = re.sub(r"Awaitable\[(\w+)\]", r"\1", text)
+    return re.sub(r"await |async |Async", "", text).replace("tasks", "threads").replace("Tasks", "Threads")
+
+
+@cache
+def defined_in(cls):
+    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(cls))).body
+    return {each.name for each in definition.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+
+
+def distinct_arguments(method):
+    return {name: getattr(mock.sentinel, name) for name in list(inspect.signature(method).parameters)[1:]}
+
+
+def check_result(method, result):
+    result = finish(result) if inspect.iscoroutinefunction(method) else result
+    assert result is (None if method.__annotations__["return"] == "None" else mock.sentinel.result)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cls", CLASSES)
+def test_every_method_is_a_def_with_a_docstring(cls):
+    assert methods(cls).keys() <= set().union(*map(defined_in, own_classes(cls)))
+    assert [name for name, method in methods(cls).items() if not method.__doc__] == []
+
+
+@pytest.mark.parametrize(("cls", "name"), [(cls, name) for cls in TWINS for name in methods(cls)])
+def test_the_async_method_has_the_same_signature_and_docstring(cls, name):
+    original, copy = getattr(cls, name), getattr(TWINS[cls], name)
+    expected = str(inspect.signature(original)).replace(", isolate: 'bool' = False", "")
+    assert as_blocking(str(inspect.signature(copy))) == as_blocking(expected)
+    if f"{cls.__name__}.{name}" not in OWN_DOCSTRINGS:
+        advice = f"copy the docstring of {original.__qualname__} to {copy.__qualname__}"
+        assert as_blocking(copy.__doc__) == as_blocking(original.__doc__), advice
+
+
+@pytest.mark.parametrize("name", OPERATIONS)
+@pytest.mark.parametrize("cls", CLIENTS)
+def test_a_client_passes_every_argument_to_the_operation(cls, name):
+    method, operation = vars(cls)[name], inspect.signature(OPERATIONS[name])  # tracing decorators use `vars`
+    *parameters, timeout = inspect.signature(method).parameters.values()
+    assert parameters == list(operation.parameters.values())
+    assert (timeout.name, timeout.kind, timeout.default) == ("timeout", timeout.KEYWORD_ONLY, None)
+    assert operation.return_annotation == f"Steps[{method.__annotations__['return']}]"
+    assert "return" in typing.get_type_hints(method)
+
+    run = (mock.Mock if cls is zraft.Client else mock.AsyncMock)(return_value=mock.sentinel.result)
+    client, arguments = mock.Mock(_run=run), distinct_arguments(method)
+    check_result(method, method(client, **arguments))
+    steps = getattr(client._operations, name)
+    run.assert_called_once_with(steps.return_value, arguments.pop("timeout"))
+    assert operation.bind(None, *steps.call_args.args, **steps.call_args.kwargs) == operation.bind(None, **arguments)
+
+
+@pytest.mark.parametrize(
+    ("cls", "name"),
+    [(each, name) for cls, names in SHARED_COROUTINES.items() for each in (cls, TWINS[cls]) for name in names.split()],
+)
+def test_a_recipe_passes_every_argument_on_and_ignores_the_private_method_of_a_subclass(cls, name):
+    method, private = vars(cls)[name], "_leave" if name == "release" else f"_{name}"
+    base = next(each for each in cls.__mro__ if private in vars(each))
+    signature = inspect.signature(vars(base)[private])
+    assert inspect.signature(method) == signature
+
+    recipe, arguments = object.__new__(type("Subclass", (cls,), {private: None})), distinct_arguments(method)
+    with mock.patch.object(base, private, return_value=mock.sentinel.result) as shared:
+        check_result(method, method(recipe, **arguments))
+    assert signature.bind(*shared.call_args.args, **shared.call_args.kwargs) == signature.bind(recipe, **arguments)
+
+
+@pytest.mark.parametrize("cls", CLIENTS)
+def test_set_and_get_are_the_first_operations(cls):
+    assert [name for name in vars(cls) if name in OPERATIONS][:2] == ["set", "get"]
+
+
+def test_bound_methods_can_be_pickled():
+    with zraft.Client() as client:
+        for method in (client.set, client.forget, client.namespace("a/").get, recipes.Lock(client, "a").release):
+            assert pickle.loads(pickle.dumps(method)).__func__ is method.__func__
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cls", "name"), [(zraft.Client, "get"), (recipes.Queue, "put")])
+def test_a_mock_has_the_signature_and_kind_of_the_method(cls, name):
+    blocking, awaited = (getattr(mock.create_autospec(each, instance=True), name) for each in (cls, TWINS[cls]))
+    assert blocking("x") is blocking.return_value
+    assert finish(awaited("x")) is awaited.return_value
+    with pytest.raises(TypeError, match="missing a required"):
+        blocking()
