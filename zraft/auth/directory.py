@@ -3,7 +3,7 @@
 Nodes may read the directory during a change, and a command may be interrupted. So every change holds a lock against
 other commands, and replaces each file atomically. A change to several files is not atomic, so their order matters. The
 access list alone grants access: a client enters it after its credentials are written, and leaves it before they are
-deleted.
+deleted. Each step is durable before the next begins, so a power failure keeps that order.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from zraft.auth.redaction import redact
 from zraft.errors import ConfigError
 from zraft.net.curve import new_pair
 from zraft.protocol.kinds import Role
+from zraft.storage.sync import make_directories, sync_directory
 from zraft.system.paths import exists
 from zraft.system.platforms import IS_UNIX, require_unix
 
@@ -80,7 +81,7 @@ def create(directory: Path) -> None:
     """Create the cluster's key pair and the admin credentials. Raises ConfigError if they already exist."""
     require_unix("creating credentials")
     try:
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directories(directory, mode=0o700)
     except OSError as error:
         raise ConfigError(f"{redact(directory)}: cannot create this directory: {error.strerror}") from None
     with _locked(directory):
@@ -212,6 +213,7 @@ def remove_password(directory: Path, name: str) -> None:
 def _delete(path: Path) -> None:
     try:
         path.unlink(missing_ok=True)
+        sync_directory(path.parent)
     except OSError as error:
         raise ConfigError(f"{path}: cannot delete this file: {error.strerror}") from None
 

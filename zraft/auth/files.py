@@ -30,6 +30,7 @@ from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
 from zraft.protocol.kinds import ROLES, Role
 from zraft.system.commands import shell_path
+from zraft.storage.sync import sync_all, sync_directory
 from zraft.system.ownership import copy_access, create_file
 from zraft.system.platforms import IS_UNIX
 
@@ -329,7 +330,7 @@ def _parse_restricted(words: list[str], where: str) -> AccessEntry:
 
 
 def write_file(path: Path, text: str, is_secret: bool, owner_of: Path | None = None) -> None:
-    """Replace the file at `path` atomically, keeping its owner and mode. A new file gets the owner of `owner_of`.
+    """Replace a file atomically and durably, keeping its owner and mode. A new file gets the owner of `owner_of`.
 
     A symbolic link is replaced, not followed: root would write wherever the directory's owner has pointed it.
     """
@@ -344,8 +345,9 @@ def write_file(path: Path, text: str, is_secret: bool, owner_of: Path | None = N
                 former = None if model is None or copy_access(model, handle, max_mode) else model.stat()
                 file.write(text)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_all(file.fileno())
             os.replace(temporary, path)
+            sync_directory(path.parent)
         finally:
             temporary.unlink(missing_ok=True)
     except OSError as error:

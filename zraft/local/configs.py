@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from zraft.errors import ConfigError
+from zraft.storage.sync import make_directories
 
 DEFAULT_SIZE = 3
 FIRST_PORT = 7101
@@ -52,7 +53,7 @@ def write_configs(
         if path.exists():
             raise ConfigError(f"{path} already exists; remove it or choose another directory")
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_directories(directory)
         if auth:
             from zraft.auth.directory import create  # deferred, because pyzmq is slow to import
 

@@ -7,6 +7,7 @@ import logging
 import os
 from collections.abc import Callable
 from functools import cache
+from pathlib import Path
 
 from zraft.system.platforms import IS_UNIX
 
@@ -26,6 +27,30 @@ def sync_all(handle: int) -> None:
 def sync_data(handle: int) -> None:
     """Make a file's contents durable, along with the metadata needed to read them."""
     _sync(handle, getattr(os, "fdatasync", os.fsync))
+
+
+def sync_directory(path: Path) -> None:
+    """Make a directory's entries durable where that is possible. A node's own files need the strict `Disk` instead."""
+    if not IS_UNIX:  # Windows cannot open a directory
+        return
+    try:
+        handle = os.open(path, os.O_RDONLY)
+        try:
+            sync_all(handle)
+        finally:
+            os.close(handle)
+    except OSError as error:
+        # Some shared folders cannot sync a directory, and one that is writable need not be readable.
+        if error.errno not in (*_NOT_SUPPORTED, errno.EBADF, errno.EACCES):
+            raise
+
+
+def make_directories(path: Path, mode: int = 0o777) -> None:
+    """Durably create a directory with `mode`, and its missing parents."""
+    missing = [each for each in (path, *path.parents) if not os.path.exists(each)]
+    path.mkdir(mode, parents=True, exist_ok=True)
+    for each in missing:
+        sync_directory(each.parent)
 
 
 def _sync(handle: int, ordinary_sync: Callable[[int], None]) -> None:

@@ -13,6 +13,7 @@ from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
 from zraft.node.offline.backup_stamp import read_header, stamp_in
 from zraft.node.offline.state import members_in
+from zraft.storage.sync import sync_directory
 
 
 class StoredBackup(NamedTuple):
@@ -63,6 +64,7 @@ def rotate(new_file: Path, keep: int) -> Rotation:
     for each in obsolete:
         try:
             each.path.unlink(missing_ok=True)
+            sync_directory(new_file.parent)
         except OSError as error:
             text = f"{new_file} was written, but {each.path} cannot be deleted: {error.strerror}"
             raise Failure(text, ExitStatus.FAILED) from error

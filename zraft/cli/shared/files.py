@@ -17,7 +17,6 @@ import click
 from zraft.cli.shared.output import escape_lines
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
-from zraft.system.platforms import IS_UNIX
 
 Show = Callable[[int, int], None]
 
@@ -117,7 +116,7 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
     """
     import tempfile
 
-    from zraft.storage.sync import sync_all
+    from zraft.storage.sync import sync_all, sync_directory
 
     part: Path | None = None
     try:
@@ -130,12 +129,9 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
             target.flush()
             sync_all(target.fileno())
         _publish(part, file)
-        if IS_UNIX:  # Windows cannot open a directory
-            directory = os.open(file.parent, os.O_RDONLY)
-            try:
-                sync_all(directory)
-            finally:
-                os.close(directory)
+        with suppress(OSError):  # before the sync, or a power failure could bring this name back
+            part.unlink()
+        sync_directory(file.parent)
     except FileExistsError:
         raise Failure(f"{file} already exists; choose another name", ExitStatus.FAILED) from None
     except OSError as error:

@@ -21,6 +21,7 @@ from zraft.node.offline.state import State
 from zraft.storage.disk import RealDisk, closing_file
 from zraft.storage.files import DATA_SUFFIXES, META_NAME
 from zraft.storage.log.opening import take_lock
+from zraft.storage.sync import sync_directory
 from zraft.system.paths import exists
 
 STAGING_NAME = "recovery.unfinished"
@@ -171,3 +172,4 @@ def _discard(disk: RealDisk, staging: Path) -> None:
     for path in list(staging.iterdir()):
         disk.unlink(str(path))
     staging.rmdir()
+    sync_directory(staging.parent)
