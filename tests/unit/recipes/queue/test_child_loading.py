@@ -251,3 +251,22 @@ if generation == "I" or not {waits_for_a_job}:
 """
     advice, *results = run({"worker.py": script}, "worker.py").splitlines()
     assert 'if __name__ == "__main__":' in advice and results == ["ran"] * workers
+
+
+def test_a_forkserver_preloads_a_module_beside_the_script(run):
+    handler = """
+import multiprocessing
+def main(job):
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload(["library"])
+    process = context.Process()
+    process.start()
+    process.join()
+"""
+    files = {"worker.py": handler + GUARDED, "library.py": "print('preloaded', flush=True)"}
+    assert run(files, "worker.py") == "preloaded\n"
+
+
+def test_a_child_imports_nothing_from_the_working_directory(run):
+    files = {f"{name}.py": "print('imported')" for name in ("linecache", "warnings", "random")}
+    assert run({**files, "shop/worker.py": HANDLER + GUARDED}, "shop/worker.py") == "ran\n"
