@@ -16,6 +16,7 @@ from zraft.client import leases
 from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
+from zraft.etcd.background import surviving
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.feeds import Feeds
 from zraft.etcd.ranges import key_value
@@ -184,7 +185,7 @@ class Locks:
 
     async def _withdraw(self, enqueuing: asyncio.Task[_Contender]) -> None:
         """Delete the key of a failed request, unless another request with the same lease may have won with it."""
-        with suppress(ZraftError):  # the key is deleted with its lease at the latest
+        with surviving("leaving a lock"), suppress(ZraftError):  # the key is deleted with its lease at the latest
             contender = await enqueuing
             claim = contender.claim
             delete = txn.delete(claim.key)

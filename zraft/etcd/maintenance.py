@@ -12,6 +12,7 @@ from zraft.client.survey import members_of
 from zraft.diagnosis import most_authoritative
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
+from zraft.etcd.background import surviving
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.rpc_pb2 import Member
 from zraft.etcd.store import GatewayStore, cluster_id_in, member_id_of
@@ -126,7 +127,7 @@ class MemberDirectory:
         return self._known
 
     async def _refetch(self) -> None:
-        with suppress(EtcdError):  # the old list is better than none
+        with surviving("refreshing the member list"), suppress(EtcdError):  # the old list is better than none
             await self._fetch()
 
     async def _members(self) -> list[dict[str, Any]]:
