@@ -27,14 +27,16 @@ from zraft.errors import ConfigError
 from zraft.etcd.api import Api
 from zraft.etcd.auth.authentication import Authentication, AuthPolicy, IdentityAuthentication
 from zraft.etcd.auth.identities import CredentialsDirectory, Identities
+from zraft.etcd.background import surviving
 from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Usage
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.probes import HEALTH_METHODS, Probes
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.terms import Terms
 from zraft.etcd.transport.front import Factory, Front
+from zraft.etcd.transport.handshakes import HandshakeQueue
 from zraft.etcd.transport.rpc import RpcServer
-from zraft.etcd.transport.tls import RejectionLog, TlsConnection
+from zraft.etcd.transport.tls import TlsConnection
 from zraft.etcd.transport.web import Web
 from zraft.net.http_log import http_logger
 from zraft.system.hangup import handling_hangups
@@ -101,7 +103,7 @@ class Gateway:
         self._metrics = metrics
         # The metrics port is unauthenticated, and must respond when the main port is full.
         self._probe_connections = ConnectionTable(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
-        self._rejections = RejectionLog()
+        self._handshakes = HandshakeQueue()
         self._reload_requested = asyncio.Event()
         self._runners: list[web.AppRunner] = []
         self._servers: list[asyncio.Server] = []
@@ -149,9 +151,9 @@ class Gateway:
 
     def _accept(self) -> asyncio.Protocol:
         front = Front(self._http1, self._rpc.connection, self.load.connections)
-        return (
-            front if self._certificates is None else TlsConnection(self._certificates.context, front, self._rejections)
-        )
+        if self._certificates is None:
+            return front
+        return TlsConnection(self._certificates.context, front, self.load.refused_handshakes, self._handshakes)
 
     async def _http_server(self, application: web.Application) -> Factory:
         timeout_seconds = SHUTDOWN_SECONDS / 2  # aiohttp waits twice
@@ -214,12 +216,17 @@ class Gateway:
                 logged.clear()
             problems = set(self._certificates.reload() if self._certificates else ())
             if self._identities is not None:
-                problems.update(await self._identities.reload())
-                problems.update(self._policy.problems(self._identities.directory))
+                problems.update(await self._reload_identities(self._identities))
             for problem in problems - logged:
                 log.warning("%s", problem)
             logged = problems
             self.load.reload_errors = len(problems)
+
+    async def _reload_identities(self, identities: Identities) -> list[str]:
+        problems = ["--credentials-dir: an internal error occurred, so changes may not be in effect"]
+        with surviving("reloading the identities"):
+            problems = await identities.reload() + self._policy.problems(identities.directory)
+        return problems
 
 
 def bind_problem(error: OSError) -> str:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 from zraft.etcd.errors import Code, EtcdError, invalid
 from zraft.etcd.lists import ListOrder, ListQueue
 from zraft.etcd.shares import Budget, Share
+from zraft.etcd.transport.tls import RejectionLog
 
 if TYPE_CHECKING:
     from zraft.etcd.transport.certificates import Certificates
@@ -132,6 +133,7 @@ class Usage:
     def __init__(self, certificates: Certificates | None = None) -> None:
         self.certificates = certificates
         self.reload_errors = 0  # the problems with TLS and identity files in the latest check
+        self.refused_handshakes = RejectionLog()
         self.connections = ConnectionTable()
         self.streams = Budget("open calls")
         self.requests = Budget("requests in progress")

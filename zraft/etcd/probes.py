@@ -122,6 +122,8 @@ class Probes(Collector):
             yield GaugeMetricFamily(name, text, value)
         if load.certificates is not None:
             yield from _certificate_metrics(load.certificates.validity)
+            refused = load.refused_handshakes.count
+            yield CounterMetricFamily("zraft_etcd_refused_handshakes", "Handshakes that ended in a TLS error.", refused)
         labels = ("grpc_service", "grpc_method", "grpc_code")
         handled = CounterMetricFamily("grpc_server_handled", "Completed gRPC and JSON calls.", labels=labels)
         for (path, code), count in sorted(load.handled.items()):

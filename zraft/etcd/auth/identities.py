@@ -124,8 +124,8 @@ def _problem(load: Callable[[Path], None], path: Path, was_loaded: bool) -> str:
     """Load a file, and return why that failed, or ""."""
     try:
         load(path)
-    except (ZraftError, OSError) as error:  # an exception would end all further reloads
-        problem = str(error) if isinstance(error, ZraftError) else f"{path}: {error.strerror}"
+    except Exception as error:  # one file must not keep the others from being reloaded
+        problem = str(error) if isinstance(error, ZraftError) else f"{path}: {getattr(error, 'strerror', repr(error))}"
         return problem + "; the identity keeps its access until the file is replaced or removed" * was_loaded
     return ""
 
@@ -153,7 +153,8 @@ class Identities:
         """Return the API of an identity, for a call on `transport`. Raises `EtcdError` if there is no such identity."""
         if (active := self._active.get(name)) is None:
             if (client := self.directory.clients.get(name)) is None:
-                self._rejections.add(transport, f"{self.directory.path} has no credentials for the name {name!r}")
+                unknown = f"{self.directory.path} has no credentials for the name {name!r}"
+                self._rejections.add(transport, unknown if name else "its certificate needs exactly one common name")
                 raise permission_denied()
             active = self._active[name] = _Active(client, self._new_api(client, name), WeakSet())
         active.transports.add(transport)

@@ -13,7 +13,11 @@ import time
 from contextlib import suppress
 from typing import Any, cast
 
+from zraft.etcd.transport.handshakes import HandshakeQueue
+
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
+"""The total time that a handshake may wait for its client. Time in the queue does not count."""
+
 LOG_INTERVAL_SECONDS = 10.0
 MAX_LOGGED_REASONS = 10
 
@@ -27,10 +31,12 @@ class RejectionLog:
     """Logs each reason once per interval, so that a client that keeps retrying does not hide the others."""
 
     def __init__(self) -> None:
+        self.count = 0
         self._next_at = 0.0
         self._logged: set[str] = set()
 
     def add(self, transport: asyncio.BaseTransport, reason: str) -> None:
+        self.count += 1
         if time.monotonic() >= self._next_at:
             self._next_at = time.monotonic() + LOG_INTERVAL_SECONDS
             self._logged.clear()
@@ -45,37 +51,34 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
     The extra info `common_name` is that of the verified client certificate, or "" unless it has exactly one.
     """
 
-    def __init__(self, context: ssl.SSLContext, protocol: asyncio.Protocol, rejections: RejectionLog) -> None:
+    def __init__(
+        self, context: ssl.SSLContext, protocol: asyncio.Protocol, rejections: RejectionLog, queue: HandshakeQueue
+    ) -> None:
         self._protocol = protocol
         self._rejections = rejections
+        self._queue = queue
+        self._queued = b""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._info: dict[str, Any] = {"sslcontext": context, "common_name": ""}
-        self._is_established = self._is_rejected = False
+        self._has_started = self._is_established = self._is_rejected = False
 
     # ---- events of the TCP transport -----------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._tcp = cast(asyncio.Transport, transport)
-        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_SECONDS, self.abort)
+        self._start_timeout(HANDSHAKE_TIMEOUT_SECONDS)
         self._protocol.connection_made(self)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_rejected:
-            return
-        parts: list[bytes] = []
-        try:
-            is_open = all(
-                self._decrypt(data[at : at + RECORD_BYTES], parts) for at in range(0, len(data), RECORD_BYTES)
-            )
-        except ssl.SSLError as error:
-            self._fail(error)
-            return
-        self._flush()
-        if parts:
-            self._protocol.data_received(b"".join(parts))
-        if not is_open:
-            self.close()
+        if self._is_established:
+            self._receive(data)
+        elif not self._is_rejected:
+            self._enqueue(data)
+
+    def eof_received(self) -> None:
+        if self._has_started and self._queued:  # a request, or the alert that explains why the client has left
+            self._take_turn()
 
     def pause_writing(self) -> None:
         self._protocol.pause_writing()
@@ -85,6 +88,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._timeout.cancel()
+        self._queue.discard(self._take_turn)
         self._protocol.connection_lost(error)
         del self._protocol  # the reference cycle would keep OpenSSL's buffers until the next collection
 
@@ -128,6 +132,48 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         return self._info[name] if name in self._info else self._tcp.get_extra_info(name, default)
 
     # ---- internals -----------------------------------------------------------------------------------------------
+
+    def _start_timeout(self, seconds: float) -> None:
+        self._deadline = time.monotonic() + seconds
+        self._timeout = asyncio.get_running_loop().call_later(seconds, self.abort)
+
+    def _enqueue(self, data: bytes) -> None:
+        """Wait for a turn. Reading continues, so that no handshake is computed for a client that has given up."""
+        if not self._queued:
+            self._timeout.cancel()
+            self._left_seconds = self._deadline - time.monotonic()
+            self._queue.add(self._take_turn, is_new=not self._has_started)
+        self._queued += data
+        if len(self._queued) > RECORD_BYTES:  # no limit on request buffers covers these bytes yet
+            self._take_turn()
+
+    def _take_turn(self) -> None:
+        self._queue.discard(self._take_turn)
+        if self.is_closing():
+            return
+        data, self._queued = self._queued, b""
+        self._has_started = True
+        self._start_timeout(self._left_seconds)
+        try:
+            self._receive(data)
+        except Exception:
+            self.abort()  # as asyncio does if `data_received` fails
+            raise
+
+    def _receive(self, data: bytes) -> None:
+        parts: list[bytes] = []
+        try:
+            is_open = all(
+                self._decrypt(data[at : at + RECORD_BYTES], parts) for at in range(0, len(data), RECORD_BYTES)
+            )
+        except ssl.SSLError as error:
+            self._fail(error)
+            return
+        self._flush()
+        if parts:
+            self._protocol.data_received(b"".join(parts))
+        if not is_open:
+            self.close()
 
     def _decrypt(self, data: bytes, parts: list[bytes]) -> bool:
         """Append the plain text of all complete records to `parts`. Return False after the client's close_notify."""
