@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import ssl
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime, timezone
 from pathlib import Path
@@ -51,8 +52,9 @@ class Certificates:
         """Apply changed files and return any problems. A renewal in progress leaves `context` as it is."""
         try:
             self._load()
-        except ConfigError as error:
-            return [f"{error}; still using the TLS files that were loaded last"]
+        except Exception as error:  # nothing in these files may keep the identities from being reloaded
+            problem = str(error) if isinstance(error, ConfigError) else repr(error)
+            return [f"{problem}; still using the TLS files that were loaded last"]
         return []
 
     def _load(self) -> None:
@@ -64,12 +66,14 @@ class Certificates:
         if self._ca is not None:
             contents.append(_read("--trusted-ca-file", self._ca))
             bundles[self._ca] = _parse(self._ca, contents[-1])
-            validity["client_ca"] = _check_dates(self._ca, bundles[self._ca])
+            validity["client_ca"] = _check_authorities(self._ca, bundles[self._ca])
         if contents != self._loaded:
             for path, certificates in bundles.items():
                 _check_layout(path, certificates)
             self.context = self._new_context()
             warn_if_world_readable(self._key)
+            if self._ca is not None:
+                _warn_of_ignored_entries(self._ca, bundles[self._ca], self.context)
             if self._loaded:
                 log.info("reloaded the TLS files; %s expires on %s", self._certificate, chain[0].not_valid_after_utc)
             self._loaded = contents
@@ -115,25 +119,82 @@ def _parse(path: Path, content: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(content)
     except (ValueError, x509.InvalidVersion):
+        if _count_with_openssl(path):
+            example = "such as `&` or `*` in a name of the type PrintableString"
+            raise ConfigError(f"{path}: a certificate has an invalid encoding, {example}; reissue it") from None
         raise ConfigError(f"{path}: expected PEM certificates") from None
+
+
+def _count_with_openssl(path: Path) -> int:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with suppress(OSError):
+        context.load_verify_locations(path)
+        return context.cert_store_stats()["x509"]
+    return 0
 
 
 def _check_layout(path: Path, certificates: list[x509.Certificate]) -> None:
     """Require that OpenSSL finds all the certificates. It silently skips an indented one, as pasted from YAML."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with suppress(OSError):
-        context.load_verify_locations(path)
-        if context.cert_store_stats()["x509"] >= len(set(certificates)):
-            return
+    if _count_with_openssl(path) >= len(set(certificates)):
+        return
     raise ConfigError(f"{path}: malformed PEM; each certificate needs BEGIN and END on their own lines, not indented")
+
+
+class _Fields:
+    """A certificate's names and key as bytes. Unlike clients and OpenSSL, cryptography rejects names in Latin-1."""
+
+    def __init__(self, certificate: x509.Certificate) -> None:
+        fields = list(_der_values(next(_der_values(certificate.tbs_certificate_bytes))))
+        start = 2 if certificate.version is x509.Version.v1 else 3  # RFC 5280, section 4.1
+        issuer, _, subject, self.key = fields[start : start + 4]
+        self.issuer, self.subject = _attributes(issuer), _attributes(subject)
+        self.is_root = self.issuer == self.subject
+
+
+def _attributes(name: bytes) -> tuple[tuple[bytes, ...], ...]:
+    """Omit the string types, in which equal names may differ."""
+    return tuple(tuple(_der_values(attribute)) for part in _der_values(name) for attribute in _der_values(part))
+
+
+def _der_values(data: bytes) -> Iterator[bytes]:
+    """Yield the contents of consecutive DER elements, which cryptography has validated."""
+    while data:
+        start, size = 2, data[1]
+        if size & 0x80:
+            start += size & 0x7F
+            size = int.from_bytes(data[2:start], "big")
+        yield data[start : start + size]
+        data = data[start + size :]
+
+
+def _check_authorities(path: Path, authorities: list[x509.Certificate]) -> Validity:
+    """Return the period of the last root or of the last issuing CA, whichever ends first. Clients may need both."""
+    _check_dates(path, authorities)
+    now = datetime.now(timezone.utc)
+    kinds: dict[bool, list[Validity]] = {}
+    for each in authorities:
+        if each.not_valid_before_utc <= now:
+            period = Validity(each.not_valid_before_utc, each.not_valid_after_utc)
+            kinds.setdefault(_Fields(each).is_root, []).append(period)
+    return min((max(periods, key=lambda each: each.end) for periods in kinds.values()), key=lambda each: each.end)
+
+
+def _warn_of_ignored_entries(path: Path, authorities: list[x509.Certificate], context: ssl.SSLContext) -> None:
+    if context.cert_store_stats()["crl"]:
+        log.warning("%s: its revocation list is ignored, so revoked certificates are accepted", path)
+    signers = {(each.subject, each.key) for each in map(_Fields, authorities)}
+    if len({name for name, _ in signers}) < len(signers):
+        effect = "client certificates without an authority key identifier may be refused"
+        log.warning("%s: CAs with different keys have the same name, so %s; give a new CA another name", path, effect)
 
 
 def _check_server_chain(path: Path, chain: list[x509.Certificate]) -> dict[str, Validity]:
     """Reject what OpenSSL would serve, but clients would not accept."""
     leaf = chain[0]
+    issuer = _Fields(leaf).issuer
     validity = {"server": _check_dates(path, [leaf])}
     # Further up, an expired cross-signature is harmless to clients that trust the newer root.
-    if issuers := [each for each in chain[1:] if each.subject == leaf.issuer and each.subject != each.issuer]:
+    if issuers := [each for each in chain[1:] if _Fields(each).subject == issuer and not _Fields(each).is_root]:
         validity["intermediate"] = _check_dates(path, issuers, "intermediate certificate")
     if not _allows_server_use(leaf):
         raise ConfigError(f"{path}: not a server certificate; issue one with the extended key usage serverAuth")
