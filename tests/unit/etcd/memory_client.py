@@ -92,7 +92,14 @@ class MemoryClient(AsyncClient):
         def start(steps, seconds, on_done):
             return _Run(self, steps, seconds, on_done).cancel
 
-        return SimpleNamespace(loop=loop, works=lambda: True, act=lambda action: action(self), _core=self, start=start)
+        return SimpleNamespace(
+            loop=loop,
+            works=lambda: True,
+            act=lambda action: action(self),
+            _core=self,
+            start=start,
+            subscribe=self.streams.add,
+        )
 
     def submit(self, request, deadline, on_done):
         """Respond to a watch when it has changes or lags, and to anything else immediately."""
