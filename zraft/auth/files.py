@@ -29,8 +29,8 @@ from zraft.auth.redaction import contains_secret, redact
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
 from zraft.protocol.kinds import ROLES, Role
-from zraft.system.commands import shell_path
 from zraft.storage.sync import sync_all, sync_directory
+from zraft.system.commands import shell_path
 from zraft.system.ownership import copy_access, create_file
 from zraft.system.platforms import IS_UNIX
 

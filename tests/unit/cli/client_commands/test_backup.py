@@ -515,3 +515,15 @@ def test_a_backup_that_cannot_be_deleted_fails_the_command(rotate, tmp_path, mon
     result = rotate(2, 2, keep=1)
     old, new = sorted(tmp_path.glob("*.backup"))
     assert_error(result, 1, f"zraft-cli: {new} was written ... {old} ... Permission denied")
+
+
+def test_a_backup_is_durable_before_an_older_one_is_deleted(nodes, tmp_path, monkeypatch):
+    def sync(handle, ordinary_sync):
+        if os.path.isdir(handle):
+            durable_files.append(len(os.listdir(handle)))
+
+    durable_files = []
+    monkeypatch.setattr("zraft.storage.sync._sync", sync)
+    for _ in range(2):
+        assert run("backup", "--keep", 1, tmp_path).exit_code == 0
+    assert durable_files == [1, 2, 1]

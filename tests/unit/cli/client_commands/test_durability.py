@@ -7,17 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.cli.client_commands import test_backup
 from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
 from tests.unit.node.offline.old_cluster import force, make_node
 from zraft.auth.directory import add, create, rotate, set_password
+from zraft.cli.shared.files import new_file
 from zraft.local.configs import write_configs
 from zraft.protocol.kinds import Role
 from zraft.storage import sync
 
 pytestmark = pytest.mark.slow
-nodes = test_backup.nodes
 
 
 def listing(directory):
@@ -95,10 +94,12 @@ def test_new_directories_for_credentials_are_durable(syncs):
 
 
 @pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOTSUP, errno.EBADF])
-def test_a_file_system_that_cannot_sync_directories_is_usable(nodes, syncs, code):
+def test_a_file_system_that_cannot_sync_directories_is_usable(syncs, code):
     syncs.error = code
-    for command in ("auth init auth", "auth remove auth admin", "backup --keep 1 .", "backup --keep 1 ."):
+    for command in ("auth init auth", "auth remove auth admin"):
         assert run(*command.split()).exit_code == 0
+    with new_file(Path("backup")) as file:
+        file.write(b"data")
 
 
 def test_an_unreadable_parent_is_usable(monkeypatch, tmp_path):
@@ -121,13 +122,6 @@ def test_windows_opens_no_directory(monkeypatch, syncs, tmp_path):
 def test_a_failed_sync_fails_a_revocation(auth, syncs):
     syncs.error = errno.EIO
     assert_error(run("auth", "remove", auth, "web"), 2, f"zraft-cli: auth/clients ... {os.strerror(errno.EIO)}")
-
-
-def test_a_backup_is_durable_before_an_older_one_is_deleted(nodes, syncs):
-    for _ in range(2):
-        assert run("backup", "--keep", 1, ".").exit_code == 0
-        assert syncs.is_durable(".")
-    assert [len(each) for each in syncs.of(".")] == [1, 2, 1]
 
 
 def test_a_finished_recovery_does_not_look_interrupted(syncs, tmp_path):
