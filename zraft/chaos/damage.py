@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 
 from zraft.diagnosis import Report
+from zraft.diagnosis.view import has_committed_members
 from zraft.errors import StorageError
 from zraft.node.faults import damage
 from zraft.node.offline.inspection import DataHealth, inspect_directory
@@ -53,7 +54,8 @@ def reported_damage(report: Report) -> str:
     if report.get("role") not in ("leader", "follower") or not report.get("caught_up"):
         return "it has not caught up with a leader"
     is_voter = any(member["id"] == report["node"] and member["role"] == "voter" for member in report["members"])
-    return "" if is_voter and not report.get("change") else "it is a learner, or the membership is changing"
+    is_settled = not report.get("change") and has_committed_members(report)
+    return "" if is_voter and is_settled else "it is a learner, or the membership is changing"
 
 
 def damage_on_disk(directory: Path, snapshot_index: int = 0) -> str:

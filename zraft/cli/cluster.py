@@ -19,6 +19,7 @@ from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
 from zraft.client.survey import STATUS_SECONDS
 from zraft.diagnosis import ClusterView, Report
+from zraft.diagnosis.view import has_committed_members
 from zraft.local.configs import DEFAULT_SIZE, FIRST_PORT, write_configs
 from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import ConsoleProcess, GatewayProcess, NodeProcess, Signals, stop_all
@@ -228,7 +229,7 @@ class ClusterRunner:
             self._report_exits()
             cluster = self._own_cluster()
             leader = cluster.leader
-            if leader and not leader.get("change"):
+            if leader and not leader.get("change") and has_committed_members(leader):
                 self._stop_non_members(cluster)
                 self._report_silent_members(cluster)
             self._screen.show(self._rows(cluster))

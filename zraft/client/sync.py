@@ -693,7 +693,8 @@ class Client(BaseClient):
         """Add a node to the cluster. The node must already be running with `join: true`, or after `set-aside`.
 
         It joins as a learner, and becomes a voter once it has caught up. A membership change continues in the
-        background, even if the leader changes; use `members` to follow it.
+        background, even if the leader changes. It is complete, and the next one can start, once the leader's `status`
+        has no `change` and a `commit_index` of at least its `members_index` and the returned index.
 
         Args:
             node: The id of the new node.

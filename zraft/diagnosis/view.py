@@ -180,6 +180,11 @@ def holds_only_a_backup(report: Mapping[str, Any]) -> bool:
     return report.get("restore_blocked_by") is not None
 
 
+def has_committed_members(report: Report) -> bool:
+    """Return whether the reported members are committed. `change` ends earlier, when its last entry is appended."""
+    return report["commit_index"] >= report.get("members_index", 0)
+
+
 def strays_among(reports: Sequence[AnyReport]) -> list[AnyReport]:
     """Return the reports from clusters that do not work, provided that another one does."""
     clusters: dict[str, list[AnyReport]] = defaultdict(list)

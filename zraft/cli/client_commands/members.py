@@ -15,6 +15,7 @@ from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed
 from zraft.cli.shared.session import CliSession, SessionGroup, require_response
 from zraft.diagnosis import ClusterView, Report
+from zraft.diagnosis.view import has_committed_members
 from zraft.node.config import parse_address, parse_node_id
 from zraft.protocol.status import MembershipChangeStatus, MemberStatus
 
@@ -291,14 +292,15 @@ def _watch(
         while True:
             cluster = _survey(client)
             if (leader := cluster.leader) and leader["commit_index"] >= index:
-                if returning in cluster.voters or not (change := leader.get("change")):
+                if returning not in cluster.voters and (change := leader.get("change")):
+                    before, line = line, _step(leader, change, live)
+                    if line != before:
+                        click.echo(f"\r{line}\x1b[K" if live else line, err=True, nl=not live)
+                elif has_committed_members(leader):  # until then, the leader would reject the next change
                     if is_reached({name: member["role"] for name, member in cluster.members.items()}):
                         return leader
                     members = ", ".join(f"{name} ({member['role']})" for name, member in cluster.members.items())
                     raise Failure(f"the change was canceled or overridden; members: {members}", ExitStatus.FAILED)
-                before, line = line, _step(leader, change, live)
-                if line != before:
-                    click.echo(f"\r{line}\x1b[K" if live else line, err=True, nl=not live)
             now = time.monotonic()
             moved = _progress_marker(cluster)
             if moved != seen or not deadline:

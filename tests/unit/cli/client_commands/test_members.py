@@ -268,3 +268,15 @@ def test_move_waits_until_the_leader_reaches_the_member(client):
 def test_move_names_an_override_that_no_longer_leads_to_the_member(client):
     client.reports[:] = view(one(1), one(2, active=False))
     assert_error(run("--timeout", "0.01", *MOVE), 3, "zraft-cli: n2 was moved ... n1 ... n2 at tcp://127.0.0.1:7202")
+
+
+@pytest.mark.parametrize(("command", "target"), [("promote", None), ("replace", None), ("replace", ["n1"])])
+def test_a_command_waits_for_the_commit_of_the_last_entry(client, monkeypatch, command, target):
+    monkeypatch.setattr(client, "replace_member", lambda *_: 20, raising=False)
+    client.script += [view(*TWO, target=target, members_index=22, commit_index=index) for index in (21, 21, 21, 22)]
+    assert (run("members", command, "n2").exit_code, client.script) == (0, [])
+
+
+def test_a_last_entry_that_is_never_committed_times_out(client):
+    client.reports[:] = view(one(1), members_index=22)
+    assert_error(run("--timeout", "0.01", "members", "remove", "n2"), 3, "zraft-cli: no progress")
