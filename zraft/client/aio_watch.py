@@ -133,4 +133,4 @@ class AsyncWatch(BaseWatch):
             self._runner = self._running(asyncio.get_running_loop())
         except ZraftError as error:
             return subscription.end(error)
-        self._runner.act(lambda core: core.streams.add(subscription))
+        self._runner.subscribe(subscription)

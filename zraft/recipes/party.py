@@ -89,11 +89,12 @@ class _Party(LockBase):
         while True:
             try:
                 return await acquisition._acquire(Deadline(), self._loss_handler(acquisition))
-            except ZraftError as error:
+            except Exception as error:
                 if isinstance(error, Closed) or sys.is_finalizing():
                     return False
                 if type(error) is not logged:
-                    log.error("cannot rejoin party %s: %s; retrying", self._title, error)
+                    is_unexpected = not isinstance(error, ZraftError)
+                    log.error("cannot rejoin party %s: %s; retrying", self._title, error, exc_info=is_unexpected)
                     logged = type(error)
             with suppress(ZraftError):  # the failed attempt may have granted a lease
                 await acquisition._withdraw(leases.REVOKE_SECONDS)

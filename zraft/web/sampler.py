@@ -7,6 +7,7 @@ would show a mixture of two moments.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -31,6 +32,8 @@ ROUND_SECONDS = 0.4
 IDLE_SECONDS = 60.0
 """Polling outlasts the last page request, so that the timeline covers a short visit to a terminal."""
 HISTORY_SECONDS = 120
+
+log = logging.getLogger(__name__)
 
 
 class Sampler:
@@ -110,6 +113,7 @@ class Sampler:
             await self.refresh()
             self._timeline.after_pause = False
             self._task = asyncio.create_task(self._run())
+            self._task.add_done_callback(_log_failure)
 
     async def _run(self) -> None:
         began = time.monotonic()
@@ -127,6 +131,8 @@ class Sampler:
 
     async def _poll_all(self, nodes: Sequence[SampledNode], began: float, wait_for_slow: bool) -> None:
         polls = {asyncio.create_task(self._poll(node, began)): node for node in nodes}
+        for poll in polls:
+            poll.add_done_callback(_log_failure)
         self._polls = {poll for poll in (*self._polls, *polls) if not poll.done()}
         _, pending = await asyncio.wait(polls, timeout=ROUND_SECONDS)
         if wait_for_slow and (slow := [poll for poll in pending if polls[poll].error is None]):
@@ -203,6 +209,12 @@ class Sampler:
         node = candidates[0] if candidates else SampledNode(member["client"], member["id"])
         node.id, node.voter = member["id"], member["role"] == "voter"
         return node
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    """Logging is enough: the next round repeats a poll, and the next page request restarts the rounds."""
+    if not task.cancelled() and (error := task.exception()):
+        log.error("polling the nodes failed", exc_info=error)
 
 
 def _identity(status: Mapping[str, Any]) -> tuple[str | None, str | None]:

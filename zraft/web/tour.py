@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -15,6 +16,8 @@ from zraft.web.sampler import SAMPLER
 from zraft.web.security import POLICY
 from zraft.web.tour_experiment import Experiment
 from zraft.web.tour_steps import STEPS, TourStep
+
+log = logging.getLogger(__name__)
 
 
 @dataclass
@@ -95,6 +98,9 @@ class Tour:
             state = "verified"
         except ZraftError as error:
             run.error = str(error)
+        except Exception as error:
+            log.exception("step %s of the tour failed", step.id)
+            run.error = f"unexpected error: {error!r}"
         finally:
             run.state = state
 

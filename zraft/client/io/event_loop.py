@@ -8,15 +8,18 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from functools import partial
 from math import inf
 from typing import Any
+from weakref import WeakSet
 
 import zmq
 
+from zraft.client.core.connection_log import log
 from zraft.client.core.core import CLOSE_SECONDS, ClientCore
 from zraft.client.core.link import Call, OnDone
+from zraft.client.core.streams import Subscription
 from zraft.client.io.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.requests import Request
 from zraft.client.survey import StatusSurvey
-from zraft.errors import ZraftError
+from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 
 Response = tuple[Any, ZraftError | None]
 """The (value, error) pair with which the core completes a call."""
@@ -62,6 +65,9 @@ class _Run:
             self._on_done(end.value, None)
         except ZraftError as raised:
             self._on_done(None, raised.with_traceback(None))  # this frame refers to it, which would be a cycle
+        except Exception as unexpected:  # the core has ended the call, so not even its deadline would complete it
+            log.exception("an operation failed")
+            self._on_done(None, OutcomeUnknown(f"unexpected error: {unexpected!r}"))
         else:
             self._call = self._core.submit(request, self._deadline, self._resume)
 
@@ -118,6 +124,7 @@ class EventLoopRunner:
         self._failed = False
         self._core = core
         self._sockets = sockets
+        self._subscriptions: WeakSet[Subscription] = WeakSet()
         self._readers: dict[str, int] = {}
         self._soon: asyncio.Handle | None = None
         self._timer: asyncio.Handle | None = None
@@ -176,6 +183,10 @@ class EventLoopRunner:
         """Call `action(core)`, and send the requests that it makes."""
         action(self._core)
         self._pump_soon()
+
+    def subscribe(self, subscription: Subscription) -> None:
+        self._subscriptions.add(subscription)
+        self.act(lambda core: core.streams.add(subscription))
 
     async def survey(self, deadline: float, all_members: bool) -> list[dict[str, Any]]:
         future: asyncio.Future[list[dict[str, Any]]] = self.loop.create_future()
@@ -241,6 +252,8 @@ class EventLoopRunner:
         except BaseException as error:
             self._failed = True
             self._core.close(0.0, lambda: None, f"the client failed: {error!r}")
+            for subscription in self._subscriptions:  # one that is between two calls has none that could fail
+                subscription.end(Unavailable(f"watch: the client failed: {error!r}"))
             self._release()
             raise
 

@@ -362,7 +362,7 @@ async def test_members_rejoin_after_every_loss_unless_they_have_left(world):
         await break_lock(world.client, stays)
 
 
-@pytest.mark.parametrize("error", sampled([PermissionDenied, QuotaExceeded], every=2))
+@pytest.mark.parametrize("error", sampled([PermissionDenied, QuotaExceeded, ZeroDivisionError], every=2))
 @simulated
 async def test_members_rejoin_after_a_rejection_unless_they_have_left(world, error):
     async def reject(*_, **__):
