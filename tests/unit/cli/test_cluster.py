@@ -564,3 +564,9 @@ def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypat
     words = logs[1].read_text().split()
     assert words[:5] == ["zraft-etcd", "-c", str(configs / "n2.yaml"), "--listen", "http://127.0.0.1:22379"]
     assert "n3=http://127.0.0.1:32379" in words
+
+
+def test_a_leader_runs_until_its_removal_is_committed(configs, scripts, client, monkeypatch):
+    running = Running(client, monkeypatch, polls=2)
+    running.changes["n1"] |= {"members": running.members[1:], "members_index": 13}
+    assert "stopping n1, n2, n3\n" in run("--configs", configs).stdout
