@@ -1,9 +1,12 @@
-"""The faults of a leader, and a simulated run that measures the longest call under one of them."""
+"""The faults of a leader or a follower, and a simulated run that measures the longest call under one of them."""
 
+from contextlib import nullcontext
 from functools import partial
 from itertools import combinations
+from math import inf
 from random import Random
 
+from tests.simulation.checking_balancer import with_monitors
 from tests.simulation.slow_scene import SlowScene
 from tests.simulation.timed_clients import ROUTES, TimedClient
 from tests.unit.actors.simulated import ACTORS, process_of
@@ -13,6 +16,9 @@ from zraft.client.leases import grant
 
 FAULT_SECONDS = 15  # longer than every bound
 WATCHED_SECONDS = 5  # calls that begin this long after the fault count too, because a stall is noticed only after 4 s
+SMALL_WRITE = requests.set_key("k", "v")
+LARGE_WRITE = requests.set_key("large", bytes(300_000))
+SHORT_TIMEOUT = 0.3  # such a call never waits long enough to look lost
 
 
 def _end_us(scene):
@@ -36,6 +42,10 @@ def freeze(scene, leader):
     process_of(leader).paused_until_us = _end_us(scene)
 
 
+def freeze_follower(scene, leader):
+    freeze(scene, next(machine for machine in scene.machines.values() if machine is not leader))
+
+
 def hang_disk(scene, leader):
     leader.disk.stalled_until_us = _end_us(scene)
 
@@ -54,6 +64,7 @@ FAULTS = {
     **{f"hang {'+'.join(each)}": partial(hang, each) for size in (1, 2) for each in combinations(_PARTS, size)},
     "crash": crash,
     "freeze": freeze,
+    "freeze follower": freeze_follower,
     "hang disk": hang_disk,
     "cut inward": partial(cut, True, False),
     "cut outward": partial(cut, False, True),
@@ -65,21 +76,32 @@ def start_clients(scene, route):
     """Start clients that only read, write or renew a lease, and clients that do all of that at once, beside a watch."""
     leader = scene.pick("leader").name
     followers = [name for name in scene.machines if name != leader]
-    calls = requests.get_value(b"k"), requests.set_key("k", "v"), renew(scene.call(grant(60, 0)).id)
-    clients = []
-    for backends in ROUTES[route](scene.cluster.shared.endpoint_of, leader, followers):
-        clients.append(shared := TimedClient(scene.cluster, f"t{len(clients)}", backends))
-        shared.watch(since=0)
-        for request, pause_ms in zip(calls, (40, 110, 170), strict=True):
-            shared.call_every(request, 200 + pause_ms)
-            clients.append(TimedClient(scene.cluster, f"t{len(clients)}", backends))
-            clients[-1].repeat(request, pause_ms)
+    calls = (requests.get_value(b"k"), 40), (SMALL_WRITE, 110), (renew(scene.call(grant(60, 0)).id), 170)
+    routes, clients = ROUTES[route](scene.cluster, leader, followers), []
+
+    def new_clients(**options):
+        """Yield one for each route. They connect in a row, so a shared load balancer puts one on each node."""
+        for backends in routes:
+            clients.append(TimedClient(scene.cluster, f"t{len(clients)}", backends, **options))
+            yield clients[-1]
+
+    for client in new_clients():
+        client.watch(since=0)
+        for request, pause_ms in calls:
+            client.call_every(request, 200 + pause_ms)
+    serial = [(request, pause_ms, inf) for request, pause_ms in calls]
+    if route != "load balancer":  # there, these two have no bound
+        serial += [(LARGE_WRITE, 700, inf), (SMALL_WRITE, 130, SHORT_TIMEOUT)]
+    for request, pause_ms, timeout in serial:
+        for client in new_clients(timeout=timeout):
+            client.repeat(request, pause_ms)
     return clients
 
 
-def longest_call(fault, route, seed, **options):
-    """Return how many seconds the longest call takes if the leader has this fault."""
-    scene = SlowScene(seed, **options)
+def longest_calls(fault, route, seed, **options):
+    """Return how many seconds the longest call of each client takes under this fault."""
+    with with_monitors() if route == "health checks" else nullcontext():
+        scene = SlowScene(seed, **options)
     clients = start_clients(scene, route)
     scene.run_for(800 + Random(seed).randrange(500))  # serial readers have changed to term reads by then
     for client in clients:
@@ -92,4 +114,4 @@ def longest_call(fault, route, seed, **options):
             break
         scene.run_for(100)
     assert not [error for client in clients for error in client.errors]
-    return max(client.longest for client in clients)
+    return [client.longest for client in clients]

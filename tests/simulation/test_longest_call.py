@@ -1,14 +1,14 @@
-"""How long a call can take, for each fault of the leader and each route. The cluster reference publishes the bounds."""
+"""How long a call can take, for each fault and each route. The cluster reference publishes the bounds."""
 
 import re
 from itertools import product
-from math import ceil
+from math import ceil, inf
 from pathlib import Path
 
 import pytest
 
 from tests.sampling import repetitions
-from tests.simulation.leader_faults import FAULT_SECONDS, FAULTS, longest_call
+from tests.simulation.leader_faults import FAULT_SECONDS, FAULTS, longest_calls
 from tests.simulation.slow_scene import SlowScene
 from tests.simulation.timed_clients import BALANCER, ROUTES, TimedClient
 from zraft.client import requests
@@ -23,6 +23,7 @@ RETRY = 1.0  # of a request that the node does not list
 LEADERLESS = 1.0  # until a client replaces its connection to a load balancer
 SILENCE = 3.4  # likewise without any response
 RECONNECT_BACKOFF = 3.0  # at most, before the third connection
+MARKED_DOWN = 2 * (1.0 + 2.0) + 1.4  # two health checks time out, and the client's next ping takes a new connection
 
 RESTART = "crashes, or an actor restarts"
 FREEZE = "freezes, or `frontend` hangs together with `consensus` or `transport`"
@@ -30,14 +31,16 @@ CUT = "is cut off in either direction, or `consensus` or `transport` hangs"
 DISK = "has a disk or a `log_writer` that hangs"
 STALLED = "has an `applier` or `election_timer` that hangs"
 FRONTEND = "has a `frontend` that hangs"
+FOLLOWER = "works, but a follower freezes"
 BOUNDS = {  # in seconds, in the order of ROUTES
-    RESTART: (FAILOVER, FAILOVER, FAILOVER),
-    FREEZE: (FAILOVER, FAILOVER, SILENCE + FAILOVER),
-    CUT: (CHECK_QUORUM + FAILOVER, CHECK_QUORUM + FAILOVER, RETRY + LEADERLESS + FAILOVER),
+    RESTART: (FAILOVER,) * 4,
+    FREEZE: (FAILOVER, FAILOVER, SILENCE + FAILOVER, MARKED_DOWN),
+    CUT: (CHECK_QUORUM + FAILOVER, CHECK_QUORUM + FAILOVER, RETRY + LEADERLESS + FAILOVER, MARKED_DOWN),
     # A read can wait at the former leader for an entry that its disk never stores.
-    DISK: (DISK_TIMEOUT + RETRY + ELECTION, DISK_TIMEOUT + RETRY + ELECTION, DISK_TIMEOUT + RETRY + FAILOVER),
-    STALLED: (STALL + FAILOVER, STALL + FAILOVER, STALL + FAILOVER),
-    FRONTEND: (STALL + FAILOVER, STALL + FAILOVER, STALL + FAILOVER + SILENCE + RECONNECT_BACKOFF),
+    DISK: (DISK_TIMEOUT + RETRY + ELECTION,) * 2 + (DISK_TIMEOUT + RETRY + FAILOVER,) * 2,
+    STALLED: (STALL + FAILOVER,) * 4,
+    FRONTEND: (STALL + FAILOVER, STALL + FAILOVER, STALL + FAILOVER + SILENCE + RECONNECT_BACKOFF, MARKED_DOWN),
+    FOLLOWER: (FAILOVER, inf, SILENCE + FAILOVER, MARKED_DOWN),
 }
 
 USUAL = [
@@ -45,11 +48,13 @@ USUAL = [
     ("crash", "forwarded"),
     ("freeze", "direct"),
     ("freeze", "load balancer"),
+    ("freeze follower", "health checks"),
     ("cut inward", "forwarded"),
     ("cut both ways", "load balancer"),
     ("hang disk", "direct"),
     ("hang consensus+supervisor", "direct"),
     ("hang consensus+supervisor", "load balancer"),
+    ("hang consensus+supervisor", "health checks"),
     ("hang election_timer+transport", "load balancer"),
     ("hang applier", "load balancer"),
     ("hang frontend", "forwarded"),
@@ -59,6 +64,8 @@ OTHERS = [cell for cell in product(FAULTS, ROUTES) if cell not in USUAL]
 
 def row_of(fault):
     """Return the row of BOUNDS, or None if nothing notices the fault, because that is the supervisor's job."""
+    if fault == "freeze follower":
+        return FOLLOWER
     verb, *hung = re.split("[ +]", fault)
     if verb != "hang":
         return {"freeze": FREEZE, "cut": CUT}.get(verb, RESTART)
@@ -71,12 +78,17 @@ def row_of(fault):
 
 def bound(fault, route):
     row = row_of(fault)
-    return FAULT_SECONDS + FAILOVER if row is None else dict(zip(ROUTES, BOUNDS[row], strict=True))[route]
+    published = inf if row is None else dict(zip(ROUTES, BOUNDS[row], strict=True))[route]
+    return min(published, FAULT_SECONDS + FAILOVER)
+
+
+def as_text(seconds):
+    return "no limit" if seconds == inf else f"{ceil(round(10 * seconds, 6)) / 10:g} s"
 
 
 @pytest.mark.parametrize(("fault", "route"), USUAL + repetitions(OTHERS))
 def test_no_call_exceeds_its_bound(fault, route):
-    assert longest_call(fault, route, seed=0) <= bound(fault, route)
+    assert max(longest_calls(fault, route, seed=0)) <= bound(fault, route)
 
 
 def test_a_call_leaves_an_isolated_leader_before_a_long_election_timeout_has_passed():
@@ -106,5 +118,5 @@ def test_a_new_client_leaves_a_former_leader_behind_a_load_balancer(fault, after
 
 def test_the_cluster_reference_has_these_bounds():
     page = (Path(__file__).parents[2] / "docs/reference/cluster.md").read_text()
-    rows = [[row, *(f"{ceil(round(10 * each, 6)) / 10:g} s" for each in bounds)] for row, bounds in BOUNDS.items()]
+    rows = [[row, *map(as_text, bounds)] for row, bounds in BOUNDS.items()]
     assert "\n".join(f"| {' | '.join(row)} |" for row in rows) in page

@@ -1,9 +1,11 @@
 """Simulated clients that measure their longest call, and the routes by which they reach a cluster."""
 
+from functools import partial
 from itertools import count
 from math import inf
 from random import Random
 
+from tests.simulation.checking_balancer import CheckingBalancer
 from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.sim.scheduler import NEVER_US
@@ -18,36 +20,54 @@ class Connection:
 
     def __init__(self, client, endpoint, node):
         self.name = f"{client.name}.{next(client.connection_numbers)}"
-        self._client, self._endpoint, self._node = client, endpoint, node
+        self._client, self._endpoint, self.node = client, endpoint, node
         self._process = client.cluster.machines[node].process
+        self.is_shut_down = False  # by a load balancer
         client.cluster.operators[self.name] = self
 
     @property
     def is_open(self):
-        return self._client.cluster.machines[self._node].process is self._process
+        return self._client.cluster.machines[self.node].process is self._process and not self.is_shut_down
 
     def send(self, frame):
-        return self._client.cluster.network.send_client(self.name, self._node, frame, is_response=False)
+        return self._client.cluster.network.send_client(self.name, self.node, frame, is_response=False)
 
     def take(self, node, frame):
-        if self._client.connections.get(self._endpoint) is self:
+        if self._client.connections.get(self._endpoint) is self and not self.is_shut_down:
             self._client.take(self._endpoint, frame)
 
 
-class TimedClient:
-    """A client whose calls have no timeout.
+class Rotation:
+    """Connects to the next node that is running, like a load balancer without health checks that has one client."""
 
-    `backends` has the nodes behind each endpoint that works. Each new connection goes to the next one that is running,
-    as with a load balancer that checks only whether it can connect.
+    def __init__(self, cluster, nodes):
+        self._machines, self._nodes = cluster.machines, list(nodes)
+
+    def connect(self, new_connection):
+        for node in list(self._nodes):
+            self._nodes.append(self._nodes.pop(0))
+            if self._machines[node].process is not None:
+                return new_connection(node)
+        return None
+
+
+class TimedClient:
+    """A client that repeats a call after each `timeout`, and measures the time until it succeeds.
+
+    For each endpoint that works, `backends` has the nodes of its `Rotation`, or a `CheckingBalancer`.
     """
 
-    def __init__(self, cluster, name, backends):
+    def __init__(self, cluster, name, backends, timeout=inf):
         self.cluster, self.name = cluster, name
         self.connections, self.connection_numbers = {}, count()
         self.started = {}
         """When each unfinished call began."""
         self.durations, self.errors = [], []
-        self._backends = {endpoint: list(nodes) for endpoint, nodes in backends.items()}
+        self._backends = {
+            endpoint: each if isinstance(each, CheckingBalancer) else Rotation(cluster, each)
+            for endpoint, each in backends.items()
+        }
+        self._timeout = timeout
         self._core = ClientCore(list(backends), Random(name))
         self._wakeup_us = NEVER_US
 
@@ -83,27 +103,29 @@ class TimedClient:
         self.cluster.scheduler.at(self.cluster.scheduler.now_us + 1000 * delay_ms, *action)
 
     def _call(self, request, then):
+        def attempt():
+            self._core.submit(request, self.now + self._timeout, on_done)
+            self._run()
+
         def on_done(value, error):
+            if error is not None and "timed out" in str(error):
+                return self._later(0, attempt)
             self.durations.append(self.now - self.started.pop(on_done))
             if error is not None:
                 self.errors.append(error)
             then()
 
         self.started[on_done] = self.now
-        self._core.submit(request, inf, on_done)
-        self._run()
+        attempt()
 
     def _connection(self, endpoint):
         """Return the connection to an endpoint, or None. Like ZeroMQ, this reconnects without telling the core."""
         if endpoint in self.connections and self.connections[endpoint].is_open:
             return self.connections[endpoint]
-        nodes = self._backends.get(endpoint, [])
-        for node in list(nodes):
-            nodes.append(nodes.pop(0))
-            if self.cluster.machines[node].process is not None:
-                self.connections[endpoint] = Connection(self, endpoint, node)
-                return self.connections[endpoint]
-        return None
+        backend = self._backends.get(endpoint)
+        if connection := backend and backend.connect(partial(Connection, self, endpoint)):
+            self.connections[endpoint] = connection
+        return connection
 
     def _run(self):
         core, now = self._core, self.now
@@ -126,20 +148,25 @@ class TimedClient:
             self._run()
 
 
-def direct(endpoint_of, leader, followers):
+def direct(cluster, leader, followers):
     """The client reaches every node."""
-    return [{endpoint_of[node]: [node] for node in (*followers, leader)}]
+    return [{cluster.shared.endpoint_of[node]: [node] for node in (*followers, leader)}]
 
 
-def forwarded(endpoint_of, leader, followers):
+def forwarded(cluster, leader, followers):
     """Each client reaches one follower, so that one of them still needs forwarding after an election."""
-    return [{endpoint_of[node]: [node]} for node in followers]
+    return [{cluster.shared.endpoint_of[node]: [node]} for node in followers]
 
 
-def balanced(endpoint_of, leader, followers):
+def balanced(cluster, leader, followers):
     """The clients reach only a load balancer, which has connected one to the leader, and one to a follower."""
     return [{BALANCER: [leader, *followers]}, {BALANCER: [*followers, leader]}]
 
 
-ROUTES = {"direct": direct, "forwarded": forwarded, "load balancer": balanced}
+def checked(cluster, leader, followers):
+    """The clients share one load balancer with health checks."""
+    return [{BALANCER: CheckingBalancer(cluster)}] * 3
+
+
+ROUTES = {"direct": direct, "forwarded": forwarded, "load balancer": balanced, "health checks": checked}
 """Each function returns the `backends` of the clients that use this route."""

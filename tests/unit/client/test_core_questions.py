@@ -6,6 +6,7 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, ok
 from zraft.client import requests
 from zraft.client.core.link import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import LEADER_ONLY, pack_ids
 
 STEP = 0.05
@@ -86,6 +87,44 @@ def test_a_question_makes_the_client_ask_the_others_to_report_when_they_lead(scr
     assert [probe.endpoint for probe in script.leader_probes] == [B, C]
     script.response(script.leader_probes[1], body=LEADER_ONLY)
     assert [(again.endpoint, again.body) for again in script.sent()[:2]] == [(C, each.body) for each in attempts]
+
+
+def probed(script, seconds):
+    """Let all nodes respond to pings. Return those that were asked to report when they lead."""
+    script.leader_probes.clear()
+    retries(script, seconds)
+    return [probe.endpoint for probe in script.leader_probes]
+
+
+def test_a_large_write_asks_the_others_as_soon_as_a_small_one_and_then_every_second(script):
+    script.submit(requests.set_key("k", bytes(300_000)), 60.0)
+    script.sent()
+    assert [probed(script, seconds) for seconds in (0.45, 0.2, 0.8, 0.3)] == [[], [B, C], [], [B, C]]
+    assert not script.questions
+
+
+@pytest.mark.parametrize("is_canceled", [False, True])
+def test_a_call_that_gives_up_early_leads_the_next_one_to_the_new_leader(script, is_canceled):
+    """No call is pending meanwhile, and the first send to a node only starts to connect."""
+    read = script.get(timeout=60 if is_canceled else 0.08)
+    script.sent()
+    script.down = {C}
+    if is_canceled:
+        script.core.cancel(read.call)
+    assert probed(script, 0.2) == [B]
+    script.down = set()
+    script.core.on_writable(C, script.now)
+    assert probed(script, 3) == [C]
+    script.response(script.leader_probes[0], body=LEADER_ONLY)
+    script.get()
+    assert script.next_attempt().endpoint == C
+
+
+def test_calls_that_say_nothing_about_the_leader_ask_no_other_node(script):
+    script.submit(requests.watch(0, b"k", None), 1.0)
+    script.submit(requests.snapshot(0), 1.0, A)
+    script.submit(requests.get_value("k")._replace(kind=RequestKind.READ_HERE), 0.2)
+    assert probed(script, 2) == []
 
 
 @pytest.mark.parametrize("is_silent", [False, True])

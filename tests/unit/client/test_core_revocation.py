@@ -125,6 +125,47 @@ def test_a_timeout_behind_a_tunnel_reports_the_revocation():
     assert (reason_of(early.error), reason_of(late.error)) == (Reason.OTHER, Reason.CREDENTIALS_REVOKED)
 
 
+def reconnecting():
+    """Return a client behind a tunnel that has replaced its silent connection, and the outcome of its watch."""
+    script, watch = watching(TUNNEL)
+    script.down = {A, B, C}
+    script.dropped.clear()
+    end = script.now + 10
+    while TUNNEL not in script.dropped:
+        assert script.now < end
+        script.sent(after=0.1)
+    script.dropped.clear()
+    return script, watch
+
+
+def test_a_reconnection_does_not_delay_the_revocation():
+    script, watch = reconnecting()
+    script.rejecting = {TUNNEL}
+    script.sent(after=ENOUGH)
+    assert type(watch.error) is PermissionDenied
+    assert TUNNEL not in script.dropped
+
+
+def test_reconnections_resume_after_the_rejections():
+    """A load balancer can choose a node with an outdated access list, and then a frozen one."""
+    script, _ = reconnecting()
+    script.rejecting = {TUNNEL}
+    script.sent(after=3)
+    script.dropped.clear()
+    script.down, script.rejecting = {A, B, C, TUNNEL}, set()
+    script.sent(after=6)
+    assert TUNNEL in script.dropped
+
+
+def test_an_earlier_lack_of_a_leader_does_not_delay_the_revocation():
+    script, _ = watching(TUNNEL)
+    script.down = {A, B, C}
+    script.response(script.next_attempt(), NOT_LEADER)
+    script.rejecting = {TUNNEL}
+    script.sent(after=ENOUGH)
+    assert TUNNEL not in script.dropped
+
+
 def test_a_write_that_was_sent_stays_in_doubt():
     script, _ = watching(A, B, C)
     write = script.set(timeout=inf)

@@ -4,8 +4,9 @@ A frozen leader keeps its connections open, and a ping takes longer to time out 
 successor. A shorter timeout would mistake every slow link for a failure. So once a ping is late, the client leaves a
 request with each other node, and moves when one of them responds that it leads.
 
-A client does the same while it asks its node about held requests, because a leader can be replaced without knowing it.
-So does a client whose requests are forwarded, to return to a direct connection as soon as one works.
+A leader can also be replaced without knowing it, and still respond to pings. So a client does the same once a call has
+waited for half a second, has timed out or was canceled. So does a client whose requests are forwarded, to return to a
+direct connection as soon as one works.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ class LeaderProbe:
         self._route = route
         self._ask_at = 0.0
         self._unreached: list[Link] = []
-        self._connected: list[Link] = []
+        self.connected: list[Link] = []
+        """The links that could not take the request before, and are due now."""
 
     def due_at(self) -> float:
         """Return when `take_due` must be called. Forwarding sets no timer, because an idle client needs no route."""
@@ -38,11 +40,12 @@ class LeaderProbe:
     def take_due(self, now: float) -> list[Link]:
         """Return the links to ask now."""
         route = self._route
-        links, self._connected = self._connected, []
+        links, self.connected = self.connected, []
         # Without traffic, the forwarded calls would not gain from another route.
-        has_reason = (route.is_forwarding or route.target.question.id) and route.target.has_calls()
+        has_reason = route.target.is_suspect or (route.is_forwarding and route.target.has_calls())
         if now >= (self._ask_at if has_reason else self.due_at()):
             self._ask_at, self._unreached = now + ASK_EVERY_SECONDS, []
+            route.target.is_suspect = False
             links = [link for link in route.known_links() if link is not route.target]
             if route.is_forwarding:
                 links.append(route.target)  # if it leads itself, forwarding can end
@@ -61,4 +64,4 @@ class LeaderProbe:
         """Ask again, because the first send to a node only starts to connect."""
         if link in self._unreached:
             self._unreached.remove(link)
-            self._connected.append(link)
+            self.connected.append(link)

@@ -291,6 +291,8 @@ class Route:
         """Limit the handshake of a reconnection, because a load balancer may have chosen the frozen node again."""
         if link.state is LinkState.RECONNECTING and link.reconnect_at == inf:
             link.reconnect_later(now + RECONNECT_SECONDS + self._extra_seconds(link))
+        if link.is_rejecting:
+            link.on_credentials_rejected(now)
 
     def _extra_seconds(self, link: Link) -> float:
         """Return how much longer than the minimum to wait before reconnecting `link`."""
