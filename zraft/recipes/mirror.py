@@ -305,27 +305,33 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                 except Compacted:
                     self._watch = None
                 except ZraftError as error:
-                    if type(error) is not type(self._error):
+                    if type(error) is not type(self._error) and self.__may_report(error):
                         log.warning("%s is stale at revision %d: %s", self._title, self._revision, error)
-                    self._error = error
-                    await self._client.waiting.sleep(RETRY_SECONDS)
+                    await self.__back_off(error)
                 except Exception as error:
-                    await self._prepare_reload(error)
+                    await self.__prepare_reload(error)
         finally:
             if self._forks == forks:
                 await self._close()
 
-    async def _prepare_reload(self, unexpected: Exception) -> None:
+    def __may_report(self, error: ZraftError) -> bool:
+        """Only a response ends a rejection. If an outage replaced it, the old values would be readable again."""
+        return isinstance(error, InvalidRequest) or not isinstance(self._error, InvalidRequest)
+
+    async def __back_off(self, error: ZraftError) -> None:
+        if self.__may_report(error):
+            self._error = error
+        await self._client.waiting.sleep(RETRY_SECONDS)
+
+    async def __prepare_reload(self, unexpected: Exception) -> None:
         """Report the error and drop the watch, which may have moved past changes that were not applied."""
         text = f"unexpected error: {unexpected!r}"
         if text != str(self._error):
             log.error("%s is stale at revision %d: %s", self._title, self._revision, text, exc_info=unexpected)
-        if not isinstance(self._error, InvalidRequest):  # a rejected mirror must stay unreadable
-            self._error = Unavailable(text)
         watch, self._watch = self._watch, None
         if watch is not None:
             await watch.close()
-        await self._client.waiting.sleep(RETRY_SECONDS)
+        await self.__back_off(Unavailable(text))
 
     async def _apply_next(self, watch: RecipeWatch) -> None:
         with self._ending_if_replaced():

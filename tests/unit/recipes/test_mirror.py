@@ -90,6 +90,21 @@ def test_a_rejected_mirror_raises_and_reports_the_difference_when_it_recovers(no
     assert caplog.text.count("is stale") == 1
 
 
+def test_an_outage_after_a_rejection_does_not_make_the_values_readable_again(node, client, monkeypatch):
+    client.set("c/a", "1")
+    errors = [zraft.PermissionDenied("revoked"), zraft.Unavailable("silent"), zraft.Unavailable("silent")]
+
+    async def fail(self, watch):
+        raise errors.pop(0) if errors else zraft.Unavailable("silent")
+
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(Mirror, "_apply_next", fail)
+    with Mirror(client, "c/") as config:
+        eventually(lambda: not errors)
+        with pytest.raises(zraft.PermissionDenied, match="is stale: revoked"):
+            config.get("c/a")
+
+
 def test_an_outage_is_reported_and_leaves_the_values_readable(node, client, monkeypatch, caplog):
     monkeypatch.setattr(mirror, "SILENCE_SECONDS", 0.1)
     client.set("c/a", "1")
