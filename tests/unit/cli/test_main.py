@@ -1,5 +1,6 @@
 """zraft-cli: the output and exit status of each command."""
 
+import io
 import json
 import socket
 import subprocess
@@ -325,9 +326,13 @@ def test_file_errors_take_one_line(line, words, monkeypatch):
 
 
 def test_ctrl_c_at_a_prompt_exits_with_130(client, terminal):
+    class CtrlC(io.BytesIO):
+        def read1(self, size):
+            raise KeyboardInterrupt
+
     client.data[b"k"] = b"v"
     terminal("client_commands.key_values")
-    result = run("delete", "--prefix", "k")  # click treats end of input like Ctrl-C
+    result = run("delete", "--prefix", "k", stdin=CtrlC())
     assert (result.exit_code, result.stderr.splitlines()[-1]) == (130, "zraft-cli: interrupted")
 
 
