@@ -226,6 +226,7 @@ def test_a_command_under_a_lock_inherits_the_credentials(environment, command):
     assert outside.returncode != 0 and b"permission denied" in outside.stderr
 
 
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_child_processes_use_credentials_from_the_environment(environment, method):
     with Client(timeout=TIMEOUT) as client:

@@ -21,6 +21,8 @@ from zraft.system.commands import how_to_run
 pytestmark = pytest.mark.slow
 
 SIM = how_to_run("zraft-sim")
+# Unlike pytest, the real program has no other threads when it forks. The test of Ctrl-C checks that.
+forks_workers = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning:multiprocessing.popen_fork")
 
 
 def invoke(*arguments: str) -> Result:
@@ -74,6 +76,7 @@ def test_a_profile_sets_the_cluster_and_is_part_of_the_replay_command() -> None:
     assert f"replay: {SIM} --seed 1 --seconds 2 --profile recipes --mutant" in result.stderr
 
 
+@forks_workers
 def test_a_seed_range_prints_fault_counts() -> None:
     result = invoke("--seeds", "5:6", "--seconds", "1")
     assert result.exit_code == 0
@@ -81,6 +84,7 @@ def test_a_seed_range_prints_fault_counts() -> None:
     assert result.stdout.splitlines()[-1].startswith("1 seeds, 0.00 virtual hours: 0 failed")
 
 
+@forks_workers
 def test_a_seed_range_lists_failing_seeds() -> None:
     result = invoke("--seeds", "0:1", "--seconds", "1", "--mutant", "ack-before-durable")
     assert result.exit_code == 1
@@ -164,6 +168,7 @@ def break_seed_1(monkeypatch, bug):
     ],
     ids=["events", "memory", "exception", "SIGKILL", "exit"],
 )
+@forks_workers
 def test_a_seed_that_does_not_finish_is_reported_and_the_others_finish(monkeypatch, bug, report):
     monkeypatch.setattr("zraft.sim.scheduler.MAX_EVENTS", 1_000)
     monkeypatch.setattr(sim_workers, "MAX_MEMORY_MIB", 50)
@@ -203,7 +208,7 @@ sim.main(["--seeds", "0:100"])
 
 
 def test_ctrl_c_stops_all_workers_with_one_line():
-    command = [sys.executable, "-c", WAITING_WORKERS]
+    command = [sys.executable, "-W", "always:This process", "-c", WAITING_WORKERS]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True) as process:
         assert process.stdout.readline() == b"started\n"
         os.killpg(process.pid, signal.SIGINT)

@@ -15,7 +15,8 @@ import pytest
 from tests.sampling import sampled
 from zraft.local.cluster import eventually
 
-pytestmark = pytest.mark.slow
+# The fixture `terminal` forks only to start a shell.
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*forkpty:DeprecationWarning:pty")]
 
 WRAPPER = """
 import os, signal, subprocess, sys, time

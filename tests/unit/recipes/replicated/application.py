@@ -2,8 +2,8 @@
 
 import sys
 import tempfile
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
@@ -17,8 +17,7 @@ def deploy(tmp_path, monkeypatch):
     def deploy(**sources):
         folder = Path(tempfile.mkdtemp(dir=tmp_path))
         for name, source in sources.items():
-            module = ModuleType(name)
-            module.__file__ = str(folder / f"{name}.py")
+            module = module_from_spec(spec_from_file_location(name, folder / f"{name}.py"))
             Path(module.__file__).write_text(source)
             monkeypatch.setitem(sys.modules, name, module)
             exec(compile(source, module.__file__, "exec"), vars(module))
