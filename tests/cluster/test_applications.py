@@ -4,13 +4,16 @@ import json
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
+from tests.patience import PATIENT_SECONDS
 from tests.wording import facts, mentions
 from zraft import Client, InvalidRequest, PermissionDenied, QuotaExceeded
+from zraft.actors.applier.quota_log import REPEAT_MS
 from zraft.auth import directory
 from zraft.protocol.kinds import Role
 from zraft.recipes import Lock, Queue
@@ -18,12 +21,15 @@ from zraft.testing import Cluster
 
 KIB, MIB = 1024, 1024 * 1024
 CLI = Path(sys.executable).with_name("zraft-cli")
+BUSY_MACHINE = {"cpu_starved", "disk_slow"}
+"""The problems that `health` rightly reports while other tests load the machine."""
 
 
 def cli(cluster, *arguments, status=0):
-    command = [CLI, "-e", cluster.endpoints[0], f"--credentials={cluster.credentials or ''}", *arguments]
+    command = [CLI, "-e", cluster.endpoints[0], f"--credentials={cluster.credentials or ''}"]
+    command += [f"--timeout={PATIENT_SECONDS}", *arguments]
     result = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert result.returncode == status, result
+    assert status is None or result.returncode == status, result
     return result.stdout
 
 
@@ -46,7 +52,7 @@ def assert_unaffected(shop, watch):
     revision = shop.set("shop/key", bytes(MIB // 2))
     assert watch.next(20).revision == revision
     with Lock(shop, "shop/lock"):
-        shop.set("shop/session", "x", ttl=60)
+        shop.set("shop/session", "x", ttl=600)
     Queue(shop, "shop/jobs").put("job")
     assert Queue(shop, "shop/jobs").take(20).done()
 
@@ -59,6 +65,7 @@ def exhaust(act, error):
 
 @pytest.mark.essential
 def test_one_application_cannot_exhaust_the_store_with_keys_leases_or_queue_items(shared):
+    began = time.monotonic()
     cli(shared, "quota", "set", "big/", "512KiB")
     with client_of(shared, "hog") as hog, client_of(shared, "shop") as shop:
         watch = shop.watch("shop/key", since=shop.revision())
@@ -87,9 +94,13 @@ def test_one_application_cannot_exhaust_the_store_with_keys_leases_or_queue_item
         with Lock(hog, "big/cleanup"):
             while item := queue.take(0):
                 assert item.done()
-        assert "all is well" in cli(shared, "health")
+        health = json.loads(cli(shared, "health", "-o", "json", status=None))
+        assert health["serves"] and {problem["name"] for problem in health["problems"]} <= BUSY_MACHINE
     log = shared.leader().log()
-    assert [log.count(cause) for cause in ("the prefix 'big/' is limited", "hog is limited")] == [1, 1]
+    # On a slow machine, the test outlasts the rate limit's interval. test_quota_log.py checks that in virtual time.
+    intervals = (time.monotonic() - began) * 1000 // REPEAT_MS
+    assert 1 <= log.count("the prefix 'big/' is limited") <= 1 + intervals
+    assert log.count("hog is limited") == 1
     assert mentions(log, "audit: admin ... quota ... big/")
 
 

@@ -14,6 +14,7 @@ import msgpack
 import pytest
 import zmq
 
+from tests.patience import PATIENT_SECONDS
 from tests.wording import mentions
 from zraft.auth import directory as auth_directory
 from zraft.auth.files import read_cluster_key, read_credentials
@@ -104,13 +105,13 @@ def send(dealer, kind, body=b""):
         dealer.send(msgpack.packb([1, [[1, int(kind), body]]]), zmq.NOBLOCK)
 
 
-def ask(dealer, kind, body=b"", seconds=SECONDS):
+def ask(dealer, kind, body=b"", seconds=PATIENT_SECONDS):
     """Send a request and return the response as (status, body), or None on timeout."""
     send(dealer, kind, body)
     return answer(dealer, seconds)
 
 
-def answer(dealer, seconds=SECONDS):
+def answer(dealer, seconds=PATIENT_SECONDS):
     if not dealer.poll(int(seconds * 1000)):
         return None
     _, _, [[_, status, body]] = msgpack.unpackb(dealer.recv())

@@ -9,6 +9,7 @@ import pytest
 
 import zraft
 from tests.cluster.cluster import Cluster, eventually
+from tests.patience import PATIENT_SECONDS
 from tests.wording import facts, mentions
 from zraft import testing
 from zraft.node.config import load_config
@@ -42,7 +43,7 @@ def test_a_node_without_a_leader_says_why(tmp_path):
         n2.start()
         cluster.leader()
         cluster.wait_converged()  # a leader alone does not mean that it has heard from both remaining voters
-        cluster.run("zraft-cli", "members", "remove", "n3")
+        cluster.run("zraft-cli", f"--timeout={PATIENT_SECONDS}", "members", "remove", "n3")
         eventually("n3 knows of its removal", lambda: n3.status()["role"] == "removed")
         n2.kill()
         wait_for_error(n1.endpoint, "no quorum ... n2 ... zraft-node ... n2.yaml")

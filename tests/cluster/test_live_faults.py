@@ -12,6 +12,7 @@ import pytest
 
 from tests.cluster.cluster import CHAOS, OK, READ, NoAnswer, eventually
 from tests.cluster.recorded_load import RecordedLoad
+from tests.patience import PATIENT_SECONDS
 from tests.wording import mentions
 from zraft import Client
 
@@ -72,7 +73,7 @@ def test_the_leader_is_partitioned_away(cluster):
         chaos(cluster, "partition", old.name, "/", ",".join(others))
         eventually("the new leader serves", lambda: serves_reads(leader_other_than(cluster, old)))
         load.wait_for(50)
-        eventually(f"{old.name} has stepped down", lambda: old.status()["role"] != "leader", 5.0)
+        eventually(f"{old.name} has stepped down", lambda: old.status()["role"] != "leader", PATIENT_SECONDS)
         assert not serves_reads(old)
         term = old.status()["term"]
         time.sleep(0.5)

@@ -16,6 +16,7 @@ import pytest
 from tests.cluster.cluster import READ, WRITE, eventually
 from tests.cluster.probe import Prober, fill
 from tests.cluster.recorded_load import RecordedLoad
+from tests.patience import PATIENT_SECONDS
 from tests.wording import mentions
 from zraft import Client, InvalidRequest
 from zraft.protocol.wire.clients import ResponseStatus
@@ -254,7 +255,7 @@ def test_a_node_that_lost_its_disk_is_replaced_under_the_same_name(cluster):
         eventually("it waits", lambda: cluster.statuses([lost]).get(lost.name, {}).get("role") == "joining")
         eventually("it says so", lambda: mentions(lost.log(), f"is empty ... members replace {lost.name}"))
         assert lost.status()["last_index"] == 0
-        cluster.run("zraft-cli", "members", "replace", lost.name)
+        cluster.run("zraft-cli", f"--timeout={PATIENT_SECONDS}", "members", "replace", lost.name)
         roles = {member["id"]: member["role"] for member in cluster.leader().status()["members"]}
         assert roles == dict.fromkeys(cluster.nodes, "voter")
         load.wait_for(50)

@@ -12,12 +12,14 @@ from tests.cluster.cluster import eventually
 from tests.cluster.probe import fill
 from tests.cluster.recorded_load import RecordedLoad
 from tests.cluster.restoring import wipe_and_restore
+from tests.patience import PATIENT_SECONDS
 from tests.wording import mentions
 from zraft import Client, Compacted, LockLost
 from zraft.client import txn, writes
 from zraft.recipes import Lock, Mirror
 from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
 
+PATIENT_CLI = ("zraft-cli", f"--timeout={PATIENT_SECONDS}")
 OFTEN = {"entries": 200, "keep": 50}
 SEGMENT_BYTES = 16 * 1024 * 1024
 # The number of 512 KiB values in a snapshot: four current ones, plus those in the history.
@@ -185,16 +187,16 @@ def test_backup_wipe_restore(make_cluster, tmp_path):
     with Client(cluster.endpoints, timeout=20.0) as client:
         fill(cluster.endpoints, 600)
         client.delete("filler/7")
-        before, printed = contents(cluster.endpoints), cluster.run("zraft-cli", "range", "").stdout
+        before, printed = contents(cluster.endpoints), cluster.run(*PATIENT_CLI, "range", "").stdout
         old_watch = client.watch("nothing", since=601)
-        answer = json.loads(cluster.run("zraft-cli", "-o", "json", "backup", str(file)).stdout)
+        answer = json.loads(cluster.run(*PATIENT_CLI, "-o", "json", "backup", str(file)).stdout)
         assert answer["bytes"] == file.stat().st_size
         client.set("filler/1", "after the backup")
         restored_us = time.time_ns() // 1000
         made = wipe_and_restore(cluster, file)
         assert all(f"{len(before)} keys at revision 601" in line for line in made), made
         assert contents(cluster.endpoints) == before
-        assert cluster.run("zraft-cli", "range", "").stdout == printed
+        assert cluster.run(*PATIENT_CLI, "range", "").stdout == printed
         assert restored_us < client.set("filler/1", "again") < time.time_ns() // 1000
         with pytest.raises(Compacted):
             next(old_watch)

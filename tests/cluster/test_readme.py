@@ -30,6 +30,8 @@ def section(page, title):
 def typed(cluster, command):
     """Return what a `bin/...` command prints for this cluster."""
     program, *arguments = shlex.split(command)
+    if program == "bin/zraft-cli":  # on a busy machine, a failover can outlast the default timeout
+        arguments.insert(0, f"--timeout={PATIENT_SECONDS}")
     return cluster.run(program.removeprefix("bin/"), *arguments).stdout
 
 

@@ -70,7 +70,7 @@ def test_a_watch_delivers_buffered_changes_once_after_its_client_closes(cluster)
 
 @pytest.mark.essential
 def test_every_operation_by_json_lines(cluster):
-    with cluster.client() as client:
+    with cluster.client(PATIENT_SECONDS) as client:
         client.set("lines/binary", b"\xff")
     node = cluster.followers()[0]
     requests = [

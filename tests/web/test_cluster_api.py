@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.cluster.cluster import ACTORS, eventually
+from tests.patience import PATIENT_SECONDS
 from tests.web.console import Console
 
 
@@ -37,7 +38,7 @@ def test_a_healthy_cluster_is_measured(cluster, console):
     newest = leader["log"]["terms"][-1]
     assert (newest["last"], newest["term"]) == (leader["log"]["last"], view["term"])
     view_when(console, lambda view: all(actor["rate"] for actor in view["nodes"][0]["actors"]))
-    with cluster.client() as client:
+    with cluster.client(PATIENT_SECONDS) as client:
         client.set("measured", "1")
         client.get("measured")
     view_when(console, lambda view: any(point["writes"] and point["p99_ms"] for point in view["history"]))

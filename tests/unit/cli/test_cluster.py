@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from bin.checkout_files import copy_shipped
+from tests.patience import PATIENT_SECONDS
 from tests.unit.cli.fake_client import member, report
 from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cluster as run
@@ -71,9 +72,9 @@ def nodes(configs, scripts):
 
 
 def wait_until(condition):
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + PATIENT_SECONDS
     while not condition():
-        assert time.monotonic() < deadline, "the condition was not met within 10 s"
+        assert time.monotonic() < deadline, "the condition was not met in time"
         time.sleep(0.01)
 
 
@@ -486,8 +487,8 @@ def test_a_second_ctrl_c_kills_immediately(nodes, scripts):
     wait_until(lambda: nodes[0].log_path.read_text() == "up\n")
     started = time.monotonic()
     with Signals() as signals:
-        signal.setitimer(signal.ITIMER_REAL, 0.1)
         signal.signal(signal.SIGALRM, lambda *_: os.kill(os.getpid(), signal.SIGINT))
+        signal.setitimer(signal.ITIMER_REAL, 0.1)
         try:
             assert stop_all(nodes, signals) == ["n1"]
         finally:
@@ -500,8 +501,8 @@ def test_signal_handlers_are_restored():
     with Signals() as signals:
         os.kill(os.getpid(), signal.SIGHUP)
         started = time.monotonic()
-        signals.wait(10)
-        assert time.monotonic() - started < 5
+        signals.wait(2 * PATIENT_SECONDS)
+        assert time.monotonic() - started < PATIENT_SECONDS
         assert signals.stops == 1
     assert signal.getsignal(signal.SIGINT) is before
 

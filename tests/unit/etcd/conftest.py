@@ -7,6 +7,7 @@ from threading import Thread
 import pytest
 
 from tests.leaks import check_tasks, no_leaks  # noqa: F401
+from tests.patience import PATIENT_SECONDS
 from tests.unit.etcd.memory_client import MemoryClient
 from zraft.etcd.gateway import Gateway
 
@@ -25,7 +26,7 @@ def serving(**options):
     thread = Thread(target=loop.run_forever)
 
     def run(coroutine):
-        return asyncio.run_coroutine_threadsafe(coroutine, loop).result(10)
+        return asyncio.run_coroutine_threadsafe(coroutine, loop).result(PATIENT_SECONDS)
 
     thread.start()
     try:
@@ -38,7 +39,7 @@ def serving(**options):
     finally:  # after a failed test, the thread would keep pytest from exiting
         run(loop.shutdown_default_executor())
         loop.call_soon_threadsafe(loop.stop)
-        thread.join(10)
+        thread.join(PATIENT_SECONDS)
         loop.close()
 
 

@@ -222,7 +222,8 @@ async def test_tokens_and_streams_survive_a_key_rotation(rig):
 
 
 @with_rig
-async def test_a_token_from_a_gateway_with_other_files_is_logged_with_a_hint(rig, clock, caplog):
+async def test_a_token_from_a_gateway_with_other_files_is_logged_with_a_hint(rig, clock, caplog, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.transport.tls.LOG_INTERVAL_SECONDS", 3600)  # or a slow run would log it again
     await rig.start(token_ttl_seconds=60)
     token, other = await rig.login(), await rig.login("other")
     clock.ahead_s = 60

@@ -25,6 +25,7 @@ def few_feeds(monkeypatch):
     monkeypatch.setattr(shared_feed, "MIN_FEEDS", 4)
     monkeypatch.setattr("zraft.etcd.feeds.CATCH_UP_SECONDS", 30)
     monkeypatch.setattr(subscriptions, "REPORT_SECONDS", 600)
+    monkeypatch.setattr(shared_feed, "REPORT_SECONDS", 600)  # it has a copy
 
 
 class Requests:
@@ -146,10 +147,7 @@ async def test_large_values_of_other_keys_are_not_received_for_long(client, api,
 
 
 @with_api
-async def test_the_feeds_separate_if_other_keys_change_more_often_than_they_would_be_polled(
-    client, api, monkeypatch, caplog
-):
-    monkeypatch.setattr(shared_feed, "REPORT_SECONDS", 600)
+async def test_the_feeds_separate_if_other_keys_change_more_often_than_they_would_be_polled(client, api, caplog):
     stream, shared = await sharing(api), api._feeds.shared
     for _ in range(shared_feed.WASTED_BATCHES_PER_FEED * len(KEYS) + 1):
         assert shared.task is not None
@@ -266,8 +264,7 @@ async def test_a_huge_delete_reaches_a_prefix_watch_that_encloses_other_watches(
 
 
 @with_api
-async def test_a_watched_load_of_large_values_leaves_the_shared_feed(client, api, monkeypatch):
-    monkeypatch.setattr(shared_feed, "REPORT_SECONDS", 600)
+async def test_a_watched_load_of_large_values_leaves_the_shared_feed(client, api):
     await sharing(api)
     files, shared = await watching(api, b"w/file"), api._feeds.shared
     for _ in range(2):

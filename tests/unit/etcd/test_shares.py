@@ -209,7 +209,9 @@ async def teams_of(rig, protocol, names=("app", "other")):
 
 
 def limited(caplog, unit):
-    return [text.split("'")[1] for text in caplog.messages if text.startswith("limiting the") and unit in text]
+    """Return the identities in the order in which they were first limited. A slow run logs them again."""
+    names = (text.split("'")[1] for text in caplog.messages if text.startswith("limiting the") and unit in text)
+    return list(dict.fromkeys(names))
 
 
 @pytest.mark.slow

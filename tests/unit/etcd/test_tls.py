@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime
 from textwrap import indent
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -24,6 +25,7 @@ from zraft.cli.etcd import cli
 from zraft.errors import ConfigError
 from zraft.etcd.gateway import Gateway
 from zraft.etcd.transport.certificates import Certificates
+from zraft.etcd.transport.tls import RejectionLog
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 
@@ -80,7 +82,8 @@ def test_json_for_a_client_that_prefers_http2(secured, pki, version):
 
 
 @pytest.mark.parametrize("alert", ["certificate required", "certificate expired", "unknown ca"])
-def test_a_refused_client_learns_why(secured, pki, other, alert, caplog):
+def test_a_refused_client_learns_why(secured, pki, other, alert, caplog, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.transport.tls.LOG_INTERVAL_SECONDS", 3600)  # or a slow run would log it again
     pair = {"certificate expired": pki.issue("app", **EXPIRED), "unknown ca": other.issue("app")}.get(alert)
     for _ in range(3):
         with connect(secured, pki.context(pair)) as connection, pytest.raises(ssl.SSLError, match=alert):
@@ -235,6 +238,17 @@ def test_one_refused_client_does_not_hide_another(secured, pki, caplog):
     with socket.create_connection(("127.0.0.1", secured.port), 30) as plain:
         plain.sendall(b"PRI * HTTP/2.0\r\n\r\n")
         eventually("the second reason is logged", lambda: "must use https" in caplog.text)
+
+
+def test_a_reason_for_refusals_is_logged_once_in_ten_seconds(caplog, monkeypatch):
+    clock = Mock()
+    monkeypatch.setattr("zraft.etcd.transport.tls.time", clock)
+    rejections, counts = RejectionLog(), []
+    for now in (100, 109.9, 110, 119.9):
+        clock.monotonic.return_value = now
+        rejections.add(Mock(), "unknown ca")
+        counts.append(caplog.text.count("unknown ca"))
+    assert counts == [1, 1, 2, 2]
 
 
 def test_each_renewal_is_logged_once(pki, caplog):

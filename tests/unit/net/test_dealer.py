@@ -14,6 +14,7 @@ import pytest
 import zmq
 
 from tests.loopback import needs_ipv6
+from tests.patience import PATIENT_SECONDS
 from tests.unit.eventually import eventually
 from zraft.local.ports import PortReservation
 from zraft.net import dealer as module
@@ -32,7 +33,7 @@ needs_second_address = pytest.mark.skipif(sys.platform != "linux", reason="requi
 def look_up(host, port, *rest):
     if host not in NAMES:
         return look_up_number(host, port, *rest)
-    silence.wait(20)
+    silence.wait(2 * PATIENT_SECONDS)
     if not NAMES[host]:
         raise socket.gaierror(socket.EAI_AGAIN, "no name server")
     return [entry for address in NAMES[host] for entry in look_up_number(address, port, 0, socket.SOCK_STREAM)]
@@ -90,7 +91,7 @@ def test_a_hung_lookup_does_not_block_other_connections(context):
     begun = time.monotonic()
     assert not named.send(b"early")
     eventually(lambda: other.send(b"by number"))
-    assert time.monotonic() - begun < 5 and router.recv_multipart()[1] == b"by number"
+    assert time.monotonic() - begun < PATIENT_SECONDS and router.recv_multipart()[1] == b"by number"
     silence.set()
     eventually(lambda: named.send(b"by name"))
     assert router.recv_multipart()[1] == b"by name"

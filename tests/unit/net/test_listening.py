@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from tests.patience import PATIENT_SECONDS
 from tests.unit.eventually import eventually
 from tests.unit.ports.tcp_bench import tcp_port
 from tests.wording import facts
@@ -77,7 +78,7 @@ def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, m
     waiting.join(0.1)
     assert waiting.is_alive()
     names["late.test"] = ["192.0.2.1", "127.0.0.1"]
-    waiting.join(10)
+    waiting.join(PATIENT_SECONDS)
     assert not waiting.is_alive()
     assert caplog.messages == [
         "tcp://late.test:7101 is not a local address yet (Name or service not known): waiting for it; "
@@ -103,7 +104,8 @@ def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
         port.close()
 
 
-def test_bind_fails_immediately_if_the_port_has_a_listener():
+def test_bind_fails_immediately_if_the_port_has_a_listener(monkeypatch):
+    monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 2 * PATIENT_SECONDS)
     with socket.create_server(("127.0.0.1", 0)) as server:
         begun = time.monotonic()
         with pytest.raises(PortInUse, match=facts("in use ... listens there")):

@@ -1,6 +1,5 @@
 """Network ports: which addresses get a link, and when a port must be polled again."""
 
-import time
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -40,9 +39,7 @@ def test_bulk_traffic_does_not_block_heartbeats(context, exit_stack):
     peer.setsockopt(zmq.RCVHWM, 1)
     port = exit_stack.enter_context(peer_port(context))
     port.set_peers({"n2": f"tcp://127.0.0.1:{peer.bind_to_random_port('tcp://127.0.0.1')}"})
-    deadline = time.monotonic() + 10
-    while not (port.send("n2", b"hello") and port.send("n2", b"hello", bulky=True)) and time.monotonic() < deadline:
-        time.sleep(0.01)
+    eventually(lambda: port.send("n2", b"hello") and port.send("n2", b"hello", bulky=True))
     for _ in range(1_000):
         if not port.send("n2", bytes(100_000), bulky=True):
             break
