@@ -120,6 +120,13 @@ def test_a_recipe_passes_every_argument_on_and_ignores_the_private_method_of_a_s
     assert signature.bind(*shared.call_args.args, **shared.call_args.kwargs) == signature.bind(recipe, **arguments)
 
 
+@pytest.mark.parametrize(("cls", "name"), [(recipes.Leaders, "__next__"), (recipes.AsyncLeaders, "__anext__")])
+def test_an_iterator_ignores_the_private_method_of_a_subclass(cls, name):
+    method, leaders = getattr(cls, name), object.__new__(type("Subclass", (cls,), {"_next": None}))
+    with mock.patch.object(cls.__base__, "_next", return_value=mock.sentinel.result):
+        check_result(method, method(leaders))
+
+
 @pytest.mark.parametrize("cls", CLIENTS)
 def test_set_and_get_are_the_first_operations(cls):
     assert [name for name in vars(cls) if name in OPERATIONS][:2] == ["set", "get"]
