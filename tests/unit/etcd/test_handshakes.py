@@ -32,10 +32,11 @@ class Rig:
 
         return SimpleNamespace(do_handshake=do_handshake)
 
-    def connect(self, data):
+    def connect(self, data, after_seconds=0):
         connection, tcp = TlsConnection(self, asyncio.Protocol(), RejectionLog(), self.queue), Mock()
         tcp.is_closing = lambda: tcp.abort.called or tcp.close.called
         connection.connection_made(tcp)
+        self.now += after_seconds
         connection.data_received(data)
         return connection
 
@@ -61,25 +62,25 @@ async def test_handshakes_get_as_much_time_as_the_other_work(rig):
         assert len(await rig.iteration()) == steps
 
 
-async def test_handshakes_in_progress_go_first_and_the_others_keep_their_order(rig):
-    a, _, c, _ = map(rig.connect, (b"a", b"b", b"c", b"d"))
+async def test_later_steps_do_not_lengthen_the_next_slice(rig):
+    a, _, c, *_ = map(rig.connect, (b"a", b"b", b"c", b"d", b"e"))
     assert await rig.iteration() == [b"a", b"b"]
-    a.data_received(b"finished")
+    for _ in range(5):
+        a.data_received(b"more")
     c.data_received(b", continued")
-    assert await rig.iteration() == [b"finished", b"c, continued"]
+    assert await rig.iteration() == [b"c, continued", b"d"]
 
 
 async def test_only_the_time_of_the_client_counts_toward_the_timeout(rig, monkeypatch):
     call_later = Mock()
     monkeypatch.setattr("zraft.etcd.transport.tls.asyncio", Mock(get_running_loop=lambda: Mock(call_later=call_later)))
-    connection = rig.connect(b"hello")
-    for left_seconds in (10, 6, 2):
-        assert call_later.return_value.cancel.call_count == call_later.call_count
-        rig.now += 20
-        await rig.iteration()
-        call_later.assert_called_with(pytest.approx(left_seconds, abs=0.1), connection.abort)
-        rig.now += 4
-        connection.data_received(b"more")
+    connection = rig.connect(b"hello", after_seconds=4)
+    call_later.return_value.cancel.assert_called_once()
+    rig.now += 20
+    await rig.iteration()
+    connection.data_received(b"more")
+    assert [call.args for call in call_later.call_args_list] == [(10, connection.abort), (6, connection.abort)]
+    call_later.return_value.cancel.assert_called_once()
 
 
 @pytest.mark.parametrize("end", ["close", "abort"])
@@ -99,12 +100,12 @@ async def test_a_client_that_gives_up_is_freed_before_its_turn(rig):
     assert not rig.steps
 
 
-async def test_the_last_bytes_of_a_handshake_in_progress_are_processed(rig):
+async def test_a_handshake_in_progress_does_not_wait(rig):
+    """Its last bytes may carry a request, which the end of the connection must not overtake."""
     connection = rig.connect(b"hello")
     await rig.iteration()
-    connection.data_received(b"alert")
-    connection.eof_received()
-    assert rig.steps == [b"hello", b"alert"]
+    connection.data_received(b"finished")
+    assert rig.steps == [b"hello", b"finished"]
 
 
 async def test_a_queued_connection_buffers_at_most_one_record(rig):

@@ -73,12 +73,12 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
     def data_received(self, data: bytes) -> None:
         if self._is_established:
             self._receive(data)
-        elif not self._is_rejected:
+        elif not self._has_started:
             self._enqueue(data)
-
-    def eof_received(self) -> None:
-        if self._has_started and self._queued:  # a request, or the alert that explains why the client has left
-            self._take_turn()
+        elif not self._is_rejected:
+            began = time.monotonic()
+            self._receive(data)
+            self._queue.exclude(time.monotonic() - began)
 
     def pause_writing(self) -> None:
         self._protocol.pause_writing()
@@ -142,7 +142,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         if not self._queued:
             self._timeout.cancel()
             self._left_seconds = self._deadline - time.monotonic()
-            self._queue.add(self._take_turn, is_new=not self._has_started)
+            self._queue.add(self._take_turn)
         self._queued += data
         if len(self._queued) > RECORD_BYTES:  # no limit on request buffers covers these bytes yet
             self._take_turn()
