@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.pki import EXPIRED, Pki
 from tests.unit.etcd.conftest import serving
-from tests.unit.etcd.test_tls import accepts
+from tests.unit.etcd.http_client import accepts
 from zraft.errors import ConfigError
 from zraft.etcd.auth.identities import Identities
 from zraft.etcd.errors import EtcdError
@@ -57,6 +57,18 @@ def test_client_ca_is_the_earlier_of_the_last_root_and_the_last_issuing_ca(pki, 
         ([("issuing", 2100), ("future", 2200, 2150)], 2100),
     ):
         assert trusting(pki, *(pem(*each, **encoding) for each in bundle)).validity["client_ca"].end.year == year
+
+
+def test_an_expired_ca_on_which_no_client_depends_does_not_count(pki):
+    cross_signature = [pem("root", 2010, issuer="former")]
+    retired_chain = [pem(subject, 2010, issuer="former") for subject in ("former", "issuing")]
+    for expired in (cross_signature, retired_chain):
+        assert trusting(pki, pem("root"), *expired).validity["client_ca"].end.year == 2100
+
+
+def test_the_trusted_format_of_openssl_is_not_reported_as_an_invalid_encoding(pki):
+    with pytest.raises(ConfigError, match="expected PEM"):
+        trusting(pki, pem("root").replace("CERTIFICATE", "TRUSTED CERTIFICATE"))
 
 
 def test_a_server_chain_may_have_names_in_latin_1():

@@ -1,12 +1,10 @@
 """TLS on the gateway: refusals, limits, invalid files and renewal."""
 
 import base64
-import http.client
-import json
 import os
 import socket
 import ssl
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing
 from datetime import datetime
 from textwrap import indent
 from types import SimpleNamespace
@@ -20,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.pki import EXPIRED, Pki
 from tests.unit.etcd.conftest import serving
-from tests.unit.etcd.http_client import http_request
+from tests.unit.etcd.http_client import accepts, connect, http_request, post
 from zraft.cli.etcd import cli
 from zraft.errors import ConfigError
 from zraft.etcd.gateway import Gateway
@@ -50,23 +48,6 @@ def secured(pki, tmp_path, monkeypatch):
     files = [tmp_path / "..data" / path.name for path in (pki.certificate, pki.key, pki.ca)]
     with serving(certificates=Certificates(*files)) as gateway:
         yield gateway
-
-
-@contextmanager
-def connect(gateway, context):
-    with closing(http.client.HTTPSConnection("127.0.0.1", gateway.port, timeout=30, context=context)) as connection:
-        yield connection
-
-
-def post(connection, path="cluster/member/list", **fields):
-    connection.request("POST", f"/v3/{path}", json.dumps(fields))
-    return json.load(connection.getresponse())
-
-
-def accepts(gateway, context):
-    with suppress(ssl.SSLError), connect(gateway, context) as connection:
-        return "members" in post(connection)
-    return False
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime, timezone
+from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -119,7 +120,7 @@ def _parse(path: Path, content: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(content)
     except (ValueError, x509.InvalidVersion):
-        if _count_with_openssl(path):
+        if b"-----BEGIN CERTIFICATE-----" in content and _count_with_openssl(path):
             example = "such as `&` or `*` in a name of the type PrintableString"
             raise ConfigError(f"{path}: a certificate has an invalid encoding, {example}; reissue it") from None
         raise ConfigError(f"{path}: expected PEM certificates") from None
@@ -171,12 +172,18 @@ def _check_authorities(path: Path, authorities: list[x509.Certificate]) -> Valid
     """Return the period of the last root or of the last issuing CA, whichever ends first. Clients may need both."""
     _check_dates(path, authorities)
     now = datetime.now(timezone.utc)
-    kinds: dict[bool, list[Validity]] = {}
-    for each in authorities:
-        if each.not_valid_before_utc <= now:
-            period = Validity(each.not_valid_before_utc, each.not_valid_after_utc)
-            kinds.setdefault(_Fields(each).is_root, []).append(period)
-    return min((max(periods, key=lambda each: each.end) for periods in kinds.values()), key=lambda each: each.end)
+    periods = {
+        _Fields(each): Validity(each.not_valid_before_utc, each.not_valid_after_utc)
+        for each in authorities
+        if each.not_valid_before_utc <= now
+    }
+    roots = [each for each in periods if each.is_root]
+    root_names = {each.subject for each in roots}
+    retired = root_names - {each.subject for each in roots if periods[each].end >= now}
+    # No client depends on a cross-signature of a trusted root, or on a CA below an expired one.
+    issuing = [each for each in periods if each.subject not in root_names and each.issuer not in retired]
+    end = attrgetter("end")
+    return min((max((periods[each] for each in kind), key=end) for kind in (roots, issuing) if kind), key=end)
 
 
 def _warn_of_ignored_entries(path: Path, authorities: list[x509.Certificate], context: ssl.SSLContext) -> None:
