@@ -110,6 +110,7 @@ def test_a_call_that_gives_up_early_leads_the_next_one_to_the_new_leader(script,
     script.sent()
     script.down = {C}
     if is_canceled:
+        assert probed(script, 0.15) == []
         script.core.cancel(read.call)
     assert probed(script, 0.2) == [B]
     script.down = set()
@@ -123,7 +124,10 @@ def test_a_call_that_gives_up_early_leads_the_next_one_to_the_new_leader(script,
 def test_calls_that_say_nothing_about_the_leader_ask_no_other_node(script):
     script.submit(requests.watch(0, b"k", None), 1.0)
     script.submit(requests.snapshot(0), 1.0, A)
-    script.submit(requests.get_value("k")._replace(kind=RequestKind.READ_HERE), 0.2)
+    script.submit(requests.get_value("k")._replace(kind=RequestKind.READ_HERE), 0.9)
+    unwanted = script.get()
+    script.sent()
+    script.core.cancel(unwanted.call)
     assert probed(script, 2) == []
 
 

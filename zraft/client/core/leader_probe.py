@@ -5,8 +5,8 @@ successor. A shorter timeout would mistake every slow link for a failure. So onc
 request with each other node, and moves when one of them responds that it leads.
 
 A leader can also be replaced without knowing it, and still respond to pings. So a client does the same once a call has
-waited for half a second, has timed out or was canceled. So does a client whose requests are forwarded, to return to a
-direct connection as soon as one works.
+waited for half a second, or has timed out. So does a client whose requests are forwarded, to return to a direct
+connection as soon as one works.
 """
 
 from __future__ import annotations
