@@ -41,7 +41,7 @@ def sync_directory(path: Path) -> None:
             os.close(handle)
     except OSError as error:
         # Some shared folders cannot sync a directory, and one that is writable need not be readable.
-        if error.errno not in (*_NOT_SUPPORTED, errno.EBADF, errno.EACCES):
+        if error.errno not in (*_NOT_SUPPORTED, errno.EBADF, errno.EACCES, errno.EPERM):
             raise
 
 

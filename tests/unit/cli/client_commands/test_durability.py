@@ -93,7 +93,7 @@ def test_new_directories_for_credentials_are_durable(syncs):
     assert all(map(syncs.is_durable, [".", "c"]))
 
 
-@pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOTSUP, errno.EBADF])
+@pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOTSUP, errno.EBADF, errno.EPERM])
 def test_a_file_system_that_cannot_sync_directories_is_usable(syncs, code):
     syncs.error = code
     for command in ("auth init auth", "auth remove auth admin"):
