@@ -13,8 +13,15 @@ from zraft.client.contention import Turns
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.reprs import format_repr, quoted
+from zraft.client.reprs import Repr, attributes, quoted
 from zraft.client.waiting import Waiting
+
+
+def _describe(client: BaseClient) -> str:
+    own = attributes(client)
+    if "_namespace_prefix" in own:
+        return f"{_describe(own['_root_client'])} namespace {quoted(own['_namespace_prefix'])}"
+    return f"{type(client).__name__} {','.join(own['_endpoints'])}"
 
 
 class BaseClient:
@@ -50,11 +57,7 @@ class BaseClient:
         """Pickle only the settings. The copy opens its own connections and session, as after a fork."""
         return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
-    def __repr__(self) -> str:
-        root = vars(self).get("_root_client", self)
-        prefix = quoted(vars(self).get("_namespace_prefix"))
-        endpoints = ",".join(vars(root).get("_endpoints", ()))
-        return format_repr(self, type(root).__name__, endpoints, prefix and f"namespace {prefix}")
+    __repr__: Any = Repr(_describe)
 
     @property
     def namespace_prefix(self) -> bytes:

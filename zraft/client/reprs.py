@@ -1,24 +1,53 @@
-"""The `repr` of clients and recipes.
+"""The `repr` of clients and recipes, such as ``<Lock 'locks/a' at 0x7f...>``.
 
-Debuggers and error reporters call it at any time, even on an object whose `__init__` has failed. So it uses only
-attributes that the constructor sets, and looks them up in `vars`, which runs no property of a subclass. Caches use it
-as a key, so it never changes afterwards, and includes the address.
+Debuggers and error reporters call it at any time, even on an object whose `__init__` has failed. So it reads only
+attributes that the constructor sets, and runs no code of a subclass to get them. Caches use it as a key, so it never
+changes afterwards, and includes the address.
 """
 
 from __future__ import annotations
 
-
-def format_repr(instance: object, class_name: str, *details: str) -> str:
-    return f"<{' '.join([class_name, *filter(None, details)])} at {id(instance):#x}>"
-
-
-def named_repr(instance: object, name: object) -> str:
-    """Return a text such as ``<Lock 'locks/a' at 0x7f...>``. The name is None if it has not been set yet."""
-    return format_repr(instance, type(instance).__name__, quoted(name))
+from collections.abc import Callable
+from types import MethodType
+from typing import Any
 
 
-def quoted(name: object) -> str:
-    """Return a key or name with its control characters escaped, and "" for anything else."""
-    if isinstance(name, bytes):
-        name = name.decode(errors="replace")
-    return repr(name) if isinstance(name, str) else ""
+class Repr:
+    """A `__repr__` that shows the result of `describe`, unless a user's mixin has a `__repr__` of its own.
+
+    Like `object.__repr__`, it is not a function. A decorator that logs the arguments of all functions of a class would
+    otherwise wrap it, and call itself without end.
+    """
+
+    def __init__(self, describe: Callable[[Any], str]) -> None:
+        self._describe = describe
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._owner: Any = owner
+
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., str]:
+        return self if instance is None else MethodType(self, instance)
+
+    def __call__(self, instance: Any) -> str:
+        if isinstance(inherited := super(self._owner, instance).__repr__, MethodType):
+            return str(inherited())
+        try:
+            text = self._describe(instance)
+        except (AttributeError, KeyError, TypeError):  # it is half-built, or a subclass has replaced an attribute
+            text = type(instance).__name__
+        return f"<{text} at {id(instance):#x}>"
+
+
+def named_repr(name_in: Callable[[dict[str, Any]], bytes | str]) -> Any:
+    """Return a `__repr__` that shows the class, and the name that `name_in` finds among the object's attributes."""
+    return Repr(lambda instance: f"{type(instance).__name__} {quoted(name_in(attributes(instance)))}")
+
+
+def attributes(instance: object) -> dict[str, Any]:
+    """Like `vars`, but bypass a subclass's `__getattribute__`."""
+    found: dict[str, Any] = object.__getattribute__(instance, "__dict__")
+    return found
+
+
+def quoted(name: bytes | str) -> str:
+    return repr(name if isinstance(name, str) else name.decode(errors="replace"))

@@ -246,8 +246,7 @@ class _Leaders:
         self._name = name
         self._reported: tuple[bytes, int] | None = None  # key and mod revision
 
-    def __repr__(self) -> str:
-        return named_repr(self, vars(self).get("_name"))
+    __repr__ = named_repr(lambda own: own["_name"])
 
     async def _next(self) -> KeyValue:
         """Wait for a leader or value that has not been reported yet."""

@@ -119,8 +119,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._loaded = False
         self._closed = False
 
-    def __repr__(self) -> str:
-        return named_repr(self, vars(self).get("_prefix"))
+    __repr__ = named_repr(lambda own: own["_prefix"])
 
     @property
     def revision(self) -> int:
@@ -315,7 +314,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                 await self._close()
 
     def __may_report(self, error: ZraftError) -> bool:
-        """Only a response ends a rejection. If an outage replaced it, the old values would be readable again."""
+        """Only a response ends a rejection. If another error replaced it, the old values would be readable again."""
         return isinstance(error, InvalidRequest) or not isinstance(self._error, InvalidRequest)
 
     async def __back_off(self, error: ZraftError) -> None:
@@ -345,7 +344,8 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
     async def _close(self) -> None:
         self._closed = True
         _open_mirrors.pop(id(self), None)
-        self._error = Closed(f"{self._title} is closed")
+        if self.__may_report(closed := Closed(f"{self._title} is closed")):
+            self._error = closed
         self._wake()
         if self._watch is not None:
             await self._watch.close()
@@ -429,7 +429,7 @@ class Mirror(_Mirror):
             finish(self._client.waiting.sleep(RELOAD_POLL_SECONDS))
 
     def close(self) -> None:
-        """Stop updating. The last values remain readable.
+        """Stop updating. A readable mirror keeps its last values.
 
         It waits for a running `on_change` until that has run for 12 s, and then leaves it running in its thread.
         """
@@ -534,7 +534,7 @@ class AsyncMirror(_Mirror):
             raise Closed(f"{self._title} cannot be started again until its on_change has returned")
 
     async def close(self) -> None:
-        """Stop updating, and cancel `on_change` if it is running. The last values remain readable.
+        """Stop updating, and cancel `on_change` if it is running. A readable mirror keeps its last values.
 
         It waits at most 12 s for the canceled `on_change` to end.
         """

@@ -90,7 +90,7 @@ def test_a_rejected_mirror_raises_and_reports_the_difference_when_it_recovers(no
     assert caplog.text.count("is stale") == 1
 
 
-def test_an_outage_after_a_rejection_does_not_make_the_values_readable_again(node, client, monkeypatch):
+def test_after_a_rejection_neither_an_outage_nor_close_makes_the_values_readable_again(node, client, monkeypatch):
     client.set("c/a", "1")
     errors = [zraft.PermissionDenied("revoked"), zraft.Unavailable("silent"), zraft.Unavailable("silent")]
 
@@ -103,6 +103,8 @@ def test_an_outage_after_a_rejection_does_not_make_the_values_readable_again(nod
         eventually(lambda: not errors)
         with pytest.raises(zraft.PermissionDenied, match="is stale: revoked"):
             config.get("c/a")
+    with pytest.raises(zraft.PermissionDenied, match="is stale: revoked"):
+        config.get("c/a")
 
 
 def test_an_outage_is_reported_and_leaves_the_values_readable(node, client, monkeypatch, caplog):

@@ -1,5 +1,6 @@
 """A `repr` shows the public class, the endpoints or name, and the address, and nothing else."""
 
+import inspect
 from dataclasses import dataclass
 
 import pytest
@@ -71,3 +72,38 @@ def test_a_subclass_keeps_its_own_name(cls, arguments):
 
     check_repr(recipe := Named(), "Named 'a'")
     assert recipe._name == "own"
+
+
+@pytest.mark.parametrize("cls", [zraft.Client, recipes.Lock])
+def test_a_test_double_with_other_attributes(cls):
+    class Fake(cls):
+        def __init__(self):
+            self._endpoints = self._name = None
+
+    check_repr(Fake(), "Fake")
+
+
+def test_a_mixin_keeps_its_repr():
+    class Mixin:
+        def __repr__(self):
+            return "own"
+
+    assert repr(object.__new__(type("Mixed", (recipes.Lock, Mixin), {}))) == "own"
+
+
+def test_code_that_traces_an_object_can_show_it():
+    seen = []
+
+    class Traced(zraft.AsyncClient):
+        def __getattribute__(self, name):
+            seen.append(repr(self))
+            return super().__getattribute__(name)
+
+    def traced(function):
+        return lambda *arguments: seen.append(repr(arguments)) or function(*arguments)
+
+    for name, function in inspect.getmembers(Traced, inspect.isfunction):
+        setattr(Traced, name, traced(function))
+    instance = Traced("127.0.0.1:1")
+    check_repr(instance, "Traced tcp://127.0.0.1:1")
+    assert zraft.AsyncClient.__repr__(instance) in seen

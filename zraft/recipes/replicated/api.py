@@ -89,8 +89,7 @@ class _Replicated(Generic[T]):
         self._new_engine = partial(Engine, awaited(client), self.__name, checkpoint_every, chunk_bytes)
         self._engine: Engine | None = None
 
-    def __repr__(self) -> str:
-        return named_repr(self, vars(self).get("_Replicated__name"))
+    __repr__ = named_repr(lambda own: own["_Replicated__name"])
 
     def _running(self) -> Engine:
         if self._engine is None:
