@@ -37,7 +37,8 @@ def main() -> None:
         except (OSError, OverflowError) as error:
             sys.exit(f"error: cannot listen on port {port}: {error}")
         print(f"serving http://127.0.0.1:{port}/", flush=True)
-        server.serve_forever()
+        with server:
+            server.serve_forever()
 
 
 if __name__ == "__main__":

@@ -1,7 +1,11 @@
-"""A warnings filter that a node inherits cannot stop it."""
+"""A node emits no warning, and a warnings filter that it inherits cannot stop it."""
 
 import os
+import subprocess
+import sys
+from contextlib import closing
 
+from zraft.local.ports import PortReservation
 from zraft.testing import Cluster
 
 SITE = """
@@ -28,3 +32,13 @@ def test_a_node_logs_warnings_that_the_environment_turns_into_errors(tmp_path, m
             client.set("k", "v")
         log = cluster.nodes["n1"].log()
     assert "deprecated import" in log and "deprecated call" in log
+
+
+def test_a_program_that_restarts_its_node_and_leaves_it_running_gets_no_warning(tmp_path):
+    with closing(PortReservation()) as ports:
+        member = {kind: f"tcp://127.0.0.1:{ports.take()}" for kind in ("client", "peer")}
+        config = {"node": "n1", "data_dir": str(tmp_path), "cluster": {"n1": member}}
+        program = f"import zraft; zraft.start_node({config}).stop(); node = zraft.start_node({config})"
+        environment = {**os.environ, "PYTHONWARNINGS": "always"}
+        done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True)
+    assert done.returncode == 0 and "Warning" not in done.stderr and "Traceback" not in done.stderr, done.stderr

@@ -23,6 +23,14 @@ if IS_UNIX:
     from zraft.node.sharing import Share, above_standard_streams
 
 
+class _NodeProcess(subprocess.Popen[bytes]):
+    """A node ends by itself after its application, so leaving it running deserves no `ResourceWarning`."""
+
+    def __del__(self) -> None:
+        if finalize := getattr(super(), "__del__", None):  # which lets `subprocess` reap it later; gevent has none
+            finalize(_warn=lambda *_, **__: None)
+
+
 class EmbeddedNode:
     """A node from `start_node`. As a context manager, it stops the node at the end of the block."""
 
@@ -156,7 +164,7 @@ def _start_process(name: str, plan: Plan, *descriptors: int) -> subprocess.Popen
     with open(read_end, "rb") as reports, open(write_end, "wb"):
         command = python_command("zraft.node.child", json.dumps({**plan, "pipe": write_end}))
         try:
-            process = subprocess.Popen(
+            process = _NodeProcess(
                 command,
                 env=python_environment(),
                 stdin=subprocess.DEVNULL,

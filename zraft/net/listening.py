@@ -7,6 +7,7 @@ import errno
 import logging
 import time
 from collections.abc import Callable, Iterable
+from contextlib import closing
 
 import zmq
 
@@ -67,7 +68,8 @@ def _why_not_local(address: str) -> str:
         for endpoint in find_addresses(address):
             host = split_endpoint(endpoint)[0]
             try:
-                _socket.socket(_socket.AF_INET6 if ":" in host else _socket.AF_INET).bind((host, 0))
+                with closing(_socket.socket(_socket.AF_INET6 if ":" in host else _socket.AF_INET)) as probe:
+                    probe.bind((host, 0))
                 return ""
             except OSError as error:
                 failure = error.strerror or str(error)
