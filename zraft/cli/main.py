@@ -104,7 +104,7 @@ class LazyCommands(UserDict[str, Any]):
         return found
 
 
-cli.commands = LazyCommands(COMMANDS)
+cli.commands = LazyCommands(COMMANDS)  # type: ignore[assignment, unused-ignore]
 
 
 @cli.command("completion", short_help="Set up shell completion.")

@@ -24,7 +24,7 @@ Show = Callable[[int, int], None]
 @contextmanager
 def progress_bar(label: str) -> Iterator[Show]:
     """Show a progress bar if stderr is a terminal. Yields a callback that takes the amount done and the total."""
-    bar = None
+    bar = None  # type: ignore[var-annotated, unused-ignore]
 
     def show(done: int, total: int) -> None:
         nonlocal bar

@@ -68,7 +68,7 @@ class ExitStatus(IntEnum):
 class Failure(click.ClickException):
     """Exits the program with a one-line message on stderr and the given status."""
 
-    exit_code: int  # type: ignore[misc]  # click has one status for the whole class
+    exit_code: int  # type: ignore[misc, unused-ignore]  # click has one status for the whole class
 
     def __init__(self, message: str, status: ExitStatus, context: click.Context | None = None) -> None:
         super().__init__(message)
