@@ -109,6 +109,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._size = 0
         self._revision = 0
         self._error: ZraftError | None = None
+        self.__logged: type[Exception] | None = None  # the kind of unexpected error that keeps the mirror stale
         self._callback: Deadline | None = None  # while `on_change` runs: when it counts as hung
         self._watch: RecipeWatch | None = None
         self._waiters: dict[Signal, int] = {}
@@ -267,7 +268,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
             del self._values[key]
         self._revision = revision
         if self._error is not None and not self._closed:
-            self._error = None
+            self._error = self.__logged = None
             log.info("%s is being updated again", self._title)
         if (pid := os.getpid()) in self._reload_by_pid:
             self._reload_by_pid[pid] = None
@@ -325,7 +326,8 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
     async def __prepare_reload(self, unexpected: Exception) -> None:
         """Report the error and drop the watch, which may have moved past changes that were not applied."""
         text = f"unexpected error: {unexpected!r}"
-        if text != str(self._error):
+        if type(unexpected) is not self.__logged:
+            self.__logged = type(unexpected)
             log.error("%s is stale at revision %d: %s", self._title, self._revision, text, exc_info=unexpected)
         watch, self._watch = self._watch, None
         if watch is not None:
