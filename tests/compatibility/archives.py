@@ -19,6 +19,7 @@ def archives_since(first: str, name: str) -> dict[str, Path]:
 
 def extract(archive: Path, folder: Path) -> Path:
     with tarfile.open(archive) as files:
+        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.12 and 3.13 warn without one
         files.extractall(folder)
     return folder
 
