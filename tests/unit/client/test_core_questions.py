@@ -89,6 +89,20 @@ def test_a_question_makes_the_client_ask_the_others_to_report_when_they_lead(scr
     assert [(again.endpoint, again.body) for again in script.sent()[:2]] == [(C, each.body) for each in attempts]
 
 
+@pytest.mark.parametrize("is_same_node", [False, True])
+def test_the_new_leader_also_gets_the_calls_of_a_node_that_the_search_has_left(script, is_same_node):
+    """A former leader rejects its writes, but can keep a read that waits for its hung disk."""
+    if is_same_node:
+        script.frontend_id[C] = script.frontend_id[A]
+    _, (kept, rejected) = two_reads(script)
+    ask_and_wait(script, 0)
+    script.response(rejected, NOT_LEADER)
+    assert script.next_attempt().endpoint == B
+    script.response(script.leader_probes[1], body=LEADER_ONLY)
+    moved = {again.body for again in script.sent() if again.endpoint == C}
+    assert (rejected.body in moved, kept.body in moved) == (True, not is_same_node)
+
+
 def probed(script, seconds):
     """Let all nodes respond to pings. Return those that were asked to report when they lead."""
     script.leader_probes.clear()
