@@ -1,5 +1,10 @@
 """Creates `.venv` in the checkout on first use, and runs the programs in bin/ from it.
 
+The interpreter is the one that ZRAFT_PYTHON or the command line names, or that of an activated environment. Otherwise
+it is `python3`, or a faster build of the same version on the PATH. `.venv` is rebuilt if its interpreter was removed,
+or upgraded to another minor version. Without `ensurepip`, as on Debian without python3-venv, pip is downloaded with
+pip3, uv or apt-get, and installed only in `.venv`. If none of them works, the error names the system package.
+
 This module uses only the standard library and Python 3.6 syntax, so that an old Python can still print a helpful error.
 Slow imports are deferred until set-up is needed, to keep normal startup fast.
 """

@@ -20,14 +20,15 @@ def _read_sections():
     sections = [section for guide in GUIDES for section in _sections_of(f"docs/guides/{guide}.md")]
     # The other blocks of this guide are single `auth` commands and examples, not procedures on a running cluster.
     sections += [section for section in _sections_of("docs/guides/security.md") if section[0] == "Read the audit log"]
-    gateway = ("Create certificates", "Run under systemd")
+    gateway = ("Create certificates", "Run under systemd", "Restore for Lua clients")
     sections += [section for section in _sections_of("docs/guides/etcd.md") if section[0] in gateway]
+    sections = [(title, text) for title, text in sections if text.strip()]  # each "Details" has only subsections
     assert len(dict(sections)) == len(sections), "a repeated title would hide a section from the tests"
     by_title = dict(sections)
     # The guide keeps this heading because `zraft-env` cites it, but only links to the steps.
     moved = "The first switch"
     assert not blocks(moved, by_title), "the upgrade notes would hide these commands from the tests"
-    return by_title | {moved: UPGRADE_NOTES[moved]}
+    return by_title | {title: UPGRADE_NOTES[title] for title in (moved, "Roll back a gateway to 0.7.0")}
 
 
 def blocks(title, sections=None):

@@ -44,7 +44,7 @@ class Deployment(Host):
         for step in (credentials, start, join, cli):
             operator.once(self, step)
         # Each step runs in a new shell.
-        (self.root / "functions").write_text(re.search(r"^zraft-cli\(\) .*", cli, re.MULTILINE)[0])
+        (self.root / "functions").write_text("".join(re.findall(r"^[\w-]+\(\) .*\n", cli, re.MULTILINE)))
         self.variables = {"BASH_ENV": str(self.root / "functions")}
         [application] = yaml.safe_load(manual.configuration("Connect an application on Kubernetes"))["containers"]
         [self.endpoints] = (self.localize(each["value"]) for each in application["env"] if "ENDPOINTS" in each["name"])

@@ -62,7 +62,7 @@ def test_replace(site, operator):
 def test_rolling_upgrade_and_restart(site, operator, previous_release):
     backup, compare, finalize = operator.steps("Rolling upgrade")
     _, build, switch, restart_node, _ = blocks("Upgrade a machine")
-    switch_back, _ = blocks("Roll back")
+    [switch_back] = blocks("Roll back")
     restart, check = operator.steps("Rolling restart")
     machines = m1, m2, m3 = site.start(previous_release)
 

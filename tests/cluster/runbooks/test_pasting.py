@@ -28,7 +28,7 @@ def test_interrupting_the_wait_stops_no_node(block, tmp_path):
     host, log = Host(tmp_path, "127.0.0.1", ("/etc/zraft", "/opt/zraft")), tmp_path / "log"
     install(tmp_path / "bin", "zraft-cli", '[ "$1" = backup ]')
     install(tmp_path / "bin", "sleep", f"echo waiting; exec {shutil.which('sleep')} {SECONDS}")
-    for program in ("systemctl", "kubectl", "docker"):
+    for program in ("systemctl", "kubectl", "docker", "replace-secret"):
         install(tmp_path / "bin", program, f'echo "$@" >>"{log}"')
     install(tmp_path / "bin", "runuser", "")  # the check before the wait
     keyboard, terminal = os.openpty()
