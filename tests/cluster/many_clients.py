@@ -11,7 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import zraft
-from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS
+from zraft.net.dealer import CHECK_SECONDS
 
 CLIENTS = 500
 FILE_LIMIT = 8192
@@ -42,12 +42,14 @@ async def on_each(clients, action):
     return results
 
 
-async def settled_descriptors():
+async def settled_descriptors(clients):
     """Return the number of open files once it has stopped falling.
 
-    Each periodic check of a client closes one of its two spare connections, so the number pauses between checks.
+    A connection frees the descriptors of its handshake monitor only when it is used again. Left to the clients' timers,
+    that could happen during the shortage, and end it.
     """
-    await asyncio.sleep(2 * ASK_ONE_EVERY_SECONDS)
+    await asyncio.sleep(CHECK_SECONDS)
+    await on_each(clients, use)
     earlier, count = FILE_LIMIT, len(os.listdir("/dev/fd"))
     while count < earlier:
         await asyncio.sleep(1)
@@ -63,7 +65,7 @@ async def main():
     used = len(os.listdir("/dev/fd")) - before
 
     # Other files take most of the remaining descriptors, because a node accepts only so many connections.
-    files = [os.dup(2) for _ in range(FILE_LIMIT - await settled_descriptors() - 50)]
+    files = [os.dup(2) for _ in range(FILE_LIMIT - await settled_descriptors(clients) - 50)]
     extra = [new_client() for _ in range(40)]
     results = await asyncio.gather(*(call(each.get, "k", timeout=2) for each in extra), return_exceptions=True)
     errors = [repr(result) for result in results if result != b"v"]
