@@ -106,6 +106,18 @@ def test_a_node_that_is_down_at_the_start_is_traced_once_it_runs(cluster):
         assert "missing" not in trace.printed
 
 
+def test_a_node_without_a_quorum_does_not_flood_the_trace(make_cluster):
+    cluster = make_cluster()
+    cluster.kill_node("n2")
+    cluster.kill_node("n3")
+    campaign = r"n1 consensus \*\* requesting pre-votes for term \d+"
+    with tracing(cluster) as trace, tracing(cluster, "--all") as full_trace:
+        wait_for_lines(full_trace, *[campaign] * 12)
+        wait_for_lines(trace, campaign)
+        assert 2 * trace.printed.count("(pre-vote)") < full_trace.printed.count("(pre-vote)")
+        assert [each.printed.count("--all shows each one") for each in (trace, full_trace)] == [1, 0]
+
+
 def test_the_options_limit_the_nodes_the_lines_and_the_time(cluster):
     lines = lines_in(cluster.run("zraft-chaos", "trace", "leader", "--all", "-n", "7").stdout)
     assert [line.split()[0] for line in lines] == [cluster.leader().name] * 7

@@ -9,7 +9,7 @@ from zraft.chaos.trace import HOLD_SECONDS, POLL_SECONDS, Merger, Tracer
 
 def response(complete_us, *times_us, lost=0, now_us=0):
     lines = [[at_us, f"at {at_us}"] for at_us in times_us]
-    return {"now_us": now_us, "complete_us": complete_us, "lost": lost, "lines": lines}
+    return {"now_us": now_us, "complete_us": complete_us, "lost": lost, "has_gap": False, "lines": lines}
 
 
 def taken(merger, now):
@@ -54,9 +54,9 @@ def test_the_lines_of_the_last_moment_are_shown_at_the_end():
             await asyncio.sleep(2 * POLL_SECONDS)
             self._merger.add(node, response(0, 10), now=1e18)
 
-    shown = []
-    asyncio.run(LateTracer({"n1": ""}, shown.append, shown.append).run(False, None, is_over=lambda: True))
-    assert len(shown) == 1 and shown[0].endswith("n1 at 10")
+    lines = []
+    asyncio.run(LateTracer({"n1": ""}, lines.append, lines.append).run(False, None, is_over=lambda: True))
+    assert len(lines) == 1 and lines[0].endswith("n1 at 10")
 
 
 def test_lost_lines_are_counted_where_they_are_missing():
@@ -65,3 +65,69 @@ def test_lost_lines_are_counted_where_they_are_missing():
     merger.add("n1", response(40, lost=8), 0)
     first, kept, second = taken(merger, 0)
     assert "omitted 7" in first and kept == "n1 at 20" and "omitted 8" in second
+
+
+CAMPAIGN = "      consensus ** requesting pre-votes for term 3"
+REQUEST = "      consensus -> transport       RequestVote to n2 (pre-vote) term 3, log ends at 5/2"
+RESPONSE = "      transport -> consensus       VoteResponse from n2 (pre-vote) term 3, refused"
+REFUSAL = "      consensus ** refusing to vote for n2: its log ends at 5/2, which is older than 6/2 here"
+STALL = "     supervisor -> frontend        Stalled actors=election_timer"
+NOTICE = "      consensus -> transport       StallNotice to n2"
+REPEATED = [CAMPAIGN, REQUEST, RESPONSE, REFUSAL, STALL, NOTICE]
+
+
+def shown(merger, texts, second=0, node="n1", with_repeats=False, **fields):
+    lines = [[second * 1_000_000, text] for text in texts]
+    merger.add(node, response(0) | {"lines": lines, **fields}, 0, with_repeats)
+    return [line.split(" ", 2)[2] for line in merger.take(HOLD_SECONDS)]
+
+
+@pytest.mark.parametrize("text", REPEATED)
+def test_an_unchanged_pre_vote_or_stall_is_shown_every_ten_seconds(text):
+    merger = Merger(["n1"])
+    assert [second for second in range(25) if shown(merger, [text], second)] == [0, 10, 20]
+
+
+def test_each_node_and_peer_has_its_own_repeats():
+    merger = Merger(["n1", "n4"])
+    texts = REPEATED + [text.replace("n2", "n3") for text in REPEATED if "n2" in text]
+    assert shown(merger, texts * 3) == shown(merger, texts * 3, node="n4") == texts
+
+
+@pytest.mark.parametrize(
+    ("text", "old", "new"),
+    [
+        (CAMPAIGN, "term 3", "term 4"),
+        (REQUEST, "5/2", "6/2"),
+        (RESPONSE, "refused", "granted"),
+        (REFUSAL, "6/2", "7/2"),
+        (STALL, "election_timer", "none"),
+    ],
+)
+def test_every_change_is_shown_even_if_it_is_a_change_back(text, old, new):
+    texts = [text, text.replace(old, new)] * 2
+    assert shown(Merger(["n1"]), texts) == texts
+
+
+def test_other_messages_always_show_and_do_not_end_the_repeats():
+    vote = REQUEST.replace("(pre-vote) ", "")
+    assert shown(Merger(["n1"]), [CAMPAIGN, vote] * 2) == [CAMPAIGN, vote, vote]
+
+
+def test_a_second_campaign_for_the_same_term_is_shown():
+    texts = [CAMPAIGN, REQUEST, "      consensus ** following n2 in term 2"] * 2
+    assert shown(Merger(["n1"]), texts) == texts
+
+
+@pytest.mark.parametrize("event", [{"has_gap": True}, {"lost": 1}, {"second": 99}, {"with_repeats": True}], ids=str)
+def test_a_repeat_is_shown_after_a_gap_or_a_clock_step_and_on_request(event):
+    merger = Merger(["n1"])
+    shown(merger, [CAMPAIGN], second=100)
+    assert CAMPAIGN in shown(merger, [CAMPAIGN], **{"second": 100, **event})
+    assert not merger.has_hidden_repeats
+
+
+def test_a_line_from_before_the_trace_does_not_hide_its_repeat():
+    merger = Merger(["n1"])
+    assert shown(merger, [CAMPAIGN], second=1, now_us=1_500_000) == []
+    assert shown(merger, [CAMPAIGN], second=2, now_us=2_500_000) == [CAMPAIGN]

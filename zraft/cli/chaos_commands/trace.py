@@ -16,7 +16,7 @@ from zraft.cli.shared.session import CliSession
 
 @cli.command("trace")
 @click.argument("nodes", nargs=-1, metavar="[NODE...]")
-@click.option("--all", "with_routine", is_flag=True, help="Also show ticks, heartbeats and other routine messages.")
+@click.option("--all", "with_routine", is_flag=True, help="Also show repeats, heartbeats and other routine messages.")
 @click.option("--for", "seconds", type=SECONDS, metavar="S", help="Exit after S seconds.")
 @click.option("-n", "--count", type=WholeNumber(min=1), metavar="N", help="Exit after N lines.")
 @click.pass_obj
@@ -27,7 +27,7 @@ def trace_command(
 
     Traces each NODE, or all nodes, until Ctrl-C. A line shows the time of delivery, the node, the sender, the receiver
     and the message. `7/2 SET` is the log entry at index 7, its term and its operation. `**` marks a decision. Keys and
-    values are never shown.
+    values are never shown. An unchanged line about a pre-vote or a stall is repeated only every 10 s.
 
     Example: zraft-chaos trace leader --for 10
     """
