@@ -263,7 +263,11 @@ def slowed(options: Options, sync_ms: int, round_trip_ms: int, nodes: tuple[str,
 
 
 def with_replicas(options: Options, seed: int) -> Options:
-    """Keep a seed's cluster and faults, but replace its workload with programs that share a replicated object."""
+    """Keep a seed's cluster and faults, but replace its workload with programs that share a replicated object.
+
+    They take a checkpoint every five entries, compact the history and upgrade the class, and can be paused or killed at
+    any response. A third of the seeds have a quota that leaves room for only a few commands.
+    """
     rng = Random(f"replicas {seed}")
     quota_bytes = rng.choice([0, 0, SMALL_QUOTA_BYTES])
     return options._replace(

@@ -2,6 +2,17 @@
 
 An ordinary run draws its options from the seed, and only a few seeds in a thousand combine what a rare bug needs. With
 a profile, the seed determines only the schedule, except that those with small limits also draw these and the load.
+
+- `slow-disks` and `long-links`: The delays begin after the first election and never end. Such a run has no leases, and
+  gets 40 s to recover. About one ordinary seed in eight is like this too, with syncs of up to 250 ms or round trips of
+  up to 200 ms, on one node or on all. tests/simulation/test_slow_disks_and_links.py bounds the time of single steps.
+- `tenants`: Restricted applications run into their quotas while an operator changes them, and each node has a different
+  access list. Every replica must decide as `checks.quota_model` does.
+- `queues` and `queues-level-4`: Programs run and stop `work`, cancel jobs and add them in transactions, while they are
+  paused and killed. `checks.queue_model` checks every revision and result.
+- `limits`: The limits of flow control, sessions, log entries and batches shrink at random, and the nodes are
+  overloaded. One client makes concurrent calls with large results; `large-results` has this client too, but few faults.
+  After the faults, writes must resume, even on a bare quorum.
 """
 
 from __future__ import annotations
