@@ -1,4 +1,4 @@
-"""The systemd worker and the periodic job of docs/guides/queues.md."""
+"""The systemd worker and the recipes of docs/guides/queues.md."""
 
 import re
 import shutil
@@ -95,3 +95,36 @@ def test_a_scheduler_retries_after_a_quota_error(cluster, caplog):
         assert "quota" in caplog.text
         assert Queue(shop, "reports").size() == 1
         shop.delete_prefix("")
+
+
+def functions_of_example(name, **variables):
+    code = next(block for block in BLOCKS if f"def {name}(" in block)
+    exec(code.split("\nwith zraft.Client()")[0], variables)
+    return SimpleNamespace(**variables)
+
+
+def test_a_producer_waits_for_the_result_of_a_retried_job(cluster):
+    with cluster.client(timeout=15) as client, ThreadPoolExecutor() as pool:
+        example = functions_of_example("wait_for_result", client=client)
+        queue = Queue(client, "words")
+        job_id = queue.put("hello")
+        assert example.wait_for_result(job_id, timeout=0.1) is None
+        waiting = pool.submit(example.wait_for_result, job_id, timeout=30)
+        queue.take().give_back(delay=1)
+        queue.work(example.shout, until_empty=True)
+        assert waiting.result() == "HELLO"
+
+
+def test_producers_add_no_duplicate_until_the_job_has_started(cluster):
+    def enqueue(page):
+        with cluster.client(timeout=15) as own:
+            functions_of_example("reindex", client=own, queue=Queue(own, "indexing")).enqueue(page)
+
+    with cluster.client(timeout=15) as client, ThreadPoolExecutor(4) as pool:
+        queue = Queue(client, "indexing")
+        list(pool.map(enqueue, ["home"] * 4))
+        assert queue.size() == 1
+        with queue.take() as job:
+            functions_of_example("reindex", client=client).reindex(job)
+            enqueue("home")
+        assert queue.size() == 1

@@ -130,7 +130,7 @@ class AsyncClient(BaseClient):
             value: The new value, at most 1.5 MiB.
             lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
             ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
-                `lease`. Without either, the key never expires.
+                `lease`. Without either, the key never expires, even if it had a TTL or a lease before.
             fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
@@ -424,7 +424,7 @@ class AsyncClient(BaseClient):
     ) -> bool:
         """Compare and swap: atomically set `key` to `new` if its value is `expected`.
 
-        A key that does not match keeps its value and its expiry.
+        A key that does not match keeps its value and its expiry. One that matches loses its old expiry, as with `set`.
 
         Args:
             key: The key to write.

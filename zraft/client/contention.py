@@ -18,7 +18,7 @@ from zraft.client.waiting import Signal, Waiting
 
 T = TypeVar("T")
 
-STALL_SECONDS = 0.5
+STALL_SECONDS = 0.5  # how long a call keeps its turn, before the next one runs beside it
 BURST_ATTEMPTS = 3
 MAX_BACKOFF_SECONDS = 2.0
 

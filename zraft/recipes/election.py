@@ -113,6 +113,7 @@ class Election(_Election):
         """Leave the election.
 
         A leader gives up its leadership. On a standby, the waiting calls of `campaign` and `run` raise `Closed`.
+        They do so within a second or, during an outage, when their request times out.
 
         Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
         deleted in the background. It does nothing if this object neither leads nor campaigns.
@@ -196,6 +197,7 @@ class AsyncElection(_Election):
         """Leave the election.
 
         A leader gives up its leadership. On a standby, the waiting calls of `campaign` and `run` raise `Closed`.
+        They do so within a second or, during an outage, when their request times out.
 
         Any thread or task may call this. It also succeeds after a loss or during an outage, in which case the key is
         deleted in the background. It does nothing if this object neither leads nor campaigns.

@@ -44,7 +44,10 @@ PROGRESS_SECONDS = 0.02
 """How long `wait_for` waits before it requests progress: a write outside the prefix does not wake the watch."""
 
 RELOAD_SECONDS = 1.0
-"""How long the first use after a fork without hooks waits for current values."""
+"""How long the first use after a fork without hooks waits for current values.
+
+If loading takes longer, reads return the values from before the fork, and `error` is set meanwhile.
+"""
 RELOAD_POLL_SECONDS = 0.005
 
 OnChange = Callable[[list[Change]], object]
@@ -517,6 +520,9 @@ class AsyncMirror(_Mirror):
 
     async def start(self) -> AsyncMirror:
         """Load the keys and start updating them, unless the mirror is already running.
+
+        Many tasks can await this at once. Without a quorum, each fails within about twice the client's timeout.
+        Canceling the call ends its load.
 
         Raises:
             Unavailable: The initial load timed out.

@@ -13,6 +13,10 @@ The nodes of the others are *strays*, like an old machine that boots after a rec
 - If one works, the client adopts it once all other nodes have proved to be strays. A cluster that the client has seen
   working first gets the time for an election, because its other voters may not be among the endpoints.
 - If none works, the client keeps its cluster, and so its session and leases. A client without one waits.
+
+A new client can miss the working cluster if its nodes are slow to respond. It switches as soon as it reaches them,
+through the periodic check or a call that is not a stale read. It closes its unused connections once it has found the
+leader, or a stale read has succeeded.
 """
 
 from __future__ import annotations

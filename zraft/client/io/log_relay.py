@@ -2,7 +2,8 @@
 
 The I/O thread passes its records, in order, to a second thread that runs the program's filters and handlers. It waits
 for each record, so that a program that exits in `on_lost`, or after a failed call, has logged the reason. Once these
-waits add up to `WAIT_SECONDS` within a second, it only queues the records.
+waits add up to `WAIT_SECONDS` within a second, it only queues the records. A handler that is slow, or that calls the
+same client, thus finishes later, and misses records if the program exits first.
 
 The second thread starts with the first record, and ends after the I/O thread and the backlog. A thread for each record
 would make handlers reopen whatever they keep per thread, such as a database connection or gevent's hub. Relays share

@@ -27,6 +27,16 @@ AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 class Lock(BlockingLockBase):
     """A fair, non-reentrant distributed lock. Threads may share one object if each releases what it has acquired.
 
+    Threads or tasks that share an object wait for each other inside the process. If the holder loses the lock, another
+    process can acquire it, but they wait until the holder releases it. That holder may also acquire it again without
+    releasing first, unless work from its earlier turn still uses the object.
+
+    Any thread may fence or release on the holder's behalf. If it releases, the holder's `with` block sees `lost`. The
+    end of that block then releases nothing, and can raise `InvalidRequest`.
+
+    With a `Client`, all tasks of a thread count as one caller, which cannot acquire a lock twice. Only readers in
+    different tasks can hold it together, unless a writer waits between them.
+
     Example:
         with Lock(client, "locks/nightly-report") as lock:
             client.set("report/state", "running", fence=lock)
@@ -73,7 +83,12 @@ class _Semaphore(TimedLockBase):
 
 
 class Semaphore(_Semaphore, BlockingLockBase):
-    """A fair lock with up to `limit` holders. Threads may share one object if each releases its own permit."""
+    """A fair lock with up to `limit` holders. Threads may share one object if each releases its own permit.
+
+    A `with` statement releases its own permit, even if it ends in another thread. An `ExitStack` that is closed in
+    another thread releases any one of the object's permits, so give it an object of its own.
+
+    If a waiter crashes, those behind it can take up to 5 s to notice a free permit."""
 
 
 class AsyncSemaphore(_Semaphore, AsyncLockBase):

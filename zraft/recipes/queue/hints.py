@@ -2,6 +2,8 @@
 
 Every result is a hint, because only a claim decides who gets a job. All functions raise `Unsupported` if the leader
 is older than these queries.
+
+The poll of a canceled wait stays at the leader for up to 5 s, so it can delay a job as a frozen client does.
 """
 
 from __future__ import annotations

@@ -277,7 +277,10 @@ _open_engines: WeakKeyDictionary[Engine, int] = WeakKeyDictionary()
 
 @atexit.register
 def _store_checksums() -> None:
-    """Let changed code open the objects of a program that ends without closing them."""
+    """Let changed code open the objects of a program that ends without closing them.
+
+    This needs a `Replicated` whose client is still open, and does not run in the workers of a process pool.
+    """
     for engine, pid in list(_open_engines.items()):
         if pid == os.getpid():
             finish(engine.store_checksum())
@@ -316,6 +319,7 @@ class AsyncReplicated(_Replicated[T]):
         """Load the replica and start updating it, unless it is already started.
 
         If the call is canceled, loading continues until `close`. Canceling ``async with`` or a recovery ends it.
+        Without a quorum, each call fails within about twice the client's timeout.
 
         Raises:
             Unavailable: A request timed out.

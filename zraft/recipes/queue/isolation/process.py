@@ -1,4 +1,4 @@
-"""A child process, with its process group and the pipes to it."""
+"""A child process, with its process group and the pipes to it, which take three of the worker's descriptors."""
 
 from __future__ import annotations
 

@@ -10,6 +10,8 @@ do not count, because the next child starts its own. The first row that applies 
 | none are running | is replaced, if that keeps restarts within `RESTART_SHARE` of the time |
 | some already ran when the attempt began | stays: they belong to earlier jobs, and may have started the others |
 | only the attempt's | is replaced, whatever that costs |
+
+A `MemoryError` always replaces the child. Without Linux's `/proc`, no other exception does.
 """
 
 from __future__ import annotations

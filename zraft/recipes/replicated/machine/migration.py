@@ -1,6 +1,7 @@
 """Converts the state of one version of a class to the next.
 
 Every replica migrates at the same log entry, so the result must depend only on the classes and the old state.
+`upgrade` first tries the migration on a copy.
 
 A new version is often a subclass, and so inherits a `migrate` hook that was written for an earlier upgrade. Running
 that hook again could convert a value twice, or reset a field that it does not know. There are four cases:

@@ -23,7 +23,9 @@ in these steps. A *caller* is a replica that has returned the result of a comman
       request or vote, so beside busy callers it serves with a warning.
 
 If the state cannot be encoded, a checksum covers only the results. It then verifies the log only up to the last entry
-of this code, and votes do not count.
+of this code, and votes do not count. Entries from another Python version are still accepted, with a warning.
+
+If busy callers do not respond within `confirmation.PROOF_SECONDS`, a replica with their code serves with a warning.
 """
 
 from __future__ import annotations
