@@ -86,8 +86,7 @@ def test_json_lines(cluster):
 
 
 def test_every_field_of_the_status_is_explained(cluster):
-    pages = ("reference/monitoring", "internals/operating-details")
-    text = "".join(section(read(page), "Status fields") for page in pages)
+    text = section(read("reference/monitoring"), "Status fields")
     explained = set(re.findall(r"`([a-z_]+)`", text))
     with cluster.client() as client:
         fields = {name for report in client.status() for name in report}

@@ -1,6 +1,9 @@
 """Bounds the input that libzmq has received for a port, and that the actor has not read.
 
 A high-water mark cannot do this. It counts frames instead of bytes, and it can abort the process (`net.options`).
+
+Beyond the limit, the largest senders are disconnected, and then the newest. The input is only sampled, in the
+gatekeeper's sweeps, so simultaneous uploads can exceed the limit.
 """
 
 from __future__ import annotations

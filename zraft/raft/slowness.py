@@ -5,7 +5,11 @@ long it waits for both, and followers report the result to their leader. The com
 does not include the leader, because otherwise the next leader would wait for this node too. Followers of 0.3.0 send
 none.
 
-`log_writer` measures the waits for the disk, and `election_timer` those for the CPU.
+`log_writer` measures the waits for the disk, and `election_timer` those for the CPU. The disk is sampled only in
+seconds in which a write completes, so filling a window can take `WINDOW` writes.
+
+A node that was a slow leader declines transfers for a while, but can still win an election. If all nodes have the same
+CPU limit and only the leader is throttled, leadership therefore moves once, without benefit.
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ from zraft.recipes.locks.holders import Line, line_request
 
 PAGE_ROWS = 50
 MAX_CONTENDERS = 20
+"""Further holders and waiters of a lock are only counted, as are the keys of a lease beyond `PAGE_ROWS`."""
 LINEARIZABLE_SECONDS = 1.5
 """How long a read waits for a quorum before it falls back to a stale read. Several election timeouts."""
 

@@ -52,7 +52,6 @@ Load on a node:
   pending reads: MAX_PENDING
   watches: MAX_WATCHES
   status: MAX_CONTROL
-  uncommitted: MAX_WRITE_WINDOW
   requests that a follower: MAX_FORWARDING_BYTES
   long reads: MAX_LONG_READS
 Connections to a node:
@@ -64,7 +63,6 @@ Connections to a node:
 JSON lines and HTTP ports:
   JSON lines connections: ports/test_tcp_port.py::test_more_connections_than_the_limit_wait_their_turn
   JSON lines input: actors/test_json_gateway.py::test_the_largest_sender_is_closed_when_all_buffers_together_are_full
-  JSON lines reads: actors/test_json_gateway.py::test_only_a_few_reads_run_at_once_and_writes_do_not_wait_for_them
   unsent responses: ports/test_tcp_port.py::test_the_longest_stalled_reader_is_closed_when_too_much_is_unsent
   HTTP connections: ports/test_tcp_port.py::test_the_newest_connection_can_evict_the_oldest
   HTTP request: permanent
@@ -79,7 +77,6 @@ The etcd gateway:
   requests in progress: etcd/test_transport.py::test_expired_requests_count_as_load_and_shed_only_short_timeouts
   a request: permanent
   objects, arrays: etcd/test_large_json.py::test_too_many_values_are_refused_before_parsing
-  threads: etcd/test_shares.py::test_an_identity_has_few_threads_even_if_it_cancels_their_callers
   receiving: etcd/test_transport.py::test_incomplete_requests_time_out
   request buffers: etcd/test_transport.py::test_full_request_buffers_reject_only_large_requests
   response buffers: etcd/test_transport.py::test_full_response_buffers_drop_large_responses
@@ -88,7 +85,12 @@ The etcd gateway:
   a password: permanent
   a login request: permanent
   a WebSocket message: permanent
-  a batch: etcd/test_batches.py::test_requests_stay_in_the_transport_if_the_client_does_not_read
-  the batches: etcd/test_batches.py::test_the_batches_of_all_streams_share_a_memory_limit
-  waiting requests: etcd/test_websocket.py::test_pings_are_answered_while_a_bounded_number_of_requests_wait
   buffered events: etcd/test_watches.py::test_a_slow_client_leaves_the_shared_feed_and_rejoins_without_a_gap
+# The page omits these, because they only make a caller wait.
+Internal buffers:
+  uncommitted log: MAX_WRITE_WINDOW
+  JSON lines reads: actors/test_json_gateway.py::test_only_a_few_reads_run_at_once_and_writes_do_not_wait_for_them
+  gateway threads: etcd/test_shares.py::test_an_identity_has_few_threads_even_if_it_cancels_their_callers
+  a gateway batch: etcd/test_batches.py::test_requests_stay_in_the_transport_if_the_client_does_not_read
+  all gateway batches: etcd/test_batches.py::test_the_batches_of_all_streams_share_a_memory_limit
+  WebSocket requests: etcd/test_websocket.py::test_pings_are_answered_while_a_bounded_number_of_requests_wait

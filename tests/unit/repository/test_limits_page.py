@@ -10,6 +10,7 @@ from zraft.sim.limits.probes import PROBED
 
 ROOT = Path(__file__).parents[3]
 SECTIONS = yaml.safe_load(Path(__file__).with_name("limit_tests.yaml").read_text())
+INTERNAL_BUFFERS = SECTIONS.pop("Internal buffers")
 
 
 def resources_in(section):
@@ -20,12 +21,22 @@ def resources_in(section):
     return [re.sub(r"\[(.+?)\]\(.+?\)", r"\1", cell) for cell in cells]
 
 
+def exists(evidence):
+    if evidence in ("permanent", *PROBED):
+        return True
+    file, test = evidence.split("::")
+    return f"def {test}(" in (ROOT / "tests/unit" / file).read_text()
+
+
 @pytest.mark.parametrize("section", SECTIONS)
 def test_each_limit_is_listed_with_what_reaches_it(section):
     resources, listed = resources_in(section), SECTIONS[section]
     assert len(resources) == len(listed), "add the limit to limit_tests.yaml"
     for resource, (start, evidence) in zip(resources, listed.items(), strict=True):
         assert resource.startswith(start)
-        if evidence not in ("permanent", *PROBED):
-            file, test = evidence.split("::")
-            assert f"def {test}(" in (ROOT / "tests/unit" / file).read_text()
+        assert exists(evidence)
+
+
+@pytest.mark.parametrize("buffer", INTERNAL_BUFFERS)
+def test_each_internal_buffer_is_listed_with_what_fills_it(buffer):
+    assert exists(INTERNAL_BUFFERS[buffer])

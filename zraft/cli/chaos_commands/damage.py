@@ -73,7 +73,10 @@ def _config_of_running(cluster: ClusterView, node: str) -> Config:
 
 
 def _risk(cluster: ClusterView, config: Config, is_stopped: bool) -> str:
-    """Return why the cluster might not repair damage to this node, or ""."""
+    """Return why the cluster might not repair damage to this node, or "".
+
+    To find earlier damage, this reads the files of local nodes, and trusts the status of remote ones.
+    """
     from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 
     if len(cluster.voters) < MIN_VOTERS_FOR_REPAIR:
