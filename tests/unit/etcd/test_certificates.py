@@ -62,8 +62,16 @@ def test_client_ca_is_the_earlier_of_the_last_root_and_the_last_issuing_ca(pki, 
 def test_an_expired_ca_on_which_no_client_depends_does_not_count(pki):
     cross_signature = [pem("root", 2010, issuer="former")]
     retired_chain = [pem(subject, 2010, issuer="former") for subject in ("former", "issuing")]
-    for expired in (cross_signature, retired_chain):
+    deeper_chain = [pem("team", 2010, issuer="site"), pem("site", 2010, issuer="issuing"), *retired_chain]
+    for expired in (cross_signature, retired_chain, deeper_chain):
         assert trusting(pki, pem("root"), *expired).validity["client_ca"].end.year == 2100
+
+
+def test_a_policy_ca_does_not_hide_the_expiry_of_its_issuing_ca(pki):
+    chain = [pem("root", 2200), pem("policy", 2150), pem("issuing", 2100, issuer="policy")]
+    former_parent = [pem(subject, 2010, issuer="former") for subject in ("former", "policy")]
+    for bundle in (chain, former_parent + chain):
+        assert trusting(pki, *bundle).validity["client_ca"].end.year == 2100
 
 
 def test_the_trusted_format_of_openssl_is_not_reported_as_an_invalid_encoding(pki):

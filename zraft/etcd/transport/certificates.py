@@ -181,9 +181,20 @@ def _check_authorities(path: Path, authorities: list[x509.Certificate]) -> Valid
     root_names = {each.subject for each in roots}
     retired = root_names - {each.subject for each in roots if periods[each].end >= now}
     # No client depends on a cross-signature of a trusted root, or on a CA below an expired one.
-    issuing = [each for each in periods if each.subject not in root_names and each.issuer not in retired]
+    intermediates = _not_below(retired, [each for each in periods if each.subject not in root_names])
+    parents = {each.issuer for each in intermediates}
+    issuing = [each for each in intermediates if each.subject not in parents]
     end = attrgetter("end")
     return min((max((periods[each] for each in kind), key=end) for kind in (roots, issuing) if kind), key=end)
+
+
+def _not_below(retired: set[bytes], authorities: list[_Fields]) -> list[_Fields]:
+    """Return the CAs that do not depend on those with the `retired` names, at any depth."""
+    while retired:
+        names = {each.subject for each in authorities}
+        authorities = [each for each in authorities if each.issuer not in retired]
+        retired = names - {each.subject for each in authorities}
+    return authorities
 
 
 def _warn_of_ignored_entries(path: Path, authorities: list[x509.Certificate], context: ssl.SSLContext) -> None:
