@@ -116,6 +116,20 @@ def test_a_new_client_leaves_a_former_leader_behind_a_load_balancer(fault, after
     assert not client.errors
 
 
+def test_a_timeout_at_the_new_leader_does_not_send_a_client_back_to_a_hung_one():
+    scene = SlowScene()
+    former, endpoint_of = scene.pick("leader"), scene.cluster.shared.endpoint_of
+    FAULTS["hang consensus+supervisor"](scene, former)
+    client = TimedClient(scene.cluster, "client", {endpoint_of[node]: [node] for node in scene.machines}, timeout=0.3)
+    client.repeat(requests.set_key("k", "v"), 50)
+    scene.run_for(3_000)
+    client.durations.clear()
+    for machine in scene.machines.values():
+        machine.disk.stalled_until_us = scene.cluster.scheduler.now_us + 400_000
+    scene.run_for(3_000)
+    assert 0.3 < max(client.durations) < 0.6
+
+
 def test_the_cluster_reference_has_these_bounds():
     page = (Path(__file__).parents[2] / "docs/reference/cluster.md").read_text()
     rows = [[row, *map(as_text, bounds)] for row, bounds in BOUNDS.items()]

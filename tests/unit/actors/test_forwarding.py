@@ -20,6 +20,7 @@ from zraft.messages import (
     Inbound,
     LeaderChanged,
     Leading,
+    Leading,
     Propose,
     Read,
     ReadAt,
@@ -250,7 +251,7 @@ def test_a_node_reports_when_it_leads_to_the_clients_that_are_still_connected():
         assert scene.answers(client) == [(2, Status.NOT_LEADER, b"")]
     scene.port.gone.add(B)
     scene.actor.drop_abandoned(scene.context.now_ms())
-    scene.say("consensus", LeaderChanged("n1", True))
+    scene.say("consensus", Leading(scene.context.now_ms() + 500), LeaderChanged("n1", True))
     scene.ask((3, Kind.PING, LEADER_ONLY), client=A)
     assert scene.answers(A) == [(1, Status.OK, LEADER_ONLY), (3, Status.OK, LEADER_ONLY)] and not scene.answers(B)
     scene.restarted("consensus")
@@ -317,6 +318,7 @@ def test_a_response_that_was_cut_off_does_not_stay_on_the_follower(pair):
 
 def test_a_stalled_leader_does_not_attract_the_clients_of_its_successor():
     scene = Pair().leader
+    scene.say("consensus", Leading(scene.context.now_ms() + 500))
     scene.say("supervisor", Stalled(("consensus",)))
     scene.ask((1, Kind.PING, LEADER_ONLY), client=A)
     scene.say("supervisor", Stalled(("consensus",)))

@@ -86,6 +86,18 @@ def test_a_leader_in_doubt_rejects_what_needs_consensus_and_draws_no_clients():
     assert scene.answers() == [(6, OK, LEADER_ONLY)]
 
 
+def test_an_overdue_leader_draws_no_clients_but_rejects_nothing():
+    scene = silent_for(499)
+    scene.ask((2, PING, LEADER_ONLY))
+    assert scene.answers() == [(2, OK, LEADER_ONLY)]
+    scene.context.clock.now_ms += 1
+    scene.ask((3, PING, LEADER_ONLY), (4, READ, b""))
+    assert scene.answers() == []
+    assert listed(scene) == [1, 4]
+    scene.say("consensus", Leading(scene.context.now_ms() + 500))
+    assert scene.answers() == [(3, OK, LEADER_ONLY)]
+
+
 def test_a_deposed_leader_lets_consensus_redirect_again():
     scene = in_doubt()
     scene.say("consensus", LeaderChanged("n2", True))

@@ -8,10 +8,13 @@ client has waited long enough to ask about its requests.
 | --- | --- | --- |
 | confirmed | acts as usual | overdue: `Leading` has not come in time |
 | overdue | acts as usual, because the whole process may just have been paused | in doubt: `GRACE_MS` have passed too |
-| in doubt | lists no requests, draws no clients, and rejects what needs consensus | |
+| in doubt | lists no requests, and rejects what needs consensus | |
 
 A message from consensus ends the last two states. The rejections let a client behind a load balancer replace its
 connection, which it does only while nothing is pending.
+
+Clients with large writes or short timeouts ask no questions. So in every state, the response to a client that looks for
+the leader waits while `Leading` is late. Otherwise one slow call would draw that client away from the successor.
 """
 
 from __future__ import annotations
