@@ -74,6 +74,13 @@ def test_a_node_outlives_the_starting_thread_and_stops_with_the_block(config):
     node.stop()
 
 
+def test_a_node_starts_with_a_popen_that_was_patched_after_the_import_as_by_gevent(config, monkeypatch):
+    start_node = zraft.start_node  # the import is lazy
+    monkeypatch.setattr(subprocess, "Popen", type("PatchedPopen", (subprocess.Popen,), {}))
+    with start_node(config) as node:
+        assert isinstance(node._process, subprocess.Popen)
+
+
 def test_startup_needs_no_quorum_and_does_not_notify_systemd(config, tmp_path_factory, monkeypatch):
     ports = PortReservation()
     config["cluster"]["n2"] = {use: f"127.0.0.1:{ports.take()}" for use in ("client", "peer")}

@@ -163,8 +163,10 @@ def _start_process(name: str, plan: Plan, *descriptors: int) -> subprocess.Popen
     read_end, write_end = map(above_standard_streams, os.pipe())
     with open(read_end, "rb") as reports, open(write_end, "wb"):
         command = python_command("zraft.node.child", json.dumps({**plan, "pipe": write_end}))
+        # If gevent has replaced `Popen` since this module was imported, the original no longer works.
+        popen = _NodeProcess if subprocess.Popen in _NodeProcess.__bases__ else subprocess.Popen
         try:
-            process = _NodeProcess(
+            process = popen(
                 command,
                 env=python_environment(),
                 stdin=subprocess.DEVNULL,
