@@ -8,6 +8,7 @@ changes afterwards, and includes the address.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import update_wrapper
 from types import MethodType
 from typing import Any
 
@@ -20,10 +21,12 @@ class Repr:
     """
 
     def __init__(self, describe: Callable[[Any], str]) -> None:
+        update_wrapper(self, object.__repr__)
         self._describe = describe
+        self._owner: Any = None
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self._owner: Any = owner
+        self._owner = self._owner or owner  # a subclass may reuse it, as in `__str__ = Client.__repr__`
 
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., str]:
         return self if instance is None else MethodType(self, instance)

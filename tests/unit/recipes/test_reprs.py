@@ -107,3 +107,17 @@ def test_code_that_traces_an_object_can_show_it():
     instance = Traced("127.0.0.1:1")
     check_repr(instance, "Traced tcp://127.0.0.1:1")
     assert zraft.AsyncClient.__repr__(instance) in seen
+
+
+def test_it_has_a_name_and_a_signature_like_any_method():
+    method = zraft.AsyncClient("127.0.0.1:1").__repr__
+    assert (method.__name__, str(inspect.signature(method))) == ("__repr__", "()")
+
+
+def test_a_subclass_can_reuse_it_under_another_name():
+    class Printable(recipes.AsyncLock):
+        __str__ = recipes.AsyncLock.__repr__
+
+    client = zraft.AsyncClient("127.0.0.1:1")
+    assert str(Printable(client, "a")).startswith("<Printable 'a' at ")
+    check_repr(recipes.AsyncLock(client, "a"), "AsyncLock 'a'")
