@@ -116,6 +116,7 @@ def _backup(file: Path) -> Summary:
         "members": _members_json(members),
     }
     lines = [
+        # The plural is also for one key, because scripts parse this line.
         f"{name_of(file)}: whole; {size} bytes, {machine.key_count} keys at revision {machine.revision}",
         f"taken after log entry {machine.last_applied} of cluster {members.cluster_id:016x}",
         f"members: {members.describe()}",
@@ -284,7 +285,8 @@ def _describe_salvage(result: Salvaged, label: str) -> list[str]:
     index, start = machine.last_applied, result.snapshot_index
     lines = [f"{label}: nothing"]
     if index:
-        lines = [f"{label}: {machine.key_count} keys at revision {machine.revision}, to entry {index} of term {term}"]
+        keys = counted(machine.key_count, "key")
+        lines = [f"{label}: {keys} at revision {machine.revision}, to entry {index} of term {term}"]
     if index > start:
         base = f"the snapshot of entry {start}" if start else "no snapshot"
         entries = counted(index - start, "log entry", "log entries")

@@ -159,7 +159,8 @@ class _Reader:
             loader = Loader(text)
             root = loader.get_single_node()
             if root is None:
-                raise ConfigError(f"{self._path}: the file is empty; expected at least `node`, `data_dir`, `cluster`")
+                node = "" if os.environ.get(NODE_VARIABLE) else "`node`, "
+                raise ConfigError(f"{self._path}: the file is empty; expected at least {node}`data_dir`, `cluster`")
             self._note_lines((), root)
             values: object = loader.construct_document(root)
             return values

@@ -222,7 +222,8 @@ class Delivery:
             layout = layout.dead()
             was_held = await self._moves().to_dead_letters(record)
             if was_held:
-                log.warning("%s became a dead letter after %d attempts: %r", self, record.attempts, record.error)
+                noun = "attempt" if record.attempts == 1 else "attempts"
+                log.warning("%s became a dead letter after %d %s: %r", self, record.attempts, noun, record.error)
         else:
             if delay is None:
                 delay = policy.delay_after(record.attempts)

@@ -280,6 +280,12 @@ def test_an_error_in_the_addresses_of_a_node_named_by_the_environment_has_its_li
     assert error_for(tmp_path, text).startswith(":3: cluster.n1.client: ")
 
 
+@pytest.mark.parametrize(("name", "keys"), [("n1", "`data_dir`, `cluster`"), ("", "`node`, `data_dir`, `cluster`")])
+def test_an_empty_file_needs_node_only_if_the_environment_names_none(tmp_path, monkeypatch, name, keys):
+    monkeypatch.setenv("ZRAFT_NODE", name)
+    assert error_for(tmp_path, "").endswith(f"at least {keys}")
+
+
 def test_an_error_has_its_line_number(tmp_path):
     text = "node: n1\ndata_dir: x\n\ncluster:\n  n1:\n    client: tcp://127.0.0.1:7101\n    peer: nowhere\n"
     assert error_for(tmp_path, text).startswith(":7: cluster.n1.peer: expected an address")

@@ -192,6 +192,12 @@ def test_the_verdict_predicts_whether_the_files_open(node, file, kind):
 # --- the commands
 
 
+def test_inspect_counts_a_single_key_in_the_singular(tmp_path):
+    node = make_node(tmp_path / "n1", snapshots=())
+    flip_entries(node, 4)
+    assert ": 1 key at revision 1," in run_cli("inspect", node).stdout
+
+
 def test_inspect_reports_a_directory_in_text_json_and_exit_status(node):
     assert run_cli("inspect", node).exit_code == 0
     (node / "meta").unlink()

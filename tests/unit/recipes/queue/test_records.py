@@ -54,6 +54,14 @@ async def purge(node, state=None):
     await purging.sweep()
 
 
+@in_virtual_time
+async def test_a_single_attempt_is_logged_in_the_singular(node, caplog):
+    queue = AsyncQueue(node.client, "jobs", max_attempts=1)
+    await queue.put("payload")
+    await fail(queue, "boom")
+    assert "became a dead letter after 1 attempt: " in caplog.text
+
+
 @at_both_levels
 @pytest.mark.parametrize("delay", [0, 37])
 @in_virtual_time
