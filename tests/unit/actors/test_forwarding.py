@@ -20,7 +20,6 @@ from zraft.messages import (
     Inbound,
     LeaderChanged,
     Leading,
-    Leading,
     Propose,
     Read,
     ReadAt,

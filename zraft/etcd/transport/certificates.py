@@ -188,7 +188,7 @@ def _check_authorities(path: Path, authorities: list[x509.Certificate]) -> Valid
     return min((max((periods[each] for each in kind), key=end) for kind in (roots, issuing) if kind), key=end)
 
 
-def _not_below(retired: set[bytes], authorities: list[_Fields]) -> list[_Fields]:
+def _not_below(retired: set[tuple[tuple[bytes, ...], ...]], authorities: list[_Fields]) -> list[_Fields]:
     """Return the CAs that do not depend on those with the `retired` names, at any depth."""
     while retired:
         names = {each.subject for each in authorities}
