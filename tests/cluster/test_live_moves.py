@@ -1,11 +1,15 @@
-"""Members change their addresses while the other nodes keep running with outdated configuration files."""
+"""Members change their addresses or directories, mostly while the others run with outdated configuration files."""
 
 import shutil
+import subprocess
+import sys
 
 import pytest
 
 from tests.cluster.cluster import eventually
 from tests.cluster.recorded_load import RecordedLoad
+from tests.cluster.runbooks import manual
+from tests.patience import PATIENT_SECONDS
 from zraft import InvalidRequest
 from zraft.local.ports import PortReservation
 from zraft.testing import Cluster
@@ -99,6 +103,60 @@ def test_the_only_member_moves(make_cluster, address):
     cluster.nodes["n1"].stop()
     node = start_elsewhere(cluster, "n1", address)
     cluster.run("zraft-cli", "--timeout", "20", "members", "move", "n1", "--peer", node.peer, "--client", node.endpoint)
+
+
+@pytest.mark.parametrize(("size", "moving"), [(3, ["n1", "n2", "n3"]), (2, ["n2"])], ids=["all", "one of two"])
+def test_members_move_while_all_are_stopped(make_cluster, address, size, moving):
+    cluster = make_cluster(size, **SETTINGS)
+    with cluster.client(PATIENT_SECONDS) as client:
+        client.set("k", "before")
+    moved = {name: {"client": address(), "peer": address()} for name in moving}
+    members = cluster.nodes["n1"].config["cluster"] | moved
+    for name, node in cluster.nodes.items():
+        node.stop()
+        cluster.nodes[name] = cluster.make_node(node.config | {"cluster": members})
+    cluster.start()
+
+    with cluster.client(PATIENT_SECONDS) as client:
+        assert client.get("k") == b"before"
+    before = cluster.wait_converged(PATIENT_SECONDS)["n1"]["members_index"]
+    for name, new in moved.items():
+        addresses = "--peer", new["peer"], "--client", new["client"]
+        cluster.run("zraft-cli", "--timeout", str(PATIENT_SECONDS), "members", "move", name, *addresses)
+    assert cluster.leader().status()["members_index"] > before  # the addresses are in the log, not only in the files
+
+
+@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("flock"), reason="requires Linux and flock")
+def test_the_data_directory_moves_despite_mistakes(make_cluster):
+    """A single node has no peer that could repair it, or keep it from bootstrapping an empty cluster."""
+    cluster = make_cluster(1, **SETTINGS)
+    config = cluster.nodes["n1"].config | {"join": True}
+    [block] = manual.blocks("Move the data directory")
+    script = block.replace("/var/lib/zraft", "n1").replace("/srv/zraft", "new")
+
+    def copies():
+        return subprocess.run(["sh", "-c", script], cwd=cluster.folder).returncode == 0
+
+    def start_in(directory):
+        node = cluster.nodes["n1"] = cluster.make_node(config | {"data_dir": directory})
+        node.start()
+        return node
+
+    with cluster.client(PATIENT_SECONDS) as client:
+        client.set("k", "before")
+    assert not copies()  # the node still runs
+    cluster.nodes["n1"].stop()
+    assert copies()
+
+    mistaken = start_in("n1")
+    eventually("the node has no members", lambda: mistaken.status().get("members") == [], PATIENT_SECONDS)
+    mistaken.stop()
+    assert not copies()  # it would overwrite the data with the files of an empty node
+
+    start_in("new")
+    with cluster.client(PATIENT_SECONDS) as client:
+        assert client.get("k") == b"before"
+        client.set("k", "after")
 
 
 def test_a_copy_of_a_running_member_is_refused(address, tmp_path):

@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from tests.patience import PATIENT_SECONDS
 from tests.unit.cli.programs import run_cli
 from zraft import AsyncClient, Client, PermissionDenied
 from zraft.auth import directory
@@ -232,3 +233,22 @@ def test_a_file_with_another_name_does_not_replace_a_key_that_works(site):
         eventually("the client has read the file", lambda: client._credentials.newest.name == "second")
         time.sleep(0.3)  # enough for a handshake
         client.set("first/key", "")
+
+
+def test_lost_admin_credentials_are_replaced_from_the_files_of_a_node(tmp_path):
+    with Site(tmp_path) as site:
+        site.start()
+        with Client(site.endpoints, PATIENT_SECONDS, site.add("web")) as application:
+            application.set("web/k", "before")
+            lost = site.auth.rename(tmp_path / "lost")
+            shutil.copytree(tmp_path / "auth-n1", site.auth)
+            for command in ("rotate", "retire"):
+                assert run_cli("auth", command, site.auth, "admin").exit_code == 0
+            site.copy_list()
+            application.set("web/k", "after")
+
+        with site.client(PATIENT_SECONDS) as admin:
+            assert admin.get("web/k") == b"after"
+            admin.set_quota("web/", 2**20)  # only an administrator may
+        with Client(site.endpoints, PATIENT_SECONDS, lost / "admin.key") as former:
+            assert all("rejected these credentials" in status["error"] for status in former.status())

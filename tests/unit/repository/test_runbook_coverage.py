@@ -8,6 +8,8 @@ from tests.cluster.runbooks import manual
 TESTED_ELSEWHERE = {"Inspect a data directory", "Salvage a damaged cluster"}
 # These need a container engine: test_deployment_files.py and tests/cluster/test_container_trial.py check the rest.
 TESTED_ELSEWHERE |= {"Try one node in Docker", "Run three nodes with Docker Compose", "Upgrade with Docker Compose"}
+# This needs no systemd: see tests/cluster/test_live_moves.py.
+TESTED_ELSEWHERE |= {"Move the data directory"}
 STEPS = re.compile(r"^ +(.*) = operator\.steps\(\"(.*)\"\)", re.MULTILINE)
 
 
