@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from zraft import LockLost
 from zraft.local.cluster import eventually
 from zraft.recipes import Queue
 
@@ -128,3 +129,18 @@ def test_producers_add_no_duplicate_until_the_job_has_started(cluster):
             functions_of_example("reindex", client=client).reindex(job)
             enqueue("home")
         assert queue.size() == 1
+
+
+def test_a_worker_that_has_lost_its_job_changes_neither_result_nor_marker(cluster):
+    with cluster.client(timeout=15) as root:
+        client = root.namespace("late/")
+        queue = Queue(client, "pages", max_attempts=1)
+        indexing = functions_of_example("reindex", client=client, queue=queue)
+        indexing.enqueue("home")
+        job = queue.take()
+        job.give_back()
+        for handler in (indexing.reindex, functions_of_example("shout", client=client).shout):
+            with pytest.raises(LockLost):
+                handler(job)
+        indexing.enqueue("home")  # the dead letter's marker blocks it, as the page warns
+        assert (queue.size(), queue.dead_letters.size()) == (0, 1)

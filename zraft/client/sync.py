@@ -101,6 +101,11 @@ class Client(BaseClient):
         this client's connections, session and timeout, and ends with it: its own `close` does nothing. Methods that
         concern the whole cluster raise `InvalidRequest`, except `status` and `members`.
 
+        The prefix counts against the key size limit, and error messages from a node show full keys. Leases and
+        revisions belong to the whole cluster: `show_lease` lists only the namespace's keys, and `revoke_lease` rejects
+        a lease that has other keys. A lock, election or job works as `fence=` in any namespace. Calls through a
+        namespace bypass the methods that a subclass of the client overrides.
+
         Args:
             prefix: The prefix, to which no separator is added. In a namespace, it is appended to the existing one.
 
@@ -131,7 +136,8 @@ class Client(BaseClient):
             value: The new value, at most 1.5 MiB.
             lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
             ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
-                `lease`. Without either, the key never expires, even if it had a TTL or a lease before.
+                `lease`. Without either, the key never expires, even if it had a TTL or a lease before. A TTL is a lease
+                that is granted atomically with the write, and ends early once no key is attached to it.
             fence: A lock, election or job that must still be held when the write is applied.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
@@ -1168,7 +1174,7 @@ rename_methods(Transaction)
 class Lease(HeldLease):
     """A lease from `Client.lease`, which is renewed until it is revoked or its client is closed.
 
-    As a context manager, it revokes the lease on exit.
+    As a context manager, it revokes the lease on exit. Threads and tasks can share it.
     """
 
     def __init__(self, kept: KeptLease, client: Client) -> None:

@@ -110,7 +110,7 @@ class Party(_Party):
     """A group of running programs. One object represents one member.
 
     A member that crashes or cannot reach the cluster disappears after `ttl`. If it is still running, it rejoins as
-    soon as it can; `lost` is true in the meantime.
+    soon as it can; `lost` is true in the meantime. If the cluster rejects it, it retries at least every 5 s.
 
     Example:
         party = Party(client, "workers")

@@ -4,6 +4,8 @@ Most requests need the leader, but all that a client knows about it can be wrong
 election, members are replaced, and an advertised address may be unreachable from the client's network. The search must
 still find a way to the leader, without following redirects in a loop or flooding a cluster that has none. A wrong
 guess costs only time, because a follower rejects or forwards such requests.
+
+An endpoint may be a load balancer, so it is reconnected, with backoff, while its node has no leader or stays busy.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ both. It is named after the id, with the random half first, and its value has th
 the same random half, so a short range read finds the record from there too.
 
 A record is written and deleted in the same transaction as its item. Older workers do not know records, and leave them
-behind when they finish or move a job. `sweep` deletes those.
+behind when they finish or move a job. `sweep` deletes those when `work` starts, as jobs fail, and in a purge.
 """
 
 from __future__ import annotations

@@ -255,7 +255,10 @@ class Replicated(_Replicated[T]):
         finish(self._running().checkpoint())
 
     def close(self) -> None:
-        """Record a checksum, finish a pending checkpoint, and stop this replica. The object remains in the store."""
+        """Record a checksum, finish a pending checkpoint, and stop this replica. The object remains in the store.
+
+        Unsent commands raise `Closed`. Those in flight get up to 2 s to finish.
+        """
         self._closed = True
         if self._pid == os.getpid():
             engine = self._running()
@@ -390,7 +393,10 @@ class AsyncReplicated(_Replicated[T]):
         await self._running().checkpoint()
 
     async def close(self) -> None:
-        """Record a checksum, finish a pending checkpoint, and stop this replica. The object remains in the store."""
+        """Record a checksum, finish a pending checkpoint, and stop this replica. The object remains in the store.
+
+        Unsent commands raise `Closed`. Those in flight get up to 2 s to finish.
+        """
         for opening in self._openings:
             opening.cancel()
         async with self._lifecycle:

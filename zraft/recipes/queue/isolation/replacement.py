@@ -12,6 +12,7 @@ do not count, because the next child starts its own. The first row that applies 
 | only the attempt's | is replaced, whatever that costs |
 
 A `MemoryError` always replaces the child. Without Linux's `/proc`, no other exception does.
+The log reports at level INFO when the processes of earlier jobs prevent a replacement.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ that hook again could convert a value twice, or reset a field that it does not k
 - A hook that was written for this upgrade is trusted.
 - An inherited hook is *general* if it reads `cls.version` or `old.version`, or was not written for an earlier upgrade,
   like one in a base class of version 1. It runs, but a field that it resets to the default keeps its old value.
+  Only a read in the hook's own body counts, not one in a helper or a generator expression.
 - Any other inherited hook is tried on a copy. If it changes or removes a field, or raises `AttributeError`,
   `LookupError`, `TypeError` or `ValueError`, the fields are copied instead, with a warning.
 

@@ -6,7 +6,8 @@ If none does, it appends an entry that tells all replicas to skip the call, and 
 
 A skipped call has no effect at all, because how far it got may differ between processes. It must not have been
 acknowledged, which only its caller's process knows for sure. Other processes decide only if that one has left no sign
-of success, ran the same code, and the error is one that arguments cause.
+of success, ran the same code, and the error is one that arguments cause: a `RecursionError`, or an `OSError` about
+an invalid value.
 """
 
 from __future__ import annotations
