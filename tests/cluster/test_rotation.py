@@ -250,5 +250,9 @@ def test_lost_admin_credentials_are_replaced_from_the_files_of_a_node(tmp_path):
         with site.client(PATIENT_SECONDS) as admin:
             assert admin.get("web/k") == b"after"
             admin.set_quota("web/", 2**20)  # only an administrator may
-        with Client(site.endpoints, PATIENT_SECONDS, lost / "admin.key") as former:
-            assert all("rejected these credentials" in status["error"] for status in former.status())
+        with Client(site.endpoints, 1, lost / "admin.key") as former:  # a rejected call lasts until its timeout
+            eventually(
+                "every node rejects the lost key",
+                lambda: all("rejected these credentials" in status["error"] for status in former.status()),
+                PATIENT_SECONDS,
+            )
