@@ -39,7 +39,7 @@ def list_command(session: CliSession, prefix: str) -> None:
     """Count the jobs of each queue under PREFIX. Restricted credentials need a permitted prefix.
 
     OLDEST is the time since the first waiting job was due. CLIENTS is the number of clients that are waiting for a job,
-    which nodes up to 0.6.0 do not report. FAILING counts the jobs that have failed and are being retried; they are also
+    if the nodes are new enough to tell. FAILING counts the jobs that have failed and are being retried; they are also
     waiting, delayed or claimed.
     """
     from zraft.client.waiting import finish
