@@ -50,7 +50,10 @@ def _scrypt(password: bytes, salt: bytes) -> bytes:
 
 
 def write_password(path: Path, password: str) -> None:
-    """Store the hash of a password with a new salt. Raises ConfigError, which never quotes the password."""
+    """Store the hash of a password with a new salt. Raises ConfigError, which never quotes the password.
+
+    A new file gets the owner and group of NAME.key.
+    """
     encoded = password.encode()
     if not encoded:
         raise ConfigError("the password is empty")

@@ -150,6 +150,7 @@ class ClusterView:
         """Return the links between running members that have been unconnected for `min_ms`, or are silent.
 
         A restart does not make a link silent, so `min_ms` counts only up to `SILENT_LINK_MS` for those.
+        A node that does not report `unconnected_peers` is assumed to have all of its outgoing connections.
         """
         running = {report["node"]: report for report in self.responding_members}
         links = [

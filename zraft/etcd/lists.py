@@ -2,6 +2,7 @@
 
 A response is one message, so a list is held in memory until it is complete. Its pages also share a connection with all
 other requests. Only a few lists are therefore read at a time. Identities take turns, each in order of arrival.
+Lists that are estimated at under 1 MiB have their own queue, so they do not wait for the large ones.
 """
 
 from __future__ import annotations

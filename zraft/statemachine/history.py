@@ -8,6 +8,7 @@ From feature level 2 on, the history also keeps the replaced records, which read
 From level 3 on, a range delete or the end of a lease can make a *bulk revision*, which is too large for one response.
 Watches receive it in fragments. If it would crowd out the rest of the history, its replaced records are dropped, and
 then its keys. It is then compacted only for the watches and reads that need what was dropped.
+A watch of other keys between the first and the last deleted one needs only the keys.
 
 The deletions among the dropped changes are summarized, so that the watch of a quiet range can still start before them
 (see `quiet_ranges`).
@@ -44,7 +45,10 @@ HISTORY_BYTES = 32 * 1024 * 1024
 """The default memory limit of the history."""
 
 SAVED_WEIGHT = 2 * 1024 * 1024
-"""A snapshot includes the newest runs of changes until their total `Run.weight` reaches this value."""
+"""A snapshot includes the newest runs of changes until their total `Run.weight` reaches this value.
+
+That leaves room for at least 16 large values.
+"""
 
 SAVED_REPLACED_BYTES = 2 * 1024 * 1024
 """The maximum total size of the replaced records in a snapshot."""

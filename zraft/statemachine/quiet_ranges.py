@@ -15,6 +15,9 @@ the records before the index, so a record that is replaced before its turn is fo
 
 A position before the history's `origin` has no proof, because it may come from another cluster. An explicit compaction
 ends even a quiet watch, as in etcd.
+
+A restore, a recovery and `advance_revision` move the origin. For a range or an absent key, the proof also fails if many
+other keys were deleted, or if the watch starts before the history of a snapshot that came from another node.
 """
 
 from __future__ import annotations

@@ -18,7 +18,6 @@ Transactions:
   keys deleted: MAX_DELETED_KEYS
   keys scanned: MAX_SCANNED_KEYS
   keys scanned again: permanent
-  transactions that share: MAX_CHANGED_KEYS
   request: MAX_REQUEST_BYTES
   response: MAX_RESPONSE_BYTES
 Leases and locks:
@@ -31,7 +30,6 @@ Leases and locks:
   keys listed: permanent
 Queues:
   a job's error: permanent
-  delayed retries per: recipes/queue/test_mass_failure.py::test_concurrent_workers_fill_one_lease_at_a_time
   delayed retries: recipes/queue/test_mass_failure.py::test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay
   handlers: recipes/queue/test_bad_handlers.py::test_stuck_handlers_are_bounded
 Sessions:
@@ -47,7 +45,6 @@ Members and credentials:
   prefixes: permanent
 Load on a node:
   unread changes: MAX_BUFFERED_WATCH_BYTES
-  requests in flight: MAX_IN_FLIGHT
   pending requests: SHARE_OF_FREE
   pending reads: MAX_PENDING
   watches: MAX_WATCHES
@@ -85,7 +82,6 @@ The etcd gateway:
   a password: permanent
   a login request: permanent
   a WebSocket message: permanent
-  buffered events: etcd/test_watches.py::test_a_slow_client_leaves_the_shared_feed_and_rejoins_without_a_gap
 # The page omits these, because they only make a caller wait.
 Internal buffers:
   uncommitted log: MAX_WRITE_WINDOW
@@ -94,3 +90,7 @@ Internal buffers:
   a gateway batch: etcd/test_batches.py::test_requests_stay_in_the_transport_if_the_client_does_not_read
   all gateway batches: etcd/test_batches.py::test_the_batches_of_all_streams_share_a_memory_limit
   WebSocket requests: etcd/test_websocket.py::test_pings_are_answered_while_a_bounded_number_of_requests_wait
+  transactions in one entry: MAX_CHANGED_KEYS
+  retries per lease: recipes/queue/test_mass_failure.py::test_concurrent_workers_fill_one_lease_at_a_time
+  requests in flight: MAX_IN_FLIGHT
+  buffered events: etcd/test_watches.py::test_a_slow_client_leaves_the_shared_feed_and_rejoins_without_a_gap
