@@ -73,7 +73,9 @@ RESPONSE = "      transport -> consensus       VoteResponse from n2 (pre-vote) t
 REFUSAL = "      consensus ** refusing to vote for n2: its log ends at 5/2, which is older than 6/2 here"
 STALL = "     supervisor -> frontend        Stalled actors=election_timer"
 NOTICE = "      consensus -> transport       StallNotice to n2"
-REPEATED = [CAMPAIGN, REQUEST, RESPONSE, REFUSAL, STALL, NOTICE]
+PROBE = "      consensus -> transport       AppendEntries to n2 term 5, after 12/5: nothing; commit 11"
+DURABLE = "      transport -> consensus       AppendResponse from n2 term 5, durable up to 11"
+REPEATED = [CAMPAIGN, REQUEST, RESPONSE, REFUSAL, STALL, NOTICE, PROBE, DURABLE]
 
 
 def shown(merger, texts, second=0, node="n1", with_repeats=False, **fields):
@@ -83,7 +85,7 @@ def shown(merger, texts, second=0, node="n1", with_repeats=False, **fields):
 
 
 @pytest.mark.parametrize("text", REPEATED)
-def test_an_unchanged_pre_vote_or_stall_is_shown_every_ten_seconds(text):
+def test_an_unchanged_line_of_an_outage_is_shown_every_ten_seconds(text):
     merger = Merger(["n1"])
     assert [second for second in range(25) if shown(merger, [text], second)] == [0, 10, 20]
 
@@ -102,6 +104,8 @@ def test_each_node_and_peer_has_its_own_repeats():
         (RESPONSE, "refused", "granted"),
         (REFUSAL, "6/2", "7/2"),
         (STALL, "election_timer", "none"),
+        (PROBE, "commit 11", "commit 12"),
+        (DURABLE, "11", "12"),
     ],
 )
 def test_every_change_is_shown_even_if_it_is_a_change_back(text, old, new):
@@ -112,6 +116,21 @@ def test_every_change_is_shown_even_if_it_is_a_change_back(text, old, new):
 def test_other_messages_always_show_and_do_not_end_the_repeats():
     vote = REQUEST.replace("(pre-vote) ", "")
     assert shown(Merger(["n1"]), [CAMPAIGN, vote] * 2) == [CAMPAIGN, vote, vote]
+
+
+def test_identical_requests_are_repeats_only_while_the_node_campaigns():
+    merger = Merger(["n1"])
+    requests = [f"       frontend -> consensus       {each}" for each in ("Propose SET", "Propose CAS", "Read GET")]
+    rejection = "      consensus -> frontend        Responses NOT_LEADER"
+    assert shown(merger, requests * 2) == requests * 2
+    assert shown(merger, [CAMPAIGN, *requests, rejection] * 2) == [CAMPAIGN, *requests, rejection]
+    assert shown(merger, ["      consensus ** became candidate in term 3", *requests * 2])[1:] == requests * 2
+
+
+@pytest.mark.parametrize(("content", "count"), [("", 1), ("7/2 SET ", 3), ("term=3 voted_for=n1 ", 3)])
+def test_only_empty_appends_are_repeats_despite_their_sequence_numbers(content, count):
+    texts = [f"      consensus -> log_writer      Append {content}sequence={number}" for number in range(3)]
+    assert shown(Merger(["n1"]), texts) == texts[:count]
 
 
 def test_a_second_campaign_for_the_same_term_is_shown():

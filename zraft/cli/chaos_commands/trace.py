@@ -27,7 +27,7 @@ def trace_command(
 
     Traces each NODE, or all nodes, until Ctrl-C. A line shows the time of delivery, the node, the sender, the receiver
     and the message. `7/2 SET` is the log entry at index 7, its term and its operation. `**` marks a decision. Keys and
-    values are never shown. An unchanged line about a pre-vote or a stall is repeated only every 10 s.
+    values are never shown. During an outage, an unchanged retry or stall is shown only every 10 s.
 
     Example: zraft-chaos trace leader --for 10
     """
