@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import update_wrapper
+from inspect import Parameter, Signature
 from types import MethodType
 from typing import Any
 
@@ -22,6 +23,7 @@ class Repr:
 
     def __init__(self, describe: Callable[[Any], str]) -> None:
         update_wrapper(self, object.__repr__)
+        self.__signature__ = Signature([Parameter("self", Parameter.POSITIONAL_ONLY)])
         self._describe = describe
         self._owner: Any = None
 
@@ -32,7 +34,8 @@ class Repr:
         return self if instance is None else MethodType(self, instance)
 
     def __call__(self, instance: Any) -> str:
-        if isinstance(inherited := super(self._owner, instance).__repr__, MethodType):
+        is_own = issubclass(type(instance), self._owner)  # an unrelated class may have borrowed it
+        if is_own and isinstance(inherited := super(self._owner, instance).__repr__, MethodType):
             return str(inherited())
         try:
             text = self._describe(instance)

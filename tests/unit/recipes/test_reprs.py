@@ -112,6 +112,11 @@ def test_code_that_traces_an_object_can_show_it():
 def test_it_has_a_name_and_a_signature_like_any_method():
     method = zraft.AsyncClient("127.0.0.1:1").__repr__
     assert (method.__name__, str(inspect.signature(method))) == ("__repr__", "()")
+    assert inspect.getfullargspec(method).args == ["self"]
+
+
+def test_an_unrelated_class_can_borrow_it():
+    check_repr(type("Wrapper", (), {"__repr__": recipes.Lock.__repr__})(), "Wrapper")
 
 
 def test_a_subclass_can_reuse_it_under_another_name():
