@@ -66,7 +66,7 @@ class Counter(_Counter):
     """A shared integer: ``Counter(client, "invoices").add()`` returns each number once.
 
     An addition is one `Client.increment`. For integers that an increment does not accept, it is a compare-and-swap,
-    which is much slower when many clients compete.
+    which is much slower when many clients compete. Either way, it removes the key's TTL.
 
     Args:
         client: The client to use.
