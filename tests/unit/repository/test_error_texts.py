@@ -17,6 +17,7 @@ STRING_TESTS = {"startswith", "endswith", "find", "rfind", "index", "count", "pa
 PATTERN_TESTS = {"match", "fullmatch", "search", "findall"}
 
 EXCEPTIONS = {
+    ("chaos/repeats.py", "requesting pre-votes"): "a node sends the lines of its trace only as text",
     ("client/sync.py", "coroutine raised StopIteration"): "Python wraps it in a plain RuntimeError",
     ("diagnosis/view.py", "self.endpoint"): "it only removes the endpoint, and classifies the rest",
     ("etcd/transport/tls.py", "PEM lib"): "OpenSSL gives this error no reason",
