@@ -31,6 +31,13 @@ def test_a_stalled_leader_is_reported_and_replaced(cluster, actor):
     assert cluster.statuses()[leader.name]["actors"][actor]["incarnation"] == 1
 
 
+@pytest.mark.parametrize("nodes", [["n2"], []], ids=["one", "all"])
+def test_a_stall_can_be_healed_before_it_is_detected(cluster, nodes):
+    cluster.stall_actor("n2", "election_timer", 600)
+    assert cluster.run("zraft-chaos", "heal", *nodes).stdout == "healed n2\n"
+    assert not cluster.statuses()["n2"]["faults"]
+
+
 def test_no_second_log_writer_starts_beside_a_stalled_one(make_cluster):
     cluster = make_cluster(1)
 

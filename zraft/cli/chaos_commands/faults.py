@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -23,7 +24,7 @@ from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Duration, ExitStatus, Failure, Number
 from zraft.cli.shared.session import JSON, CliSession, session_options
 from zraft.diagnosis import Report
-from zraft.errors import OutcomeUnknown
+from zraft.errors import OutcomeUnknown, ZraftError
 from zraft.node.faults import inject
 from zraft.node.faults.state import ANY_PEER, DIRECTIONS, MAX_DELAY_MS
 
@@ -251,18 +252,29 @@ def heal_command(session: CliSession, node: str | None) -> None:
     Example: zraft-chaos heal
     """
     cluster = survey(session)
-    reports, silent = cluster.responses, cluster.missing
-    if node is not None:
-        node = resolve(cluster, node)
-        reports, silent = {node: find(cluster, node)}, []
-    faulty = [name for name, report in reports.items() if report.get("faults")]
+    node = node and resolve(cluster, node)
+    names = cluster.names if node is None else [node]
+    missing = [name for name in names if name in cluster.missing]
+    faulty = [name for name in names if name not in missing and find(cluster, name).get("faults")]
     send_all(cluster, dict.fromkeys(faulty, inject.HEAL))
-    if faulty:
-        click.echo(f"healed {', '.join(faulty)}")
+    silent = [name for name in missing if not _heal_without_status(cluster.members[name]["client"])]
+    if healed := [name for name in names if name in faulty + missing and name not in silent]:
+        click.echo(f"healed {', '.join(healed)}")
     elif not silent:
         click.echo("no faults were in force" + (f" on {node}" if node else ""))
     if silent:
         raise Failure(f"{', '.join(silent)}: no response, so any faults there remain active", ExitStatus.UNAVAILABLE)
+
+
+def _heal_without_status(endpoint: str) -> bool:
+    """Return whether the node was healed. Until it has detected a stall, its status waits for the stalled actor."""
+    from zraft.client.survey import STATUS_SECONDS
+    from zraft.client.sync import Client
+
+    with suppress(ZraftError), Client([endpoint]) as client:
+        inject.send(client, endpoint, inject.HEAL, STATUS_SECONDS)
+        return True
+    return False
 
 
 @cli.command("faults", params=session_options(*JSON))

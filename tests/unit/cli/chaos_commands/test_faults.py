@@ -308,7 +308,13 @@ def test_heal_contacts_only_nodes_with_faults(three):
     assert last_faults(three) == {"n3": {"op": "heal"}}
 
 
-def test_heal_continues_past_unresponsive_nodes(three):
+def test_heal_continues_past_unresponsive_nodes(three, monkeypatch):
+    def inject_fault(self, endpoint, fault, *, timeout=None):
+        if endpoint.endswith("3"):
+            raise OutcomeUnknown("n3 does not respond")
+
+    monkeypatch.setattr(three, "inject_fault", inject_fault)
+    monkeypatch.setattr("zraft.client.survey.STATUS_SECONDS", 0.0)
     three.reports[0]["faults"] = {"disk": {"full": True}}
     three.reports[2] = silent(3)
     result = run("heal")
