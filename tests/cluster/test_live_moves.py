@@ -24,14 +24,18 @@ def address():
     ports.close()
 
 
+def forget_endpoints(cluster):
+    if cluster._client is not None:  # it knows only the old endpoints
+        cluster._client.close()
+        cluster._client = None
+
+
 def start_elsewhere(cluster, name, address, **settings):
     """Start a node at new addresses. Only its own configuration knows them."""
     config = cluster.nodes[name].config
     members = {**config["cluster"], name: {"client": address(), "peer": address()}}
     node = cluster.nodes[name] = cluster.make_node({**config, "cluster": members, **settings})
-    if cluster._client is not None:  # it knows only the old endpoints
-        cluster._client.close()
-        cluster._client = None
+    forget_endpoints(cluster)
     node.start()
     eventually(f"{name} is running", lambda: cluster.statuses([node]).get(name, {}).get("members") is not None)
     return node
@@ -105,25 +109,42 @@ def test_the_only_member_moves(make_cluster, address):
     cluster.run("zraft-cli", "--timeout", "20", "members", "move", "n1", "--peer", node.peer, "--client", node.endpoint)
 
 
-@pytest.mark.parametrize(("size", "moving"), [(3, ["n1", "n2", "n3"]), (2, ["n2"])], ids=["all", "one of two"])
-def test_members_move_while_all_are_stopped(make_cluster, address, size, moving):
-    cluster = make_cluster(size, **SETTINGS)
-    with cluster.client(PATIENT_SECONDS) as client:
-        client.set("k", "before")
-    moved = {name: {"client": address(), "peer": address()} for name in moving}
+def move_at_once(cluster, moved):
+    """Follow "Move all nodes at once" in the manual. `moved` has the new addresses of the members that move."""
     members = cluster.nodes["n1"].config["cluster"] | moved
+    with cluster.client(PATIENT_SECONDS) as client:
+        client.set_json("k", members)
     for name, node in cluster.nodes.items():
         node.stop()
         cluster.nodes[name] = cluster.make_node(node.config | {"cluster": members})
+    forget_endpoints(cluster)
     cluster.start()
 
     with cluster.client(PATIENT_SECONDS) as client:
-        assert client.get("k") == b"before"
+        assert client.get_json("k") == members
     before = cluster.wait_converged(PATIENT_SECONDS)["n1"]["members_index"]
     for name, new in moved.items():
         addresses = "--peer", new["peer"], "--client", new["client"]
         cluster.run("zraft-cli", "--timeout", str(PATIENT_SECONDS), "members", "move", name, *addresses)
     assert cluster.leader().status()["members_index"] > before  # the addresses are in the log, not only in the files
+
+
+@pytest.mark.parametrize(("size", "moving"), [(3, ["n1", "n2", "n3"]), (2, ["n2"])], ids=["all", "one of two"])
+def test_members_move_while_all_are_stopped(make_cluster, address, size, moving):
+    cluster = make_cluster(size, **SETTINGS)
+    move_at_once(cluster, {name: {"client": address(), "peer": address()} for name in moving})
+
+
+def test_members_swap_their_addresses_and_swap_them_back(make_cluster, address):
+    """The second swap uses only former addresses, which a node ignores in its file until a probe confirms them."""
+    cluster = make_cluster(**SETTINGS)
+    unused = {name: {"client": address(), "peer": address()} for name in ("n1", "n2")}
+    for _ in range(2):
+        members = cluster.nodes["n1"].config["cluster"]
+        move_at_once(cluster, unused)
+        move_at_once(cluster, {"n1": members["n2"], "n2": members["n1"]})
+        cluster.wait_converged(PATIENT_SECONDS)
+        cluster.run("zraft-cli", "health")
 
 
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("flock"), reason="requires Linux and flock")
