@@ -81,6 +81,23 @@ def test_a_node_starts_with_a_popen_that_was_patched_after_the_import_as_by_geve
         assert isinstance(node._process, subprocess.Popen)
 
 
+@pytest.mark.parametrize("spy", ["unittest.mock.Mock(wraps=subprocess.Popen)", "functools.partial(subprocess.Popen)"])
+def test_a_node_starts_with_a_popen_that_was_wrapped_before_the_import(config, spy):
+    program = f"""
+        import functools, subprocess, unittest.mock, zraft
+        subprocess.Popen = {spy}
+        with zraft.start_node({json.dumps(config, default=str)}) as node:
+            print(node.is_running)
+    """
+    assert subprocess.check_output([sys.executable, "-c", textwrap.dedent(program)], text=True) == "True\n"
+
+
+def test_leaving_a_node_running_emits_no_warning(config):
+    program = f"import zraft; zraft.start_node({json.dumps(config, default=str)}, log_level='error')"
+    command = [sys.executable, "-W", "always::ResourceWarning", "-c", program]
+    assert subprocess.check_output(command, stderr=subprocess.STDOUT, text=True) == ""
+
+
 def test_startup_needs_no_quorum_and_does_not_notify_systemd(config, tmp_path_factory, monkeypatch):
     ports = PortReservation()
     config["cluster"]["n2"] = {use: f"127.0.0.1:{ports.take()}" for use in ("client", "peer")}

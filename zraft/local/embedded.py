@@ -7,7 +7,7 @@ import json
 import os
 import selectors
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from os import PathLike
 from typing import IO, Any
@@ -23,12 +23,18 @@ if IS_UNIX:
     from zraft.node.sharing import Share, above_standard_streams
 
 
-class _NodeProcess(subprocess.Popen[bytes]):
+class _WithoutWarning:
     """A node ends by itself after its application, so leaving it running deserves no `ResourceWarning`."""
 
     def __del__(self) -> None:
         if finalize := getattr(super(), "__del__", None):  # which lets `subprocess` reap it later; gevent has none
             finalize(_warn=lambda *_, **__: None)
+
+
+def _popen() -> Callable[..., subprocess.Popen[bytes]]:
+    """Extend the current `Popen`, which gevent may have replaced with another class, or a test with a mock."""
+    popen: Any = subprocess.Popen
+    return type("NodeProcess", (_WithoutWarning, popen), {}) if isinstance(popen, type) else subprocess.Popen
 
 
 class EmbeddedNode:
@@ -163,10 +169,8 @@ def _start_process(name: str, plan: Plan, *descriptors: int) -> subprocess.Popen
     read_end, write_end = map(above_standard_streams, os.pipe())
     with open(read_end, "rb") as reports, open(write_end, "wb"):
         command = python_command("zraft.node.child", json.dumps({**plan, "pipe": write_end}))
-        # If gevent has replaced `Popen` since this module was imported, the original no longer works.
-        popen = _NodeProcess if subprocess.Popen in _NodeProcess.__bases__ else subprocess.Popen
         try:
-            process = popen(
+            process = _popen()(
                 command,
                 env=python_environment(),
                 stdin=subprocess.DEVNULL,
