@@ -67,6 +67,16 @@ def test_an_expired_ca_on_which_no_client_depends_does_not_count(pki):
         assert trusting(pki, pem("root"), *expired).validity["client_ca"].end.year == 2100
 
 
+def test_cas_that_have_signed_each_other_need_no_root(pki):
+    bundle = pem("a", 2100, issuer="b"), pem("b", 2200, issuer="a")
+    assert trusting(pki, *bundle).validity["client_ca"].end.year == 2200
+
+
+@pytest.mark.parametrize("issuer", ["root", "another"])
+def test_an_expired_root_does_not_count_beside_a_ca_that_is_trusted_alone(pki, issuer):
+    assert trusting(pki, pem("root", 2010), pem("issuing", issuer=issuer)).validity["client_ca"].end.year == 2100
+
+
 def test_a_policy_ca_does_not_hide_the_expiry_of_its_issuing_ca(pki):
     chain = [pem("root", 2200), pem("policy", 2150), pem("issuing", 2100, issuer="policy")]
     former_parent = [pem(subject, 2010, issuer="former") for subject in ("former", "policy")]

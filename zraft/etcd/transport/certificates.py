@@ -170,7 +170,7 @@ def _der_values(data: bytes) -> Iterator[bytes]:
 
 def _check_authorities(path: Path, authorities: list[x509.Certificate]) -> Validity:
     """Return the period of the last root or of the last issuing CA, whichever ends first. Clients may need both."""
-    _check_dates(path, authorities)
+    last = _check_dates(path, authorities)
     now = datetime.now(timezone.utc)
     periods = {
         _Fields(each): Validity(each.not_valid_before_utc, each.not_valid_after_utc)
@@ -180,10 +180,12 @@ def _check_authorities(path: Path, authorities: list[x509.Certificate]) -> Valid
     roots = [each for each in periods if each.is_root]
     root_names = {each.subject for each in roots}
     retired = root_names - {each.subject for each in roots if periods[each].end >= now}
+    if roots and retired == root_names:  # the valid CAs are trusted without a root
+        return last
     # No client depends on a cross-signature of a trusted root, or on a CA below an expired one.
     intermediates = _not_below(retired, [each for each in periods if each.subject not in root_names])
     parents = {each.issuer for each in intermediates}
-    issuing = [each for each in intermediates if each.subject not in parents]
+    issuing = [each for each in intermediates if each.subject not in parents] or intermediates  # if they form a cycle
     end = attrgetter("end")
     return min((max((periods[each] for each in kind), key=end) for kind in (roots, issuing) if kind), key=end)
 
