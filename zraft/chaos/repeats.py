@@ -22,7 +22,8 @@ _SUBJECT_ENDINGS = (
     r"Append(?= sequence=)",
 )
 _SUBJECT = re.compile(f".*?({'|'.join(_SUBJECT_ENDINGS)})")
-_CLIENT_TRAFFIC = re.compile(r" *(frontend -> consensus|consensus -> frontend +Responses) .*")
+_CLIENT_TRAFFIC = re.compile(r" *(frontend -> consensus .*|consensus -> frontend +Responses)")
+_COUNTERS = re.compile(r" sequence=\d+|\*\d+")  # they differ between repeats
 
 
 class Repeats:
@@ -43,7 +44,7 @@ class Repeats:
             subject = subject or _CLIENT_TRAFFIC.match(text)
         if not subject:
             return True
-        text = text.partition(" sequence=")[0]
+        text = _COUNTERS.sub("", text)
         shown_us, shown = self._shown.get(subject[0], (0, ""))
         if text == shown and 0 <= at_us - shown_us < REPEAT_SECONDS * 1_000_000:
             return False

@@ -133,6 +133,18 @@ def test_only_empty_appends_are_repeats_despite_their_sequence_numbers(content, 
     assert shown(Merger(["n1"]), texts) == texts[:count]
 
 
+def test_a_dropped_append_is_not_a_repeat():
+    append = "      consensus -> log_writer      Append"
+    texts = [f"{append} sequence=1", f"{append} sequence=2 DROPPED: incarnation 1 of log_writer is dead"]
+    assert shown(Merger(["n1"]), texts) == texts
+
+
+def test_a_rejection_shows_if_its_reason_changes_but_not_if_only_its_count_does():
+    reasons = "NOT_LEADER", "BUSY", "NOT_LEADER", "NOT_LEADER*2"
+    texts = [CAMPAIGN, *(f"      consensus -> frontend        Responses {each}" for each in reasons)]
+    assert shown(Merger(["n1"]), texts) == texts[:-1]
+
+
 def test_a_second_campaign_for_the_same_term_is_shown():
     texts = [CAMPAIGN, REQUEST, "      consensus ** following n2 in term 2"] * 2
     assert shown(Merger(["n1"]), texts) == texts
