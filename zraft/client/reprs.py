@@ -24,6 +24,7 @@ class Repr:
     def __init__(self, describe: Callable[[Any], str]) -> None:
         update_wrapper(self, object.__repr__)
         self.__signature__ = Signature([Parameter("self", Parameter.POSITIONAL_ONLY)])
+        self.__annotations__ = {}
         self._describe = describe
         self._owner: Any = None
 
@@ -33,7 +34,8 @@ class Repr:
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., str]:
         return self if instance is None else MethodType(self, instance)
 
-    def __call__(self, instance: Any) -> str:
+    def __call__(self, *arguments: Any) -> str:
+        (instance,) = arguments  # a mock with this signature is called without the instance
         is_own = issubclass(type(instance), self._owner)  # an unrelated class may have borrowed it
         if is_own and isinstance(inherited := super(self._owner, instance).__repr__, MethodType):
             return str(inherited())

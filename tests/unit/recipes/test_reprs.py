@@ -2,6 +2,8 @@
 
 import inspect
 from dataclasses import dataclass
+from typing import get_type_hints
+from unittest import mock
 
 import pytest
 
@@ -113,6 +115,12 @@ def test_it_has_a_name_and_a_signature_like_any_method():
     method = zraft.AsyncClient("127.0.0.1:1").__repr__
     assert (method.__name__, str(inspect.signature(method))) == ("__repr__", "()")
     assert inspect.getfullargspec(method).args == ["self"]
+    assert get_type_hints(zraft.AsyncClient.__repr__) == {}
+
+
+def test_it_can_be_mocked_with_autospec():
+    with mock.patch.object(zraft.AsyncClient, "__repr__", autospec=True, return_value="mocked"):
+        assert repr(zraft.AsyncClient("127.0.0.1:1")) == "mocked"
 
 
 def test_an_unrelated_class_can_borrow_it():
