@@ -19,6 +19,8 @@ from zraft.protocol.wire.clients import LEADER_ONLY
 STATUS_SECONDS = 1.0
 STATUS_ROUND_TRIPS = 8  # or this many round trips, which cover the handshake of a new connection on a distant link
 
+FOREIGN = "belongs to another cluster"  # in the `error` of such a node
+
 STATUS_FIELDS = (
     "node",
     "role",
@@ -109,8 +111,7 @@ class StatusSurvey:
             return
         for endpoint, report in self._reports.items():
             if self._is_foreign(endpoint):
-                why = f"belongs to another cluster, {report['cluster_id']}"
-                self._reports[endpoint] = _failed(endpoint, f"status: {endpoint} {why}")
+                self._reports[endpoint] = _failed(endpoint, f"status: {endpoint} {FOREIGN}, {report['cluster_id']}")
         for member in self._leader.get("members", ()):
             endpoint = member["client"]
             if member["id"] == self._leader["node"] and self._reports.get(endpoint, {}).get("error"):

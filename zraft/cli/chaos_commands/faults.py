@@ -23,7 +23,7 @@ from zraft.cli.chaos_commands.nodes import (
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Duration, ExitStatus, Failure, Number
 from zraft.cli.shared.session import JSON, CliSession, session_options
-from zraft.diagnosis import Report
+from zraft.diagnosis import ClusterView, Report
 from zraft.errors import OutcomeUnknown, ZraftError
 from zraft.node.faults import inject
 from zraft.node.faults.state import ANY_PEER, DIRECTIONS, MAX_DELAY_MS
@@ -257,7 +257,7 @@ def heal_command(session: CliSession, node: str | None) -> None:
     missing = [name for name in names if name in cluster.missing]
     faulty = [name for name in names if name not in missing and find(cluster, name).get("faults")]
     send_all(cluster, dict.fromkeys(faulty, inject.HEAL))
-    silent = [name for name in missing if not _heal_without_status(cluster.members[name]["client"])]
+    silent = [name for name in missing if not _heal_without_status(cluster, name)]
     if healed := [name for name in names if name in faulty + missing and name not in silent]:
         click.echo(f"healed {', '.join(healed)}")
     elif not silent:
@@ -266,11 +266,14 @@ def heal_command(session: CliSession, node: str | None) -> None:
         raise Failure(f"{', '.join(silent)}: no response, so any faults there remain active", ExitStatus.UNAVAILABLE)
 
 
-def _heal_without_status(endpoint: str) -> bool:
+def _heal_without_status(cluster: ClusterView, name: str) -> bool:
     """Return whether the node was healed. Until it has detected a stall, its status waits for the stalled actor."""
-    from zraft.client.survey import STATUS_SECONDS
+    from zraft.client.survey import FOREIGN, STATUS_SECONDS
     from zraft.client.sync import Client
 
+    endpoint = cluster.members[name]["client"]
+    if any(each.endpoint == endpoint and FOREIGN in each.error for each in cluster.failed):
+        return False
     with suppress(ZraftError), Client([endpoint]) as client:
         inject.send(client, endpoint, inject.HEAL, STATUS_SECONDS)
         return True

@@ -322,6 +322,13 @@ def test_heal_continues_past_unresponsive_nodes(three, monkeypatch):
     assert mentions(result.stderr, "zraft-chaos: n3 ... faults ... active")
 
 
+def test_heal_leaves_another_cluster_at_a_members_address_alone(three):
+    three.reports[2] = silent(3) | {"error": "status: it belongs to another cluster, 00000000000000ff"}
+    result = run("heal")
+    assert (result.exit_code, result.stdout) == (3, "")
+    assert not three.faults
+
+
 ACTIVE_FAULTS = {
     "links": {"n2": {"in": CUT, "out": {"drop": 0.25, "delay_ms": [10, 30]}}, "*": {"out": {"delay_ms": [5, 5]}}},
     "disk": {"slow_ms": [50, 50], "full": True, "fail_sync": True},
