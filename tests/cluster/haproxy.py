@@ -57,6 +57,20 @@ class HAProxy:
 
 
 @contextmanager
+def balancer_for(cluster, closes_sessions=True):
+    """Yield a new `HAProxy` in front of a running `Hidden` cluster."""
+    ports = PortReservation()
+    balancer = HAProxy(cluster, ports.take(), closes_sessions)
+    try:
+        balancer.start()
+        yield balancer
+    finally:
+        balancer.stop()
+        ports.close()
+        print(balancer.log_path.read_text())  # pytest shows it if the test fails
+
+
+@contextmanager
 def balanced_cluster(folder, closes_sessions=True):
     """Yield an `HAProxy` in front of three nodes with authentication, whose advertised addresses are unreachable."""
     if shutil.which("haproxy") is None:
@@ -64,12 +78,5 @@ def balanced_cluster(folder, closes_sessions=True):
     with Hidden(folder=folder, auth=True) as cluster:
         with zraft.Client(cluster.start_hidden().values(), 30, cluster.credentials) as client:
             client.set("ready", "")
-        ports = PortReservation()
-        balancer = HAProxy(cluster, ports.take(), closes_sessions)
-        try:
-            balancer.start()
+        with balancer_for(cluster, closes_sessions) as balancer:
             yield balancer
-        finally:
-            balancer.stop()
-            ports.close()
-            print(balancer.log_path.read_text())  # pytest shows it if the test fails

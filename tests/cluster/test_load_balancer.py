@@ -7,17 +7,33 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cluster.haproxy import balanced_cluster
+from tests.cluster.haproxy import balanced_cluster, balancer_for
 from zraft.local.cluster import eventually
 from zraft.local.ports import HOST
 from zraft.recipes import Lock, Queue
 
-FREEZE_SECONDS = 12
-"""Longer than the default TTL of a lock."""
+DEFAULT_TTL = 10
+ADVISED_TTL = 12
+"""What the deployment guide requires of clients that share a load balancer."""
 
 
 def node_of(client):
     return eventually("a node responds", lambda: client.status(timeout=30)[0]["node"], 30)
+
+
+def client_at(node, balancer):
+    """Return a client that the balancer has connected to this node."""
+
+    def connect():
+        with ExitStack() as rejected:
+            client = rejected.enter_context(balancer.client())
+            if node_of(client) != node:
+                return None
+            rejected.pop_all()
+            return client
+
+    # A node that was frozen is used again only after its next health check.
+    return eventually(f"HAProxy sends a client to {node}", connect, 30)
 
 
 def is_closed(connection):
@@ -65,13 +81,13 @@ def test_the_shipped_configuration_as_one_node_after_another_fails(tmp_path):
 class Application:
     """A client that holds a lock and a queue item, watches a key, and waits for the next item."""
 
-    def __init__(self, balancer, name, exits):
+    def __init__(self, balancer, node, name, ttl, exits):
         self.name = name
         self.threads = exits.enter_context(ThreadPoolExecutor(1))
-        self.client = exits.enter_context(balancer.client())
-        self.lock = exits.enter_context(Lock(self.client, f"locks/{name}"))
+        self.client = exits.enter_context(client_at(node, balancer))
+        self.lock = exits.enter_context(Lock(self.client, f"locks/{name}", ttl=ttl))
         self.watch = self.client.watch(f"news/{name}", since=self.client.revision())
-        self.queue = Queue(self.client, f"queues/{name}")
+        self.queue = Queue(self.client, f"queues/{name}", ttl=ttl)
         self.queue.put("first")
         self.item = self.queue.take(30)
 
@@ -89,20 +105,34 @@ class Application:
         assert self.item.value == value
 
 
-@pytest.mark.exclusive
-def test_locks_watches_and_workers_survive_the_freeze_of_each_node(tmp_path):
-    with balanced_cluster(tmp_path, closes_sessions=False) as balancer, ExitStack() as exits:
-        applications = []
-        for name, node in balancer.cluster.nodes.items():
-            while name not in [node_of(each.client) for each in applications]:
-                assert len(applications) < 20, f"HAProxy sends no client to {name}"
-                applications.append(Application(balancer, len(applications), exits))
-                time.sleep(0.5)  # a node that was frozen is used again after its next health check
+def freeze_each_node(balancer, balancer_for_client, ttl, exits):
+    """Freeze one node after another for longer than the TTL. Each first gets two new applications, which then stay."""
+    applications = []
+    for name, node in balancer.cluster.nodes.items():
+        for _ in range(2):
+            applications.append(Application(balancer_for_client(), name, len(applications), ttl, exits))
+        for application in applications:
+            application.wait_for_item()
+        node.pause()
+        time.sleep(ttl + 2)
+        with balancer.client() as producer:
             for application in applications:
-                application.wait_for_item()
-            node.pause()
-            time.sleep(FREEZE_SECONDS)
-            with balancer.client() as producer:
-                for application in applications:
-                    application.check(producer, name.encode())
-            node.resume()
+                application.check(producer, name.encode())
+        node.resume()
+
+
+@pytest.mark.exclusive
+def test_locks_watches_and_workers_survive_each_freeze_behind_the_shipped_configuration(tmp_path):
+    with balanced_cluster(tmp_path) as balancer, ExitStack() as exits:
+        freeze_each_node(balancer, lambda: balancer, ADVISED_TTL, exits)
+
+
+@pytest.mark.exclusive
+def test_locks_watches_and_workers_leave_each_frozen_node_by_themselves(tmp_path):
+    """The bound for this holds only if the next connection goes to another node, so no two clients share a balancer."""
+
+    def new_balancer():
+        return exits.enter_context(balancer_for(balancer.cluster, closes_sessions=False))
+
+    with balanced_cluster(tmp_path) as balancer, ExitStack() as exits:
+        freeze_each_node(balancer, new_balancer, DEFAULT_TTL, exits)
