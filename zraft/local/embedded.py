@@ -7,7 +7,8 @@ import json
 import os
 import selectors
 import subprocess
-from collections.abc import Callable, Mapping
+import warnings
+from collections.abc import Mapping
 from contextlib import suppress
 from os import PathLike
 from typing import IO, Any
@@ -21,20 +22,6 @@ from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     from zraft.node.sharing import Share, above_standard_streams
-
-
-class _WithoutWarning:
-    """A node ends by itself after its application, so leaving it running deserves no `ResourceWarning`."""
-
-    def __del__(self) -> None:
-        if finalize := getattr(super(), "__del__", None):  # which lets `subprocess` reap it later; gevent has none
-            finalize(_warn=lambda *_, **__: None)
-
-
-def _popen() -> Callable[..., subprocess.Popen[bytes]]:
-    """Extend the current `Popen`, which gevent may have replaced with another class, or a test with a mock."""
-    popen: Any = subprocess.Popen
-    return type("NodeProcess", (_WithoutWarning, popen), {}) if isinstance(popen, type) else subprocess.Popen
 
 
 class EmbeddedNode:
@@ -170,7 +157,7 @@ def _start_process(name: str, plan: Plan, *descriptors: int) -> subprocess.Popen
     with open(read_end, "rb") as reports, open(write_end, "wb"):
         command = python_command("zraft.node.child", json.dumps({**plan, "pipe": write_end}))
         try:
-            process = _popen()(
+            process = subprocess.Popen(
                 command,
                 env=python_environment(),
                 stdin=subprocess.DEVNULL,
@@ -181,6 +168,9 @@ def _start_process(name: str, plan: Plan, *descriptors: int) -> subprocess.Popen
             )
         except OSError as error:
             raise ZraftError(f"cannot start {name} with the interpreter {command[0]}: {error.strerror}") from error
+        # The node ends by itself after its application, so leaving it running is no leak. A subclass of `Popen` could
+        # suppress the warning too, but gevent, tracers and mocks replace that class.
+        warnings.filterwarnings("ignore", f"subprocess {process.pid} is still running", ResourceWarning)
         try:
             _wait_until_started(name, command[0], process, reports)
         except BaseException as error:
