@@ -6,6 +6,9 @@ An Append carries the peer responses that depend on it. They are sent only once 
 An I/O error stops the node, because rereading the log after a failed fsync could make lost data look durable
 (failed-sync-stops-the-node). Only writes to a full disk are retried (no-leader-without-disk).
 
+Segments are removed only at the request of consensus, which has checked that a snapshot covers them. The base of the
+log proves nothing, because damage moves it too, and `salvage` then needs the segments before it.
+
 Between writes it scrubs the log. Damage to an open log is removed by compaction. If the log cannot be opened, this
 actor records that, and replaces the store once the cluster has approved.
 """
@@ -42,6 +45,7 @@ from zraft.messages import (
     TermAndVote,
 )
 from zraft.protocol.status import LogWriterStatus
+from zraft.raft.log import MARK_BYTES
 from zraft.storage.errors import REWRITTEN, CorruptLog, DiskFull
 from zraft.storage.files import COPY_NAME
 from zraft.storage.log.format import Batch, HardState
@@ -152,6 +156,7 @@ class LogWriter(Actor):
             log.store_id,
             is_replacement=marker is not None and bool(marker.repaired_at),
             successor_id=marker.new_store_id if marker is not None and marker.store_id == log.store_id else 0,
+            marks=tuple(log.indexes_every(MARK_BYTES)),
         )
 
     def read_tail(self) -> list[Batch]:
@@ -166,6 +171,12 @@ class LogWriter(Actor):
         return []
 
     def on_append(self, sender: str, message: Append) -> None:
+        """Queue a write. After a reset, only the term and vote of the earlier ones still matter."""
+        if message.reset:
+            for earlier in reversed(self.pending):
+                message = message._replace(hard_state=message.hard_state or earlier.hard_state)
+            self.pending.clear()
+            self.compact_through = message.reset.index
         self.pending.append(message)
 
     def end_batch(self) -> None:
@@ -183,10 +194,15 @@ class LogWriter(Actor):
         self.wakeup_ms = 0 if more else earliest(self.retry_ms, report_ms, self.scrubber.next_ms)
 
     def compact(self) -> bool:
-        """Remove one segment. Return whether there are more to remove."""
-        if not self.log.compact(self.compact_through):
+        """Remove one segment. Return whether there are more to remove.
+
+        This does not wait for a reset to be written, because on a full disk that write may need the room.
+        """
+        if self.log.compact(min(self.compact_through, self.log.last_index)):
+            return True
+        if not (self.pending and self.pending[0].reset):
             self.compact_through = 0
-        return self.compact_through > 0
+        return False
 
     def write(self) -> None:
         """Make the oldest queued Appends durable, about MAX_WRITE_BYTES, and send their responses.
@@ -199,7 +215,7 @@ class LogWriter(Actor):
         batches: list[Batch] = []
         responses: list[OutboundBody] = []
         for append in self.pending:
-            if size >= MAX_WRITE_BYTES or (append.reset and count):  # a reset must start its own write
+            if size >= MAX_WRITE_BYTES:
                 break
             count += 1
             sequence = append.sequence
@@ -254,7 +270,9 @@ class LogWriter(Actor):
     def on_read_log(self, sender: str, message: ReadLog) -> None:
         peer, first_index, max_bytes = message.peer, message.first_index, message.max_bytes
         try:
-            self.context.send(sender, LogRead(peer, first_index, _as_runs(self.log.read(first_index, max_bytes))))
+            # A read may have been sent before consensus learned that damage has moved the start of a reopened log.
+            batches = self.log.read(first_index, max_bytes) if first_index >= self.log.first_index else []
+            self.context.send(sender, LogRead(peer, first_index, _as_runs(batches)))
         except CorruptLog as error:
             self.context.send(sender, LogRead(peer, first_index, (), str(error)))
 

@@ -2,13 +2,18 @@
 
 Snapshots are written and read in chunks, each of which is acknowledged. If this actor crashes, the sender of an
 unfinished snapshot starts over. It also scrubs the files, and has the applier replace a damaged one.
+
+There is at most one partial file from the applier, and one from a leader. A new leader may continue that file if its
+own has the same index, term and size; the checksums reject other contents. No sender announces that it gives up. So a
+partial file, and the error of a failed attempt, end when another snapshot or the log has reached their index, or when
+the applier that sent them restarts.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Literal
+from typing import NamedTuple
 
 from zraft.bus.actor import Actor, Context
 from zraft.messages import (
@@ -26,12 +31,17 @@ from zraft.messages import (
 from zraft.protocol.status import SnapshotWriterStatus
 from zraft.storage.errors import CorruptSnapshot, DiskFull, UnsupportedVersion
 from zraft.storage.scrub import Scrubber
-from zraft.storage.snapshots.store import SnapshotStore
+from zraft.storage.snapshots.store import KINDS, MAX_INDEX, Kind, SnapshotStore
 from zraft.storage.volume import Volume
 
-Kind = Literal["local", "received"]
-
 log = logging.getLogger(__name__)
+
+
+class PartialFile(NamedTuple):
+    last_index: int = 0
+    term: int = 0
+    file_bytes: int = 0
+    written_bytes: int = 0
 
 
 class SnapshotWriter(Actor):
@@ -46,11 +56,11 @@ class SnapshotWriter(Actor):
         super().__init__(context)
         self.open_store = open_store
         self.saved_ms = context.now_ms()  # the time of the last save, initially the actor's start time
-        self.unfinished: dict[Kind, tuple[int, int, int]] = {}  # kind -> (index, term, bytes so far)
+        self.unfinished: dict[Kind, PartialFile] = {}
+        self.errors: dict[Kind, tuple[int, str]] = {}  # the index of a snapshot that could not be saved, and why
         self.damage_count = 0  # how many of the store's `damaged` have been reported
         self.failures = 0
-        self.error = ""  # why the latest snapshot could not be saved
-        self.handle(MeasureVolume, lambda _, message: self.report_volume())
+        self.handle(MeasureVolume, self.on_measure_volume)
         self.handle(Recover, self.on_recover)
         self.handle(WriteSnapshot, self.on_write_snapshot)
         self.handle(ReadSnapshot, self.on_read_snapshot)
@@ -86,7 +96,23 @@ class SnapshotWriter(Actor):
 
     def on_neighbour_restarted(self, name: str) -> None:
         if name == "applier":
+            self.abandon("local", MAX_INDEX)
             self.report_volume()
+
+    def on_measure_volume(self, sender: str, message: MeasureVolume) -> None:
+        self.abandon("received", message.commit_index)
+        newest = self.store.newest
+        if self.store.free_bytes < Volume(self.store.volume_bytes).needed_bytes(newest.size if newest else 0):
+            self.store.close_idle_files()  # a deleted one takes room until it is closed
+        self.report_volume()
+
+    def abandon(self, kind: Kind, through: int) -> None:
+        """Remove the partial file and the error of this kind, unless they are of a snapshot after entry `through`."""
+        if kind in self.unfinished and self.unfinished[kind].last_index <= through:
+            del self.unfinished[kind]
+            self.store.abandon(kind)
+        if kind in self.errors and self.errors[kind][0] <= through:
+            del self.errors[kind]
 
     def report_volume(self) -> None:
         if size_bytes := self.store.volume_bytes:
@@ -113,18 +139,17 @@ class SnapshotWriter(Actor):
             self.context.send(sender, self.saved(source))
             return
         kind: Kind = "received" if source else "local"
-        begun, begun_term, size = self.unfinished.get(kind, (0, 0, 0))
-        is_begun = (begun, begun_term) == (index, term)
-        if not is_begun:
-            size = 0
-        if offset == size and (is_begun or offset == 0):
+        partial = self.unfinished.get(kind, PartialFile())
+        is_begun = partial[:3] == (index, term, message.file_bytes) and bool(source or offset)
+        size = partial.written_bytes if is_begun else 0
+        if offset == size:
             self.context.kill_point()
             try:
                 if not is_begun:
                     self.unfinished.pop(kind, None)
                     self.store.begin(kind, index)
                 size = self.store.write(kind, message.data)
-                self.unfinished[kind] = (index, term, size)
+                self.unfinished[kind] = PartialFile(index, term, message.file_bytes, size)
                 if message.is_last:
                     self.finish(sender, source, kind, message.deletions)
                     return
@@ -133,7 +158,8 @@ class SnapshotWriter(Actor):
                 size = 0
                 log.error("cannot save the snapshot of %d entries from %s: %s", index, source or "this node", error)
                 if not isinstance(error, CorruptSnapshot):
-                    self.failures, self.error = self.failures + 1, str(error)
+                    self.failures += 1
+                    self.errors[kind] = index, str(error)
                     self.context.send(sender, SnapshotFailed(source, index, str(error)))
                     return
         self.context.send(sender, SnapshotWritten(source, index, size))
@@ -142,7 +168,10 @@ class SnapshotWriter(Actor):
         """Make a complete snapshot durable under its final name, and announce it."""
         index = self.store.finish(kind).header.index
         del self.unfinished[kind]
-        self.saved_ms, self.error = self.context.now_ms(), ""
+        self.errors.pop(kind, None)
+        self.saved_ms = self.context.now_ms()
+        for other in KINDS:
+            self.abandon(other, index)
         self.context.kill_point()
         if deletions:
             self.store.save_deletions(index, deletions)
@@ -156,6 +185,9 @@ class SnapshotWriter(Actor):
         newest, offset = self.store.newest, message.offset
         index = message.index or (newest.header.index if newest else 0)
         data, size = self.store.read(index, offset, message.max_bytes) if index else (b"", 0)
+        if index and not size and sender == "applier" and not message.index:
+            self.on_read_snapshot(sender, message)  # the newest is damaged, but the older one and the log may do
+            return
         response = SnapshotRead(message.reader, index if size else 0, offset, data, size, self.store.free_bytes)
         if sender == "applier" and data and offset + len(data) == size:
             response = response._replace(deletions=self.store.read_deletions(index))
@@ -174,10 +206,10 @@ class SnapshotWriter(Actor):
             "snapshot_damage": self.store.damaged[-1] if self.store.damaged_index else "",
             "snapshot_damage_found": len(self.store.damaged),
             "snapshot_failures": self.failures,
-            "snapshot_error": self.error,
+            "snapshot_error": max(self.errors.values(), default=(0, ""))[1],
             "snapshot_bytes": newest.size if newest else 0,
             "snapshot_age_seconds": (self.context.now_ms() - self.saved_ms) // 1000,
             "snapshots_unfinished": {
-                kind: {"index": index, "bytes": size} for kind, (index, _, size) in self.unfinished.items()
+                kind: {"index": each.last_index, "bytes": each.written_bytes} for kind, each in self.unfinished.items()
             },
         }

@@ -73,6 +73,7 @@ class RaftLog:
         last_index: int,
         tail: Sequence[Entry],
         base: tuple[int, int] = (0, 0),
+        marks: Iterable[int] = (),
     ) -> None:
         """Create the log from durable state.
 
@@ -81,6 +82,7 @@ class RaftLog:
             last_index: The index of the last entry.
             tail: The most recent entries; at least one, unless the log is empty.
             base: The (index, term) of the entry before the log.
+            marks: One index for every MARK_BYTES of entries, ascending.
         """
         self._run_first: list[int] = [base[0]]
         self._run_term: list[int] = [base[1]]
@@ -99,7 +101,7 @@ class RaftLog:
         self.unsent_index = last_index + 1  # The first entry not yet submitted to the disk.
         self.reset_unsent = False  # Whether a reset to this base has yet to be submitted to the disk.
         self._writes: deque[list[int]] = deque()  # [sequence, last index that its completion proves durable]
-        self._marks: list[int] = []  # Ascending indexes, one for every MARK_BYTES, so a large append repeats one.
+        self._marks = list(marks)  # Ascending indexes, one for every MARK_BYTES, so a large append repeats one.
         self._unmarked_bytes = 0  # of the entries after the last mark
         self._run_cache: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())  # The last result of `slice`.
 
@@ -166,10 +168,7 @@ class RaftLog:
         return entries
 
     def index_before(self, index: int, size_bytes: int) -> int:
-        """Return an index at least `size_bytes` before `index`.
-
-        Sizes are known only for entries appended since startup. If those are too few, return the base.
-        """
+        """Return an index at least `size_bytes` before `index`, or else the base."""
         position = bisect_right(self._marks, index) - size_bytes // MARK_BYTES - 1
         return self._marks[position] if position >= 0 else self.base_index
 

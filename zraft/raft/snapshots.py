@@ -53,7 +53,7 @@ def compact(node: RaftState, followers: Iterable[Progress], away_ms: int) -> Non
     Followers that have not responded for `away_ms` are ignored. Entries after the *older* of the two snapshots on disk
     are always kept, in case the newer one is corrupt.
     """
-    if not node.applying.is_ready:
+    if not node.applying.is_ready or not node.snapshot.older_index:
         return  # the state machine may restart from an earlier index
     index, log = node.snapshot.index, node.log
     kept_entries = max(index - node.settings.snapshot_keep, node.applying.compactable_index)

@@ -2,6 +2,9 @@
 
 Raft changes its term, vote and log in memory at once. `WriteQueue` collects those changes into numbered writes, which
 the disk completes in order. A message that depends on a change travels inside that write or a later one.
+
+A disk can stay full indefinitely, so nothing may queue up behind the write that it retries. Changes then accumulate in
+the term, vote and log themselves, and the messages that depend on them count as lost (files-stay-bounded).
 """
 
 from __future__ import annotations
@@ -53,6 +56,9 @@ class WriteQueue:
         """Return the next write, if any: the term and vote, new entries, and the messages that depend on them."""
         log = self._log
         has_changes = self._hard_state is not None or log.unsent_index <= log.last_index or log.reset_unsent
+        if self.is_full and not log.reset_unsent:  # a reset replaces the waiting writes, and frees the room they need
+            self._held.clear()
+            return None
         if not self.is_ready or not (has_changes or self._held):
             return None
         held, self._held = self._held, []

@@ -76,7 +76,7 @@ class ConsensusHarness:
             if applied is not None:
                 self.say("applier", applied_response(applied))
                 if self.context.taken_for("snapshot_writer"):  # the barrier read of `ApplierProgress`
-                    self.say("snapshot_writer", SnapshotRead("", 0, 0, b"", 0))
+                    self.say("snapshot_writer", SnapshotRead("", 0, applied, b"", 0))
 
     def taken(self):
         return self.context.taken()

@@ -165,14 +165,14 @@ def test_a_new_applier_may_know_of_a_snapshot_before_consensus_does(scene, news_
     """The applier has loaded a snapshot that was just saved. This must not be mistaken for a lost log."""
     scene.restarted("applier")
     scene.say("applier", applied_response(100))
-    assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("", 0, 0, 1)]
-    news, answer = saved(100, "n2"), SnapshotRead("", 100, 0, b"x", 1_000)
+    assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("", 0, 100, 1)]
+    news, answer = saved(100, "n2"), SnapshotRead("", 100, 100, b"x", 1_000)
     if news_first:
         scene.say("snapshot_writer", news)
         scene.say("snapshot_writer", answer)
     else:  # snapshot_writer crashes before announcing the snapshot, so its successor does
         scene.restarted("snapshot_writer")
-        assert scene.context.taken_for("snapshot_writer") == [Recover(), ReadSnapshot("", 0, 0, 1)]
+        assert scene.context.taken_for("snapshot_writer") == [Recover(), ReadSnapshot("", 0, 100, 1)]
         scene.say("snapshot_writer", saved(100), answer)
     assert scene.context.taken_for("applier")[1:] == [RestoreSnapshot(100)]
     scene.say("applier", applied_response(100))
@@ -183,7 +183,7 @@ def test_losing_applied_entries_from_disk_stops_the_node(scene):
     scene.restarted("applier")
     scene.say("applier", applied_response(100))
     with pytest.raises(NodeMustStop, match=facts("100 ... applied ... log ... 5")):
-        scene.say("snapshot_writer", saved(3), SnapshotRead("", 3, 0, b"x", 1_000))
+        scene.say("snapshot_writer", saved(3), SnapshotRead("", 3, 100, b"x", 1_000))
 
 
 # ---- a snapshot from the leader ------------------------------------------------------------------------------------
@@ -196,8 +196,8 @@ def chunk(offset, size, data, index=100, term=5):
 def test_chunks_go_to_the_snapshot_writer_and_acknowledgments_to_the_leader(scene):
     scene.peers_say(("n2", chunk(0, 10, b"abcdef")), ("n2", chunk(6, 10, b"ghij")))
     assert scene.context.taken_for("snapshot_writer") == [
-        WriteSnapshot("n2", 100, 3, 0, b"abcdef", False),
-        WriteSnapshot("n2", 100, 3, 6, b"ghij", True),
+        WriteSnapshot("n2", 100, 3, 0, b"abcdef", False, file_bytes=10),
+        WriteSnapshot("n2", 100, 3, 6, b"ghij", True, file_bytes=10),
     ]
     scene.say("snapshot_writer", SnapshotWritten("n2", 100, 6))
     assert scene.to_peers() == [("n2", InstallSnapshotResponse(5, 100, 6))]

@@ -37,7 +37,7 @@ def scene():
     return grown()
 
 
-def test_a_reset_is_ordered_with_the_surrounding_appends():
+def test_a_reset_supersedes_the_entries_and_responses_that_are_not_written_yet():
     scene = LogWriterHarness()
     sent = scene.say(
         append(1, 1, count=3, hard_state=(2, "n2"), responses=(("n2", 0, b"1"),)),
@@ -45,8 +45,6 @@ def test_a_reset_is_ordered_with_the_surrounding_appends():
         append(3, 101, term=5, count=2, responses=(("n2", 0, b"3"),)),
     )
     assert sent == [
-        ("transport", Outbound((("n2", 0, b"1"),))),
-        ("consensus", Appended(1)),
         ("transport", Outbound((("n2", 0, b"2"), ("n2", 0, b"3")))),
         ("consensus", Appended(3)),
     ]
@@ -59,11 +57,13 @@ def test_a_reset_is_ordered_with_the_surrounding_appends():
         assert answer.tail == ((101, 2, 5, b"entries 101 of term 5", False),)
 
 
-def test_two_resets_in_one_batch_are_applied_in_order():
+def test_the_last_reset_of_a_batch_keeps_the_latest_vote():
     scene = LogWriterHarness()
-    sent = scene.say(append(1, 1), append(2, 101, term=4, reset=(100, 4)), append(3, reset=(200, 6)))
-    assert [message for _, message in sent] == [Appended(1), Appended(2), Appended(3)]
+    votes = append(1, 1, hard_state=(5, "n2")), append(2, hard_state=(6, "n3")), append(3, 2)
+    sent = scene.say(*votes, append(4, 101, term=4, reset=(100, 4)), append(5, reset=(200, 6)))
+    assert [message for _, message in sent] == [Appended(5)]
     answer = scene.recover()
+    assert answer.hard_state == (6, "n3")
     assert (answer.base, answer.last_index, answer.term_runs, answer.tail) == ((200, 6), 200, (), ())
 
 

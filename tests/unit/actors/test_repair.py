@@ -377,7 +377,7 @@ def test_a_repair_makes_room_for_itself_on_a_full_disk(free_bytes):
     machine.disk.capacity_bytes = 1 << 40
     machine.disk.capacity_bytes += free_bytes - machine.disk.free_bytes("")
     machine.start()
-    scene.run_until(lambda: machine.process is None or status(machine).get("role") == "follower")
+    scene.run_until(lambda: machine.process is None or status(machine).get("role") in ("joining", "learner"))
     assert machine.process is not None and not machine.disk.list_directory(f"/{machine.name}/damaged")
     machine.disk.capacity_bytes = 0
     wait_until_repaired(scene, machine)

@@ -134,12 +134,18 @@ def test_the_limit_counts_the_last_24_hours():
 
 
 @pytest.mark.parametrize(
-    ("age", "room", "is_removed"),
-    [(KEEP_COPY_SECONDS, MIN_FREE_BYTES, False), (0, 0, False), (KEEP_COPY_SECONDS + 1, 0, True), (0, 1_000, True)],
+    ("age", "room", "capacity", "is_removed"),
+    [
+        (KEEP_COPY_SECONDS, MIN_FREE_BYTES, 1 << 30, False),
+        (0, 0, 0, False),  # the file system reports no sizes
+        (KEEP_COPY_SECONDS + 1, 0, 0, True),
+        (0, 1_000, 1 << 30, True),
+        (0, 0, 1 << 30, True),
+    ],
 )
-def test_the_old_files_are_removed_when_they_are_old_or_space_is_short(scene, age, room, is_removed):
+def test_the_old_files_are_removed_when_they_are_old_or_space_is_short(scene, age, room, capacity, is_removed):
     marker = scene.repair().marker
-    scene.now, scene.disk.room = scene.now + age, room
+    scene.now, scene.disk.room, scene.disk.capacity = scene.now + age, room, capacity
     assert scene.repairs.expire_copy(marker) == is_removed
     assert bool(files_set_aside(scene.disk, DIRECTORY)) != is_removed
 

@@ -224,8 +224,9 @@ class Applier(Actor):
                 self.skip(time_ms, kind, data)
                 results.append(b"")
         self.responses += [(token, _OK, results[at - index]) for at, token in message.tokens if at >= index]
-        if entries:
-            self.term = Entry._make(entries[-1]).term
+        if entries and (term := Entry._make(entries[-1]).term) != self.term:
+            self.term = term
+            self.announced_lease_ms = 0  # a leader forgets it when it logs the expiry, but that entry may be lost
         if machine.over_quota:
             self.quota_log.take(machine.over_quota, bool(message.tokens), self.context.now_ms(), self.config)
         self.taker.on_applied(machine, len(message.entries))

@@ -157,6 +157,7 @@ class SnapshotTaker:
         Do nothing if the newest snapshot is already up to date.
         """
         self.has_failed = self.is_retry_due = False
+        self.retry_index = 0
         is_needed = 0 < self.needed_index <= machine.last_applied
         if machine.last_applied == self.snapshot_index and not is_needed:
             self.complete_requests(machine.revision)

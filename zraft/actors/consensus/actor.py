@@ -44,6 +44,11 @@ class Starting(Inactive):
         self.snapshot = saved_from(message)
         self.finish_if_complete()
 
+    def on_neighbour_restarted(self, name: str) -> None:
+        if name == "log_writer":
+            self.log = None  # `Running` would take the successor's response for a restart, and repeat its own writes
+        super().on_neighbour_restarted(name)
+
     def finish_if_complete(self) -> None:
         if self.log is not None and self.snapshot is not None:
             self.on_done(self.log, self.snapshot)

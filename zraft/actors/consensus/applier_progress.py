@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from zraft.bus.actor import Context
-from zraft.messages import Applied, ReadSnapshot, Recover, RestoreSnapshot
+from zraft.messages import Applied, ReadSnapshot, Recover, RestoreSnapshot, SnapshotRead
 from zraft.raft import Raft
 
 BARRIER = ""
@@ -55,11 +55,16 @@ class ApplierProgress:
         """Deliver the applier's response, unless it has applied entries beyond the commit index.
 
         In that case the applier has loaded a snapshot whose SnapshotSaved message is still in transit, or lost. A dummy
-        read from snapshot_writer serves as a barrier: its response arrives after any such message.
+        read from snapshot_writer serves as a barrier: its response arrives after any such message. Its offset tells
+        it from the barrier for an earlier snapshot.
         """
         if self.response is not None and self.response.last_applied > raft.commit_index:
-            self.context.send("snapshot_writer", ReadSnapshot(BARRIER, 0, 0, 1))
+            self.context.send("snapshot_writer", ReadSnapshot(BARRIER, 0, self.response.last_applied, 1))
         else:
+            self.deliver(raft)
+
+    def on_barrier(self, message: SnapshotRead, raft: Raft) -> None:
+        if self.response is not None and self.response.last_applied <= message.offset:
             self.deliver(raft)
 
     def deliver(self, raft: Raft) -> None:

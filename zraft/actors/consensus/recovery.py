@@ -21,7 +21,7 @@ def unpack_runs(runs: Sequence[EncodedRun], first_index: int) -> list[Entry]:
 def log_from(recovered: Recovered) -> RaftLog:
     """Return the log as it is on the disk."""
     tail = unpack_runs(recovered.tail, recovered.base.index + 1)
-    return RaftLog(recovered.term_runs, recovered.last_index, tail, recovered.base)
+    return RaftLog(recovered.term_runs, recovered.last_index, tail, recovered.base, recovered.marks)
 
 
 def saved_from(message: SnapshotSaved) -> SavedSnapshot:

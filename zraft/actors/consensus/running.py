@@ -175,7 +175,13 @@ class Running:
         log.info(text, raft.current_term, raft.snapshot.index, last - raft.log.base_index, last)
         self.applier.check_response(raft)
         self.announcer.announce(raft)
+        self.resume_compaction()
         self.arm()
+
+    def resume_compaction(self) -> None:
+        """Remove any segments that a restart has left before the base, which a verified snapshot covers."""
+        if self.raft.log.base_index:
+            self.context.send("log_writer", CompactLog(self.raft.log.base_index))
 
     def arm(self) -> None:
         """Send election_timer the tick interval that the Raft core needs."""
@@ -269,7 +275,7 @@ class Running:
         self.speed_reports.send(self.raft)
         self.cpu_samples += 1
         if self.cpu_samples % VOLUME_SAMPLES == 1 and self.context.has_credit("snapshot_writer"):
-            self.context.send("snapshot_writer", MeasureVolume())
+            self.context.send("snapshot_writer", MeasureVolume(self.raft.commit_index))
 
     # --- from log_writer
 
@@ -278,6 +284,7 @@ class Running:
         self.raft.on_log_writer_restarted(log_from(message))
         if message.base.index > self.raft.log.base_index:
             raise RestartActor("the start of the log was lost")
+        self.resume_compaction()
 
     def on_damaged(self, sender: str, message: Damaged) -> None:
         raise DataDamaged(message.reason)
@@ -306,7 +313,7 @@ class Running:
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
         """Forward a snapshot chunk for a follower, or complete the barrier read of `ApplierProgress`."""
         if message.reader == BARRIER:
-            self.applier.deliver(self.raft)
+            self.applier.on_barrier(message, self.raft)
         else:
             self.raft.on_snapshot_read(message.reader, message.index, message.offset, message.data, message.size)
 
@@ -442,7 +449,7 @@ class Running:
             index = chunk.last_included_index
             term = chunk.last_included_term
             is_last = chunk.offset + len(chunk.data) >= chunk.size
-            write = WriteSnapshot(leader, index, term, chunk.offset, chunk.data, is_last)
+            write = WriteSnapshot(leader, index, term, chunk.offset, chunk.data, is_last, file_bytes=chunk.size)
             if self.context.has_credit("snapshot_writer"):
                 self.context.send("snapshot_writer", write)
         for chunk_read in output.snapshot_reads:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import NamedTuple
 
 from zraft.errors import impossible
@@ -134,6 +135,12 @@ class BatchIndex:
         while position >= 0:
             yield self.place(position)
             position = marks.find(1, position + 1)
+
+    def indexes_every(self, size_bytes: int) -> list[int]:
+        """Return one index for every `size_bytes` of entries, ascending. A larger batch repeats its last index."""
+        totals = array("Q", accumulate(self._payload_bytes))
+        offsets = range(size_bytes, totals[-1] + 1, size_bytes) if totals else ()
+        return [self._end_of(bisect_left(totals, offset)) - 1 for offset in offsets]
 
     def term_runs(self) -> list[tuple[int, int]]:
         """Return (first index, term) for each term among the entries after the base, in order."""
