@@ -36,9 +36,11 @@ expiry-by-use: {profile: sessions, invariant: equal state}
 fence-of-anybody: {profile: recipes, invariant: no write with an older token follows one with a newer token}
 first-election-by-majority: {profile: elections, invariant: a wiped node does not participate}
 forgets-it-was-slow: {profile: limited-leaders, invariant: leadership does not return to a slow node}
+forgets-log-sizes: {profile: restarts, invariant: log that nothing needs is removed}
 forgets-the-safety-stop: {profile: slow-links, invariant: a committed entry stays}
 former-life-acks: {profile: rejoins, invariant: a leader counts what is durable}
 founds-beside-a-cluster: {profile: elections, invariant: no cluster is founded beside a running one}
+full-node-retains-log: {profile: retained-logs, invariant: log that nothing needs is removed}
 hands-over-to-equals: {profile: slow-clusters, invariant: only a slow leader hands over}
 hints-ignore-claims: {profile: recipes, invariant: no wake-up of an idle worker is lost}
 ignores-the-level: {profile: old-level, invariant: applied once}
@@ -48,8 +50,10 @@ join-running-round: {profile: slow-links, invariant: a read sees what was commit
 joiner-votes: {profile: wiped-disks, invariant: a wiped node does not participate}
 joint-by-new-voters: {profile: interrupted-changes, invariant: elected by a majority}
 joint-by-old-voters: {profile: interrupted-changes, invariant: committed is on a quorum}
+keeps-a-dead-response: {profile: joint-failures, invariant: no unexpected actor crash}
 keeps-a-rejected-number: {profile: limits, invariant: liveness}
 keeps-conflicting-log: {profile: conflicting-tail, invariant: committed entries never change}
+keeps-replaced-log: {profile: lagging-followers, invariant: log that nothing needs is removed}
 last-answer-only: {profile: retries, invariant: applied once}
 leader-counts-unsynced: {profile: lossy, invariant: committed is on a quorum}
 leads-on-stalled-disk: {profile: stalled-disks, invariant: a leader's disk works}
@@ -71,8 +75,9 @@ no-stickiness: {profile: one-link, invariant: a healthy leader is not deposed}
 overwrites-committed: {profile: slow-links, invariant: a committed entry stays}
 part-missing: {profile: lossy, invariant: no unexpected actor crash}
 promotes-at-once: {profile: members, invariant: a new voter is caught up}
-queries-without-the-head: {profile: slow-links, invariant: no query is stale}
 put-grants-half-the-ttl: {profile: tenants, invariant: applied once}
+queries-without-the-head: {profile: slow-links, invariant: no query is stale}
+queues-behind-a-full-disk: {profile: full-volumes, invariant: queues are bounded}
 range-keeps-a-key: {profile: transactions, invariant: the sum of all accounts stays the same}
 read-before-noop: {profile: slow-links, invariant: a read sees what was committed}
 read-without-round: {profile: stale-leader, invariant: a read sees what was committed}
@@ -84,7 +89,10 @@ renewal-undoes-a-loss: {profile: recipes, invariant: a loss is final}
 renewal-without-effect: {profile: leases, invariant: applied once}
 renumbers-without-placeholder: {profile: large-results, invariant: a call is applied once}
 repairs-after-a-safety-stop: {profile: slow-links, invariant: a committed entry stays}
+repeats-an-obsolete-snapshot: {profile: full-volumes, invariant: a transfer begins with the newest snapshot}
+reports-an-expiry-once: {profile: idle-leases, invariant: liveness}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}
+resumes-another-file: {profile: long-transfers, invariant: liveness}
 salvages-across-gaps: {profile: corrupt-logs, invariant: salvage leaves no gaps}
 saved-before-durable: {profile: installs, invariant: a saved snapshot is durable}
 segments-unsealed: {profile: lost-ends, invariant: durable data is recovered}

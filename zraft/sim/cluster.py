@@ -14,13 +14,15 @@ from zraft.bus.actor import ActorSpec
 from zraft.messages import ActorDied
 from zraft.raft import Membership
 from zraft.sim.checks.availability import Availability, leader_of, raft_of
+from zraft.sim.checks.bounds import Bounds
 from zraft.sim.checks.durable import WatchedLog, WatchedSnapshots, terms_of
 from zraft.sim.checks.queue_hints import check_hints
+from zraft.sim.checks.rest import unrest
 from zraft.sim.faults.links import both_ways
 from zraft.sim.faults.schedule import SimFaults
 from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
-from zraft.sim.options import Options
+from zraft.sim.options import SCALE, Options
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
 from zraft.sim.transcript import Trace
@@ -98,6 +100,8 @@ class CheckedStorageOpener:
         shared.invariants.on_snapshot_found(machine.name, newest, machine.disk.now_us, shared.scheduler.now_us)
         store.disk_model, store.sim_disk = shared.invariants.disk_models[machine.name], machine.disk
         store.counts, store.on_saved = shared.counts, partial(shared.invariants.on_snapshot_saved, machine.name)
+        if shared.options.volume_bytes:  # the history in a snapshot then depends on the volume, and on earlier loads
+            store.on_saved = lambda index, contents: None
         self._snapshots = store
         return store
 
@@ -133,11 +137,13 @@ class SimCluster:
         self.options, self.trace, self.scheduler = options, trace, shared.scheduler
         self.counts, self.invariants = shared.counts, shared.invariants
         self._poll_us = 0  # when the periodic checks are due
+        self._is_idle = False  # whether the clients have been stopped
         self.clients: dict[str, SimClient] = {}
         self.operators: dict[str, SimOperator] = {}
         self.network = SimNetwork(shared, self._deliver_response, lambda: self.availability.unsettle())
         self.machines = self.network.machines
         self.availability = Availability(shared, self.network)
+        self.bounds = Bounds(shared, self.machines)
         self.coordination = Coordination(shared, self.network)
         self.replication = Replication(shared, self.network)
         self.tenants = Tenants(shared, self.network)
@@ -154,6 +160,8 @@ class SimCluster:
         shared = self.shared
         shared.names.append(name)
         machine = self.machines[name] = SimMachine(shared, self, self._specs_for, name, joins)
+        if sizes := self.options.volume_bytes:
+            machine.disk.capacity_bytes = sizes[(len(shared.names) + shared.seed) % len(sizes)]
         self.invariants.add(name)
         self.availability.add(name)
         return machine
@@ -186,7 +194,7 @@ class SimCluster:
                 addresses={**({} if machine.joins else shared.initial_membership.voters), name: own},
                 settings=shared.settings,
                 quota=shared.quota,
-                snapshot_policy=EagerPolicy(self.options.snapshot_entries),
+                snapshot_policy=self._snapshot_policy(),
                 open_log=opener.open_log,
                 open_snapshots=opener.open_snapshots,
                 repairs=Repairs(machine.disk, f"/{name}", opener.new_store_id, lambda: 0, REPAIRS_PER_DAY),
@@ -197,6 +205,12 @@ class SimCluster:
                 classes=self.classes._replace(frontend=TenantFrontend) if self.options.has_tenants else self.classes,
             )
         )
+
+    def _snapshot_policy(self) -> SnapshotPolicy:
+        options = self.options
+        if options.volume_bytes:
+            return SnapshotPolicy(options.snapshot_entries, SnapshotPolicy().bytes // SCALE, options.snapshot_keep)
+        return EagerPolicy(options.snapshot_entries)
 
     def _from_transport(self, sender: str, to: str, frame: bytes, bulky: bool = False) -> bool:
         process = self.machines[sender].process
@@ -250,7 +264,10 @@ class SimCluster:
         try:
             self.begin()
             end_us = self.scheduler.now_us + self.options.faults_ms * 1000
+            idle_us = end_us - self.options.idle_share * self.options.faults_ms * 1000
             while self.scheduler.now_us < end_us:
+                if self.scheduler.now_us >= idle_us:
+                    self._stop_clients()
                 self.advance(min(SLICE_US, end_us - self.scheduler.now_us))
                 if self.options.max_events and self.scheduler.events >= self.options.max_events:
                     break
@@ -286,6 +303,7 @@ class SimCluster:
         if (options.slow_sync_us or options.round_trip_us) and self.invariants.committed:
             self.slow_down(options.slow_nodes or self.machines, options.slow_sync_us, options.round_trip_us)
         self.availability.poll()
+        self.bounds.poll()
         self.coordination.poll()
 
     def slow_down(self, names: Iterable[str], sync_us: int, round_trip_us: int) -> None:
@@ -315,12 +333,25 @@ class SimCluster:
         self.coordination.calm()
         self.replication.calm()
         self.tenants.calm()
+        if self._is_idle:
+            self._come_to_rest(healed_ms, self.scheduler.now_us + self.options.calm_ms * 1000)
+            for client in self.clients.values():
+                client.resume()
         deadline_us = self.scheduler.now_us + self.options.calm_ms * 1000
         before = {name: client.acknowledged for name, client in self.clients.items()}
         while not all(client.acknowledged > before[name] for name, client in self.clients.items()):
             self._wait("every client is served", deadline_us)
+        self._come_to_rest(healed_ms, deadline_us)
+        self.trace.event(self.scheduler.now_us, f"converged at {len(self.invariants.committed)} entries")
+
+    def _stop_clients(self) -> None:
+        self._is_idle = True
         for client in self.clients.values():
             client.stop()
+
+    def _come_to_rest(self, healed_ms: dict[str, int], deadline_us: int) -> None:
+        """Stop the clients, and check that all work ends without further requests."""
+        self._stop_clients()
         while any(client.open_operations for client in self.clients.values()):
             self._wait("every call completes", deadline_us)
         cancel_us = self.scheduler.now_us + CHANGE_US
@@ -351,7 +382,9 @@ class SimCluster:
             self._wait("every watch catches up", deadline_us)
         while any(self._holds_request(name, time_ms) for name, time_ms in healed_ms.items()):
             self._wait("every read and write gets a response", deadline_us)
-        self.trace.event(self.scheduler.now_us, f"converged at {len(self.invariants.committed)} entries")
+        rested_us = self.scheduler.now_us + self.options.calm_ms * 1000
+        while signs := self._unrest():
+            self._wait(f"the nodes come to rest, but {', '.join(signs)}", rested_us)
 
     def _serve_with_bare_quorum(self) -> None:
         """Check that writes resume before any node restarts, and then without a spare node (a-quorum-serves).
@@ -399,14 +432,19 @@ class SimCluster:
         accepted = [name for name in running if configurations.is_member_store(name, models[name].store_id)]
         return self._is_changing() or any(models[name].has_any_damage for name in accepted)
 
+    def _working_members(self) -> list[str]:
+        members, models = self.invariants.configurations.newest, self.invariants.disk_models
+        running = [name for name in members.members if not self.machines[name].given_up]
+        return [name for name in running if members.stores[name] == models[name].store_id]
+
+    def _unrest(self) -> list[str]:
+        members = self._working_members()
+        return [sign for name in members for sign in unrest(self.machines[name], members, self.bounds)]
+
     def _is_converged(self) -> bool:
         states = set()
-        members = self.invariants.configurations.newest
-        for name in members.members:
-            machine = self.machines[name]
-            if machine.given_up or members.stores[name] != self.invariants.disk_models[name].store_id:
-                continue
-            applier = machine.actor("applier")
+        for name in self._working_members():
+            applier = self.machines[name].actor("applier")
             if applier is None:
                 return False
             states.add((applier.machine.last_applied, applier.machine.state_hash))

@@ -88,6 +88,7 @@ class SimDisk:
         self.extra_sync_us = 0  # the mean of a lasting delay, to which `factor` does not apply
         self.bytes_per_second = 1_000_000_000  # of writes
         self.capacity_bytes = 0  # the size of the volume; 0 means unlimited and unknown
+        self.other_bytes = 0  # the part of it that other programs' files take
         self.stalled_until_us = 0
         self.full_until_us = 0
         self.full_for_overwrites = False  # overwrites fail too, as on a copy-on-write file system
@@ -176,9 +177,13 @@ class SimDisk:
     def uncache(self, handle: int) -> None:
         """Do nothing: there is no cache to release."""
 
+    @property
+    def used_bytes(self) -> int:
+        """The size of the node's files, including those that are deleted but still open."""
+        return sum(len(file.view) for file in {*self._names.values(), *self._handles.values()})
+
     def free_bytes(self, path: str) -> int:
-        used_bytes = sum(len(file.view) for file in {*self._names.values(), *self._handles.values()})
-        return max(0, self.capacity_bytes - used_bytes)
+        return max(0, self.capacity_bytes - self.other_bytes - self.used_bytes)
 
     def volume_bytes(self, path: str) -> int:
         return self.capacity_bytes
@@ -189,17 +194,18 @@ class SimDisk:
         issued_us = self.now_us
         self.elapsed_us += WRITE_US + len(data) * 1_000_000 // self.bytes_per_second
         growth = offset + len(data) - len(file.view)
-        if self.capacity_bytes and growth > 0 and growth > self.free_bytes(""):
+        needed_bytes = len(data) if self.full_for_overwrites else growth
+        written = data
+        if needed_bytes > 0 and issued_us < self.full_until_us:
+            written = data[: len(data) * 2 // 3]
+        elif needed_bytes > 0 and self.capacity_bytes:
+            written = data[: max(0, len(data) - needed_bytes + self.free_bytes(""))]
+        if written or not data:
+            put(file.view, offset, written)
+            file.pending.append((issued_us, None, offset, written))
+        if len(written) < len(data):
             self._counts["full-disk"] += 1
             raise OSError(errno.ENOSPC, "no space left on device")
-        if issued_us < self.full_until_us and (self.full_for_overwrites or growth > 0):
-            self._counts["full-disk"] += 1
-            data = data[: len(data) * 2 // 3]
-            put(file.view, offset, data)
-            file.pending.append((issued_us, None, offset, data))
-            raise OSError(errno.ENOSPC, "no space left on device")
-        put(file.view, offset, data)
-        file.pending.append((issued_us, None, offset, data))
 
     def sync(self, handle: int) -> None:
         file = self._handles[handle]

@@ -118,6 +118,9 @@ SHORT_MS = 20_000
 
 LARGE_VALUE_BYTES = 1_500
 NO_SNAPSHOTS = 1_000_000_000
+SCALE = 64
+"""A run with `volume_bytes` divides the sizes of files by this (`limits.scaling`)."""
+SMALLEST_VOLUME_BYTES = 128 * 1024 * 1024 // SCALE
 SMALL_QUOTA_BYTES = 9_100  # two checkpoints of `zraft.sim.workloads.ledger` and a few commands
 
 
@@ -147,6 +150,8 @@ class Options(NamedTuple):
     stale_reads: float = 0.0  # share of operations that a stale read accompanies
     client_timeout_ms: tuple[int, int] = (1_000, 6_000)
     keys: int = 4
+    value_bytes: int = 0  # most values are padded to between half of this size and all of it
+    idle_share: float = 0.0  # clients pause for this last part of the faults, and until the cluster has come to rest
     faults_ms: int = 60_000  # how long faults are injected
     former_ms: int = 0  # how long the clients first use an earlier cluster at the same addresses
     calm_ms: int = 10_000  # after the faults, the cluster must elect, commit and converge within this time
@@ -163,6 +168,7 @@ class Options(NamedTuple):
     duplication: float = 0.0
     # inside a node
     actor_delay_us: int = 100  # maximum scheduling delay of an actor
+    volume_bytes: tuple[int, ...] = ()  # the sizes that the machines' disks take in turn; empty means unlimited
     segment_bytes: int = 64 * 1024
     sync_us: int = 300  # mean fsync latency
     snapshot_entries: int = NO_SNAPSHOTS  # entries after which a snapshot is due
@@ -233,6 +239,8 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         sample_ms=rng_for("samples").choice([100, 1_000, 1_000]),
         large_bytes=rng_for("parts").choice([0, 0, 0, 0, 0, 0, 0, 0, 50, 200]),
     )
+    if not drawn.programs and rng_for("idle").random() < 0.3:  # programs never pause
+        drawn = drawn._replace(idle_share=0.2)
     if faults in MEMBERS and nodes > 1 and rng_for("moves").random() < 0.4:
         return drawn._replace(faults=faults + REPAIRS_IN_CHANGES, bootstrap_level=LEVEL_4)
     if faults == LATE:
@@ -250,7 +258,21 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
     if slowness.random() < 0.15:
         sync_ms, round_trip_ms = slowness.choice([(30, 0), (250, 0), (250, 0), (0, 150), (30, 200), (200, 80)])
         return slowed(drawn, sync_ms, round_trip_ms, slowness.choice([(), (), ("n1",)]))
+    if rng_for("volumes").random() < 0.2:
+        return on_small_volumes(drawn._replace(faults=(*faults, "fill-disk"), think_ms=max(drawn.think_ms, 120)))
     return drawn
+
+
+def on_small_volumes(options: Options) -> Options:
+    """Add large values, on the smallest supported volumes, with the default settings for snapshots.
+
+    Such a snapshot has little history, so this leaves out the workloads that expect a watch never to be compacted.
+    """
+    return options._replace(
+        volume_bytes=(SMALLEST_VOLUME_BYTES,), segment_bytes=SMALLEST_VOLUME_BYTES // 64, value_bytes=6_000,
+        snapshot_entries=10_000, snapshot_keep=5_000, chunk_bytes=2_000, large_bytes=0, bulk_bytes_per_second=0,
+        watchers=0, programs=0,
+    )  # fmt: skip
 
 
 def slowed(options: Options, sync_ms: int, round_trip_ms: int, nodes: tuple[str, ...] = ()) -> Options:
@@ -274,7 +296,7 @@ def with_replicas(options: Options, seed: int) -> Options:
         replicas=rng.choice([1, 3, 3, 4]), clients=0, programs=0, accounts=0, former_ms=0, calm_ms=30_000,
         quota_bytes=quota_bytes, bootstrap_level=rng.choice([LEVEL_3 if quota_bytes else LEVEL_2, LEVEL_4, LEVEL_5]),
         snapshot_entries=max(options.snapshot_entries, 100), chunk_bytes=max(options.chunk_bytes, 10_000),
-        slow_sync_us=0, round_trip_us=0,
+        slow_sync_us=0, round_trip_us=0, volume_bytes=(), idle_share=0.0,
     )  # fmt: skip
 
 

@@ -13,12 +13,22 @@ a profile, the seed determines only the schedule, except that those with small l
 - `limits`: The limits of flow control, sessions, log entries and batches shrink at random, and the nodes are
   overloaded. One client makes concurrent calls with large results; `large-results` has this client too, but few faults.
   After the faults, writes must resume, even on a bare quorum.
+- Those that derive from `_VOLUMES`: Large values are written to volumes of a limited size (`limits.scaling`), as in
+  about one ordinary seed in six. In `long-transfers` the sizes differ, and so do the nodes' snapshots of one index.
 """
 
 from __future__ import annotations
 
 from zraft.protocol.levels import LEVEL_1, LEVEL_4
-from zraft.sim.options import MOSTLY_READS, REPAIRS_IN_CHANGES, Options, slowed
+from zraft.sim.options import (
+    LARGE_VALUE_BYTES,
+    MOSTLY_READS,
+    REPAIRS_IN_CHANGES,
+    SMALLEST_VOLUME_BYTES,
+    Options,
+    on_small_volumes,
+    slowed,
+)
 
 # The first election needs every node, so an earlier fault could keep the cluster from ever starting.
 _LIGHT = Options(
@@ -42,6 +52,7 @@ _SLOW_NODES = _LIGHT._replace(
 _FAILOVERS = _LIGHT._replace(faults=("crash-process", "isolate", "lag"), fault_interval_ms=700, snapshot_entries=10)
 _SMALL_SEGMENT_BYTES = 16 * 1024
 _DAMAGE = _LIGHT._replace(think_ms=40, snapshot_entries=30, segment_bytes=_SMALL_SEGMENT_BYTES, fault_interval_ms=500)
+_VOLUMES = on_small_volumes(_LIGHT._replace(think_ms=30, read_ratios=(0.0,), keys=8, spares=0))
 _OUTAGES = ("crash-power", "kill-actor", "partition")
 _BACKLOGS = ("long-outage", "long-outage", "pause-actor", "kill-actor", "kill-actor", "slow-disk", "isolate")
 _SLOW_LINKS = (1_000, 20_000)
@@ -106,15 +117,42 @@ PROFILES = {
     "limits": _LIGHT._replace(
         faults=(*("burst",) * 12, *_BACKLOGS), fault_interval_ms=100, has_small_limits=True, burst=6, think_ms=100,
         read_ratios=(0.2,), client_timeout_ms=(1_000, 3_000), spares=0, has_large_results=True,
+        value_bytes=LARGE_VALUE_BYTES,
     ),
     "large-results": _LIGHT._replace(
         faults=("transfer",), fault_interval_ms=2_000, has_small_limits=True, has_large_results=True, clients=1,
-        burst=6, think_ms=50, read_ratios=(0.2,), spares=0,
+        burst=6, think_ms=50, read_ratios=(0.2,), spares=0, value_bytes=LARGE_VALUE_BYTES,
     ),
     # snapshots
     "snapshots": _SNAPSHOTS._replace(faults=("crash-in-snapshot", "crash-power"), fault_interval_ms=500, watchers=1),
     "installs": _SNAPSHOTS._replace(faults=("kill-actor", "slow-disk"), fault_interval_ms=200),
     "corrupt-snapshots": _LIGHT._replace(faults=("snapshot-flip",), think_ms=30, snapshot_entries=5),
+    "long-transfers": _VOLUMES._replace(
+        faults=("interrupt-transfer",), fault_interval_ms=100, think_ms=100, keys=2, idle_share=0.2,
+        volume_bytes=tuple(SMALLEST_VOLUME_BYTES * factor for factor in (1, 4, 12)), snapshot_keep=0,
+        bulk_bytes_per_second=200_000,
+    ),
+    # volumes
+    "restarts": _VOLUMES._replace(faults=("restart",), fault_interval_ms=250),
+    "lagging-followers": _VOLUMES._replace(faults=("fall-behind", "fail-in-transfer"), snapshot_keep=0),
+    "full-volumes": _VOLUMES._replace(
+        faults=("fill-disk", "fall-behind", "fall-behind", "transfer", "restart"), fault_interval_ms=400,
+        snapshot_keep=0, idle_share=0.2,
+    ),
+    "retained-logs": _VOLUMES._replace(
+        faults=("fill-in-turn",), fault_interval_ms=500, volume_bytes=(8 * SMALLEST_VOLUME_BYTES,), think_ms=20,
+        snapshot_entries=20, snapshot_keep=0,
+    ),
+    # notes that actors keep about each other
+    "joint-failures": _VOLUMES._replace(
+        faults=(*("fail-together",) * 10, "fail-in-transfer", "damage"), fault_interval_ms=100, think_ms=60,
+        snapshot_keep=0, idle_share=0.2,
+    ),
+    "late-reads": _VOLUMES._replace(
+        faults=("damage-in-use", "damage-in-use", "stall-storage", "restart", "fail-in-transfer", "fail-together"),
+        fault_interval_ms=150, idle_share=0.2,
+    ),
+    "idle-leases": _LIGHT._replace(faults=("cut-at-expiry",), lease_holders=2, idle_share=0.7),
     # membership
     "members": _LIGHT._replace(faults=("members",), snapshot_entries=5),
     "racing-changes": _LIGHT._replace(faults=("members-at-once",), fault_interval_ms=500, delay_us=(100, 5_000)),

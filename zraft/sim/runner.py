@@ -19,6 +19,7 @@ from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.histories import Histories
 from zraft.sim.limits.probes import recording_limits
+from zraft.sim.limits.scaling import scaled_sizes
 from zraft.sim.limits.shrinking import small_limits
 from zraft.sim.mutants import MUTANTS, mutated
 from zraft.sim.options import Options, draw_options, nodes_of, with_drawn_load, with_replicas
@@ -123,6 +124,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
     with (
         small_limits(plan.seed) if options.has_small_limits else nullcontext(),
         recording_limits(reached) if options.has_small_limits else nullcontext(),
+        scaled_sizes() if options.volume_bytes else nullcontext(),
         small_sizes(options.chunk_bytes, options.large_bytes),
         recipes_in_virtual_time(),
         mutated(plan.mutant),
@@ -132,6 +134,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
         try:
             if options.former_ms:
                 quiet = options._replace(faults_ms=options.former_ms, fault_interval_ms=NEVER_MS, programs=0)
+                quiet = quiet._replace(idle_share=0.0)
                 cluster = former = SimCluster(FORMER - plan.seed, quiet, trace)
                 former.run()
                 cluster = SimCluster(plan.seed, options, trace)

@@ -238,7 +238,7 @@ class Availability:
             return False
         waits = process.slots["log_writer"].busy_until_us > now_us + LONG_WRITE_US
         is_slow = waits or disk.factor > 1 or disk.extra_sync_us > 0
-        if is_slow or disk.stalled_until_us > now_us or disk.full_until_us > now_us:
+        if is_slow or disk.stalled_until_us > now_us or disk.full_until_us > now_us or disk.other_bytes:
             health.slow_disk_us = now_us
             return False
         return not process.is_paused() and machine.has_accurate_clock()

@@ -7,7 +7,8 @@ Clients notice a read index that is too low only if the state machine also lags,
 
 from __future__ import annotations
 
-from zraft.messages import Read, ReadAt, ReadInTerm
+from zraft.messages import Read, ReadAt, ReadInTerm, ReadSnapshot
+from zraft.raft import Raft
 from zraft.sim.violation import Violation
 
 
@@ -66,4 +67,13 @@ def check(event: str, read_index: int, committed: int, when: str) -> None:
         raise Violation(
             "a read sees what was committed",
             f"{event} at index {read_index}, but {committed} was committed when {when}",
+        )
+
+
+def check_transfer(raft: Raft, read: ReadSnapshot) -> None:
+    """Check that a transfer begins with the newest snapshot, which may fit where an older one did not."""
+    if read.reader and not read.offset and read.index != raft.snapshot.index:
+        raise Violation(
+            "a transfer begins with the newest snapshot",
+            f"{raft.id} sends {read.reader} snapshot {read.index} instead of {raft.snapshot.index}",
         )

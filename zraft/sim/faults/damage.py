@@ -26,6 +26,7 @@ from zraft.storage.log.segment import segment_numbers, segment_path
 from zraft.storage.snapshots.format import SnapshotParser
 
 STUCK_US = (1_500_000, 4_000_000)
+RELOAD_US = (10_000, 1_000_000)
 
 
 class DamageFaults(MemberFaults):
@@ -94,6 +95,18 @@ class DamageFaults(MemberFaults):
         if not self._shared.invariants.committed:
             return ""
         return self._damage_file(machine, self._rng.choice(damage.FILES), self._rng.choice(damage.KINDS))
+
+    def _damage_in_use(self, machine: SimMachine) -> str:
+        """Damage a file of a running node, and restart its applier, which may need that file before it is replaced."""
+        done = self._may_lose(machine) and self._damage_file(machine, self._rng.choice(["log", "snapshot"]), "flip", 0)
+        if done:
+            self._later(self._kill_applier, machine, 0, self._rng.choice(RELOAD_US))
+        return done or ""
+
+    def _kill_applier(self, machine: SimMachine) -> None:
+        if self._active and machine.process is not None:
+            self._availability.disturbed(machine.name)
+            machine.process.kill("applier", 0)
 
     def _damage_file(self, machine: SimMachine, file: str, kind: str, crash_chance: float = 0.6) -> str:
         disk, rng, directory = machine.disk, self._rng, f"/{machine.name}"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from random import Random
 
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import pack_requests
 from zraft.raft import RaftRole
 from zraft.sim.checks.availability import Availability, leader_of, raft_of
 from zraft.sim.network import SimNetwork
@@ -12,7 +14,7 @@ from zraft.sim.node import SimMachine
 from zraft.sim.options import MAX_LAG_US
 from zraft.sim.shared import Shared
 from zraft.sim.workloads.clients import SimClient
-from zraft.sim.workloads.operators import SimOperator
+from zraft.sim.workloads.operators import OPERATORS, SimOperator
 from zraft.sim.workloads.programs import Program
 
 DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
@@ -76,6 +78,11 @@ class LinkFaults:
 
     def _note_resumed(self, machine: SimMachine) -> None:
         self._availability.disturbed(machine.name)
+
+    def _ask_transfer(self, machine: SimMachine, target: str) -> None:
+        self._availability.unsettle()
+        frame = pack_requests([(0, RequestKind.TRANSFER, target.encode())])
+        self._network.deliver(machine.name, "frontend", "clients", (OPERATORS[0].encode(), frame))
 
     def _others(self, machine: SimMachine) -> list[str]:
         return [name for name in self._shared.names if name != machine.name]

@@ -11,27 +11,25 @@ from functools import partial
 from typing import Any
 
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.protocol.kinds import RequestKind
-from zraft.protocol.wire.clients import pack_requests
 from zraft.sim.faults.damage import DamageFaults
 from zraft.sim.faults.links import DOWN_US, SEEK_US, both_ways
 from zraft.sim.faults.overload import OverloadFaults
+from zraft.sim.faults.races import RaceFaults
 from zraft.sim.faults.slowness import SlowFaults
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.violation import Violation
-from zraft.sim.workloads.operators import OPERATORS
 
 MAX_KILL_POINTS = 12
 MINORITY_US = 1_000_000
 SEEK_FOR_US = 400_000
 COUNTED_LATER = (  # counted when they take effect, not when they are injected
     "stalled-disk", "slow-disk", "full-disk", "failing-sync", "kill-in-write", "crash-in-snapshot", "cut-with-tail",
-    "rejoin", "crash-in-change", "repair-in-change",
+    "rejoin", "crash-in-change", "repair-in-change", "cut-at-expiry",
 )  # fmt: skip
 KILLABLE = ("frontend", "transport", "consensus", "log_writer", "snapshot_writer", "applier", "election_timer")
 
 
-class SimFaults(DamageFaults, SlowFaults, OverloadFaults):
+class SimFaults(DamageFaults, SlowFaults, OverloadFaults, RaceFaults):
     """The simulator's fault injector. `begin` starts the nodes and the schedule, and `end` heals all faults."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -78,6 +76,7 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults):
             "crash-in-change": self._crash_in_change,
             "move": self._move,
             "repair-in-change": self._repair_in_change,
+            "fill-disk": self._fill_disk,
             # Only profiles use the rest.
             "leader-in-minority": self._leader_in_minority,
             "flap-clients": self._flap_clients,
@@ -88,6 +87,15 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults):
             "slow-while-leading": self._slow_while_leading,
             "burst": self._burst,
             "long-outage": self._long_outage,
+            "damage-in-use": self._damage_in_use,
+            "stall-storage": self._stall_storage,
+            "fill-in-turn": self._fill_in_turn,
+            "fail-in-transfer": self._fail_in_transfer,
+            "restart": self._restart,
+            "fall-behind": self._fall_behind,
+            "interrupt-transfer": self._interrupt_transfer,
+            "fail-together": self._fail_together,
+            "cut-at-expiry": self._cut_at_expiry,
         }
         self._wiped_initial_members: set[str] = set()
 
@@ -166,10 +174,8 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults):
         return machine.name
 
     def _transfer(self, machine: SimMachine) -> str:
-        self._availability.unsettle()
         target = self._rng.choice(["", *self._shared.names])
-        frame = pack_requests([(0, RequestKind.TRANSFER, target.encode())])
-        self._network.deliver(machine.name, "frontend", "clients", (OPERATORS[0].encode(), frame))
+        self._ask_transfer(machine, target)
         return f"{machine.name} is asked to transfer leadership to {target or 'any node'}"
 
     # --- actors
@@ -342,7 +348,7 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults):
         disk = machine.disk
         disk.factor = 1
         if not self._active:
-            disk.failing_syncs = disk.full_until_us = disk.stalled_until_us = 0
+            disk.failing_syncs = disk.full_until_us = disk.stalled_until_us = disk.other_bytes = 0
 
     def _wiped_disk(self, machine: SimMachine) -> str:
         if machine.process is None or not self._may_lose(machine):

@@ -12,6 +12,7 @@ from zraft.sim.mutants import (
     overload,
     recipes,
     replicated,
+    resources,
     slowness,
     snapshots,
     transactions,
@@ -21,5 +22,5 @@ from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
     "MUTANTS", "consensus", "damage", "forwarding", "histories", "membership", "mutated", "overload", "recipes",
-    "replicated", "slowness", "snapshots", "transactions", "watches",
+    "replicated", "resources", "slowness", "snapshots", "transactions", "watches",
 ]  # fmt: skip

@@ -23,7 +23,6 @@ from zraft.protocol.levels import LEVEL_4
 from zraft.protocol.query_schema import WatchDetails
 from zraft.sim.checks.reference import KeyChange
 from zraft.sim.network import SimNetwork
-from zraft.sim.options import LARGE_VALUE_BYTES
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -34,7 +33,7 @@ from zraft.sim.workloads.stale_reads import StaleReader
 
 ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
 COUNTER_SHARE = 0.15  # the fraction of the others that use the counter, at feature level 4
-LARGE_SHARE = 0.8  # the fraction of values that are large, if the limits are small
+LARGE_SHARE = 0.8  # the fraction of values that are padded to `Options.value_bytes`
 COUNTER = "counter"
 
 SLOW_READER_US = 20_000  # if the limits are small, a watch is read this late, so that its buffer fills
@@ -188,6 +187,10 @@ class SimClient:
         """Stop issuing operations. Those in progress continue until they complete or time out."""
         self.running = False
 
+    def resume(self) -> None:
+        self.running = True
+        self._wake()
+
     def has_written_since(self, time_us: int) -> bool:
         """Return whether a write that began after this time has been acknowledged."""
         return self._acknowledged_write_us > time_us
@@ -247,8 +250,8 @@ class SimClient:
         reads, dice = rng.random() < self._reads, rng.random()
         self._written += 1
         value = f"{self.name}:{self._written}"
-        if self._options.has_small_limits and rng.random() < LARGE_SHARE:
-            value = value.ljust(rng.randint(LARGE_VALUE_BYTES // 2, LARGE_VALUE_BYTES), ".")
+        if (size_bytes := self._options.value_bytes) and rng.random() < LARGE_SHARE:
+            value = value.ljust(rng.randint(size_bytes // 2, size_bytes), ".")
         args: tuple[Value, ...] = ()
         if self._options.accounts and rng.random() < ACCOUNTS_SHARE:
             key = ACCOUNTS
