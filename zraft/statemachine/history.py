@@ -206,14 +206,16 @@ def _is_bulk(run: Run) -> bool:
     return bytes_of(run.keys) + bytes_of(run.records) + run.replaced_bytes > MAX_CHANGED_BYTES
 
 
-def _split_run(run: Run) -> Iterator[Run]:
-    """Split a run into parts that fit into the rows of a snapshot. All but the first have size 0."""
+def _split_run(run: Run, count: int) -> list[Run]:
+    """Split a run into parts of at most `count` changes, for the rows of a snapshot. All but the first have size 0."""
     first, last, keys, records, replaced, size_bytes, _ = run
     distinct_revisions = last > first
-    for at in range(0, len(keys), MAX_CHUNK_ROWS):
-        rows = slice(at, at + MAX_CHUNK_ROWS)
-        revisions = (first + at, min(last, first + at + MAX_CHUNK_ROWS - 1)) if distinct_revisions else (first, last)
-        yield Run(*revisions, keys[rows], records[rows], replaced[rows], 0 if at else size_bytes, 0)
+    parts = []
+    for at in range(0, len(keys), count):
+        rows = slice(at, at + count)
+        revisions = (first + at, min(last, first + at + count - 1)) if distinct_revisions else (first, last)
+        parts.append(Run(*revisions, keys[rows], records[rows], replaced[rows], 0 if at else size_bytes, 0))
+    return parts
 
 
 def joined(run: Run, rest: Run) -> Run:
@@ -554,7 +556,7 @@ class History:
             left_replaced -= run.replaced_bytes
             if left_replaced < 0:
                 run = run._replace(replaced=())
-            newest.extendleft(reversed(list(_split_run(run))) if len(run.keys) > MAX_CHUNK_ROWS else (run,))
+            newest.extendleft(reversed(_split_run(run, MAX_CHUNK_ROWS)) if len(run.keys) > MAX_CHUNK_ROWS else (run,))
         return newest
 
     def load(self, runs: Sequence[Run]) -> None:
@@ -651,7 +653,11 @@ def change_of(
 
 
 def take_runs(runs: deque[Run], max_runs: int, max_bytes: int) -> list[Run]:
-    """Pop leading runs, up to `max_runs` and about `max_bytes`. The first is taken regardless of its size."""
+    """Pop leading runs, up to `max_runs` and about `max_bytes`, but at least one.
+
+    The commands of a batch have separate limits, so their run can exceed a chunk. It is then split into single changes,
+    each of which has only a key and two records.
+    """
     taken: list[Run] = []
     # `size_bytes` is not enough: it omits the replaced records, and a batch charges its first run for all of them
     left_bytes = _MAX_CHUNK_PAYLOAD_BYTES
@@ -661,5 +667,8 @@ def take_runs(runs: deque[Run], max_runs: int, max_bytes: int) -> list[Run]:
         left_bytes -= bytes_of(run.keys) + bytes_of(run.records) + bytes_of(run.replaced)
         if taken and (max_bytes < 0 or left_bytes < 0):
             break
+        if left_bytes < 0 and len(run.keys) > 1:
+            runs.extendleft(reversed(_split_run(runs.popleft(), 1)))
+            return take_runs(runs, max_runs, max_bytes + run.size_bytes)
         taken.append(runs.popleft())
     return taken

@@ -22,8 +22,16 @@ From feature level 3 on, the row of a session or lease that has an owner has its
 level 4 on, that of a lease that records a process has it as a sixth.
 
 From feature level 2 on, a run is [first revision, last revision, keys, records, replaced, size]. A run with more than
-`MAX_CHUNK_ROWS` keys continues in rows with size 0. `replaced` is empty if the old records are not saved. Otherwise it
-holds each key's old record, nil if the key did not exist, or b"" to refer to its preceding record in this history.
+`MAX_CHUNK_ROWS` keys, or too large for a chunk, continues in rows with size 0. `replaced` is empty if the old records
+are not saved. Otherwise it holds each key's old record, nil if the key did not exist, or b"" to refer to its preceding
+record in this history.
+
+Every row must fit into `MAX_CHUNK_BYTES` (8 MiB), or the log entry that caused it would prevent all later snapshots:
+
+    keys      1.51 MiB      a key and its record
+    sessions  4.01 MiB      a result of `MAX_RESPONSE_BYTES`, and a few bytes for each operation of its transaction
+    history   7.01 MiB      see `take_runs`; a single change has at most 3.01 MiB, and a run at level 1 one request
+    others    6 KiB         names, prefixes and at most one key, so that `MAX_CHUNK_ROWS` of them fit too
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The limits are checked on a command's arguments and in the snapshot decoder, but not on what a handler stores. Each
 command is sent twice, to catch a handler that builds on the stored data, such as one that appends to a value.
+
+Nor may a row of a snapshot exceed a chunk. Only the history combines what several commands of a batch have stored.
 """
 
 import pytest
@@ -9,20 +11,35 @@ import pytest
 from tests.unit.statemachine.claim_driver import command as transaction
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
 from zraft.flow.limits import MAX_REQUEST_BYTES
-from zraft.protocol.codec import Op, ResultCode, decode_result, encode_command, pack_batch
+from zraft.protocol.codec import (
+    MAX_CHUNK_BYTES,
+    Op,
+    ResultCode,
+    decode_chunk,
+    decode_result,
+    encode_command,
+    pack_batch,
+)
 from zraft.protocol.key_layout import CLAIMS, ITEMS, MAX_NAME_BYTES
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
+    MAX_CHANGED_BYTES,
     MAX_KEY_BYTES,
     MAX_LIST,
     MAX_NESTING,
+    MAX_OPERATIONS,
     MAX_PROCESS_BYTES,
+    MAX_RESPONSE_BYTES,
     MAX_SIGNED,
     MAX_TTL_MS,
     max_value_bytes,
 )
 from zraft.protocol.txn_schema import Claim, Delete, Grant, Increment, Operation, Put, Read, Transaction
+from zraft.statemachine.history import MAX_WEIGHT, SAVED_REPLACED_BYTES, SAVED_WEIGHT, bytes_of
+from zraft.statemachine.record import FIELDS_BYTES
+from zraft.statemachine.snapshot_encoder import CHUNK_BYTES, SESSIONS
+from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES
 
 pytestmark = pytest.mark.slow
 
@@ -185,3 +202,52 @@ def test_a_snapshot_loads_after_two_maximal_commands(op):
             assert effects(user.machine) != before
         loaded = restored(chunks_of(user.machine))
         assert (loaded.state_hash, effects(loaded)) == (user.machine.state_hash, effects(user.machine))
+
+
+def write_largest_run(user):
+    """Send the batch whose changes merge into the largest run, with nothing left of any limit that bounds it.
+
+    The SETs fill the request. Puts that keep their value double it, as a new and a replaced record, up to the limit of
+    transactions. The other changes delete longest keys, by ranges that do not spell them out.
+    """
+    keys = [(b"%03d" % number).ljust(MAX_KEY_BYTES, b"k") for number in range(MAX_BATCH_COMMANDS - 5)]
+    for key in keys:
+        user.do(Op.SET, key, b"")
+    kept_bytes = min(MAX_CHANGED_BYTES // 2, SAVED_REPLACED_BYTES) - len(keys) * FIELDS_BYTES
+    for key in (b"x", b"y"):
+        user.do(Op.SET, key, bytes(kept_bytes // 2 - FIELDS_BYTES))
+    for _ in range(SAVED_WEIGHT // MAX_WEIGHT):  # or the snapshot would refer to the replaced records in its history
+        user.do(Op.SET, b"other", bytes(MAX_WEIGHT))
+    commands = [transaction(Put(key, None)) for key in (b"x", b"y")]
+    commands += [transaction(Delete(key[:3], key[:3] + b"l")) for key in keys]
+    value_bytes = (MAX_REQUEST_BYTES - len(pack_batch(0, 0, 0, commands))) // 3 - 16
+    commands += [(Op.SET, key, bytes(value_bytes)) for key in (b"a", b"b", b"c")]
+    assert {result[0] for result in send(user, Op.BATCH, *commands)} == {ResultCode.OK}
+
+
+@pytest.mark.parametrize("max_bytes", [1, CHUNK_BYTES, MAX_CHUNK_BYTES])
+def test_a_snapshot_keeps_all_changes_of_a_batch_of_mixed_maximal_commands(max_bytes):
+    user = User(HIGHEST_LEVEL)
+    write_largest_run(user)
+    run = user.machine.history.saved()[-1]
+    assert sum(map(bytes_of, (run.keys, run.records, run.replaced))) > MAX_CHUNK_BYTES
+
+    chunks = chunks_of(user.machine, max_bytes)
+    assert max(map(len, chunks)) <= MAX_CHUNK_BYTES
+    loaded = restored(chunks)
+    assert loaded.state_hash == user.machine.state_hash
+    assert loaded.history.saved()[-1] == run
+    assert chunks_of(loaded, max_bytes) == chunks
+
+
+def test_a_snapshot_holds_the_largest_cached_result():
+    user = User(HIGHEST_LEVEL)
+    user.do(Op.SET, KEY, bytes(MAX_RESPONSE_BYTES // 4 - ENTRY_OVERHEAD_BYTES - MAX_KEY_BYTES - FIELDS_BYTES))
+    # Reads that find nothing are not charged, but have a result too.
+    uncharged = Transaction((), (Read(*one(b"absent")),) * (MAX_LIST - 2), ())
+    ((code, *_),) = send(user, *transaction(*[Read(*one(KEY))] * 4, *[uncharged] * (MAX_OPERATIONS // MAX_LIST)))
+    assert code == ResultCode.OK
+    chunks = chunks_of(user.machine)
+    largest = max(len(chunk) for chunk in chunks if decode_chunk(chunk)[0] == SESSIONS)
+    assert MAX_RESPONSE_BYTES < largest <= MAX_CHUNK_BYTES
+    assert restored(chunks).state_hash == user.machine.state_hash
