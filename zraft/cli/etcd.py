@@ -24,6 +24,7 @@ from zraft.node.config import load_config
 from zraft.node.logs import handler_for
 from zraft.system import systemd
 from zraft.system.platforms import IS_UNIX, require_unix
+from zraft.system.stacks import set_thread_stack_size
 
 if IS_UNIX:
     from zraft.system.open_files import raise_limit
@@ -209,6 +210,7 @@ def cli(
     log = logging.getLogger("zraft.etcd")
     log.setLevel(logging.INFO)
     raise_limit()  # each connection needs a file descriptor
+    set_thread_stack_size()
     client = AsyncClient(endpoints)
     gateway = Gateway(
         client,

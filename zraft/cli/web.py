@@ -20,6 +20,7 @@ from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, versi
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, check_reload, session_options
 from zraft.system import systemd
 from zraft.system.platforms import require_unix
+from zraft.system.stacks import set_thread_stack_size
 
 PROGRAM = "zraft-web"
 DEFAULT_PORT = 7400
@@ -92,6 +93,7 @@ def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host
         level, outcome = check_reload(session, endpoints)
         echo(systemd.for_stream(sys.stderr, f"{PROGRAM}: {outcome}", level), err=True)
 
+    set_thread_stack_size()
     try:
         asyncio.run(serve(endpoints, session.timeout, policy, host, listen.port or 0, on_ready, on_reload))
     except OSError as error:

@@ -27,7 +27,7 @@ MAX_VALUES = 131_072
 """The objects, arrays and commas in a body. Their number, rather than its size, decides how long it takes to parse."""
 
 MANY_VALUES = 512
-"""More take milliseconds to parse, so they are parsed in a thread."""
+"""More take milliseconds to parse, and can nest too deeply for the main thread's stack. So a thread parses them."""
 
 _SPACE = re.compile(r"[ \t\r\n]*")
 _BASE64 = re.compile(r"[A-Za-z0-9_-]*={0,2}")

@@ -55,6 +55,7 @@ from zraft.system.commands import locate
 from zraft.system.hangup import defer_hangups, handling_hangups
 from zraft.system.memory import memory_warning, release_large_blocks, usable_memory_bytes
 from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
+from zraft.system.stacks import set_thread_stack_size
 from zraft.system.systemd import find_notifier
 from zraft.system.warning_filters import never_raise_warnings
 
@@ -387,6 +388,7 @@ def run(
     never_raise_warnings()
     configure_logging(config.node, log_level or config.log_level, config.log == "json")
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
+    set_thread_stack_size()
     release_large_blocks()
     try:
         settle(config.data_dir)

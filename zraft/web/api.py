@@ -80,7 +80,7 @@ class ApiError(Exception):
 async def json_body(request: web.Request) -> dict[str, Any]:
     """Return the request's body, which must be a JSON object."""
     try:
-        body = json.loads(await request.read())
+        body = await asyncio.to_thread(json.loads, await request.read())  # see `set_thread_stack_size`
     except (ValueError, RecursionError):
         body = None
     if not isinstance(body, dict):
