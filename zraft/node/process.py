@@ -43,6 +43,7 @@ from zraft.node.offline import settle
 from zraft.node.offline.inspection import check_directory
 from zraft.node.ports import Ports, check_ports
 from zraft.node.reload import Reloader, quota_of
+from zraft.protocol.limits import MAX_SIGNED
 from zraft.raft import Address, Membership, Settings
 from zraft.storage.disk import Disk
 from zraft.storage.files import META_NAME
@@ -127,7 +128,8 @@ def classes_of(config: Config) -> ActorClasses:
     from zraft.node.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
     from zraft.node.profiling.stages import Stages, Stopwatch
 
-    stopwatch = partial(Stopwatch, config.profile, lambda: time.monotonic_ns() // 1000)
+    every = min(config.profile, MAX_SIGNED)  # it must fit into a message
+    stopwatch = partial(Stopwatch, every, lambda: time.monotonic_ns() // 1000)
     return ActorClasses(
         partial(ProfiledFrontend, Stages(), stopwatch()),
         partial(ProfiledConsensus, stopwatch()),
@@ -273,12 +275,13 @@ class NodeRuntime:
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
         devices = Devices(self.context, config, ports.peers)
         self.faults = devices.faults
+        heartbeat_ms = min(config.heartbeat_ms, MAX_SIGNED)  # it must fit into a message
         parts = NodeParts(
             node=config.node,
             own=own,
             initial_membership=Membership(0, {} if config.join else members),
             addresses=members,
-            settings=Settings(config.election_timeout_ms, config.heartbeat_ms, config.snapshot_keep),
+            settings=Settings(config.election_timeout_ms, heartbeat_ms, config.snapshot_keep),
             quota=quota_of(config),
             snapshot_policy=SnapshotPolicy(config.snapshot_entries, config.snapshot_bytes, config.snapshot_keep),
             history_bytes=config.history_bytes,
