@@ -188,6 +188,8 @@ def test_an_election_has_one_observable_leader(client, other):
     assert election.campaign("n1")
     eventually("the leader was seen", lambda: seen == [b"n1"])
     assert not rival.campaign("n2", timeout=0.2)
+    with pytest.raises(TypeError, match="value .* not NoneType"):
+        election.proclaim(None)  # a put would keep the old value
     election.proclaim("n1, ready")
     eventually("the new value was seen", lambda: seen == [b"n1", b"n1, ready"])
     ran = []

@@ -56,7 +56,7 @@ class Attempt:
         """
         self._check_running()
         name, data = checked_key(key), checked_value(value)
-        self._operations[name] = txn.put(name, data, lease=lease, ttl=ttl)
+        self._operations[name] = txn.put(name, data, lease=lease or 0, ttl=ttl)  # None would keep the lease
         self._written[name] = data
 
     def set_json(self, key: Data, value: Any, *, lease: LeaseId = 0, ttl: Duration | None = None) -> None:

@@ -60,7 +60,7 @@ class Operations:
         self, key: Data, value: Data, *, lease: LeaseId = 0, ttl: Duration | None = None, fence: Fence | None = None
     ) -> Steps[int]:
         if lease or ttl is not None or fence is not None:
-            put = txn.put(key, value, lease=txn.checked_expiry("set", lease, ttl))
+            put = txn.put(key, requests.checked_value(value), lease=txn.checked_expiry("set", lease or 0, ttl))
             return (yield from commit("set", txn.txn(then=[put]), fence, self._level)).revision
         revision: int = yield requests.set_key(key, value)
         return revision

@@ -12,7 +12,7 @@ from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
 from zraft.client.io.thread import FOREVER_SECONDS
 from zraft.client.reprs import named_repr
-from zraft.client.requests import Data
+from zraft.client.requests import Data, checked_value
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import Compacted, InvalidRequest, LockLost
@@ -57,7 +57,8 @@ class _Election(LockBase):
         acquisition = self.acquisition
         try:
             with naming("proclaim", self._name):
-                await self._client.txn([], then=[txn.put(acquisition.key, value, lease=None)], fence=acquisition)
+                put = txn.put(acquisition.key, checked_value(value), lease=None)
+                await self._client.txn([], then=[put], fence=acquisition)
         except LockLost:
             raise InvalidRequest(f"{self._title}: this candidate is no longer the leader") from None
 

@@ -21,6 +21,9 @@ def client(request, patient_clients):
 with_separate_grants = pytest.mark.parametrize("client", [2, 4], indirect=True)
 
 
+ALWAYS_HELD = SimpleNamespace(held=key("absent").version == 0)
+
+
 def fence_of(client):
     return SimpleNamespace(held=key("lock").create_revision == client.set("lock", ""))
 
@@ -119,6 +122,15 @@ def test_set_many_retries_only_the_keys_whose_lease_expired(client):
     assert [entry.version for entry in client.range("k")] == [1, 1]
 
 
+@pytest.mark.parametrize("fence", [None, ALWAYS_HELD], ids=["plain", "fenced"])
+@pytest.mark.parametrize("name", ["set", "cas", "set_many", "transact"])
+def test_only_put_keeps_a_ttl_with_lease_none(client, name, fence):
+    client.set("a", "old", ttl=60)
+    PUTS[name](client, lease=None, fence=fence)
+    entry = client.get_entry("a")
+    assert (entry.value, entry.lease) == (b"new", 0)
+
+
 def test_an_unknown_lease_of_the_caller_is_not_retried(client):
     with pytest.raises(LeaseNotFound, match=r"^txn: lease 7 "):
         client.txn([], [put("a", "", ttl=5), put("b", "", lease=7)])
@@ -164,6 +176,9 @@ def test_set_many_gives_every_key_its_ttl(client):
     ("call", "text"),
     [
         (lambda client: client.set("a", 5, ttl=60), "value .*bytes or str"),
+        (lambda client: client.set("a", None, ttl=60), "value .*bytes or str, not NoneType"),
+        (lambda client: client.set("a", None, lease=7), "value .*bytes or str, not NoneType"),
+        (lambda client: client.set("a", None, fence=ALWAYS_HELD), "value .*bytes or str, not NoneType"),
         (lambda client: client.set("a", "", ttl="60"), "set: .*timedelta, not str"),
         (lambda client: client.set("a", "", ttl=60, fence=7), "set: fence must be"),
         (lambda client: client.cas("a", "old", None, ttl=60), "value .*bytes or str"),
