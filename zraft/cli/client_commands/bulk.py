@@ -17,7 +17,8 @@ from zraft.cli.shared import output
 from zraft.cli.shared.files import name_of, progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, ExitStatus, Failure, note
 from zraft.cli.shared.session import CliSession, SessionCommand, given
-from zraft.errors import FutureRevision, RevisionCompacted, ZraftError
+from zraft.errors import FutureRevision, InvalidRequest, RevisionCompacted, ZraftError
+from zraft.protocol.rejections import Reason, reason_of
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -163,9 +164,10 @@ def import_command(
             kept = _existing_objects(client, records.objects, warnings)
             try:
                 for puts in _batches((key, value) for key, value in records.puts() if not _is_owned(key, kept)):
-                    detached += _write(client, puts, fence)
-                    done += len(puts)
-                    show(done, total)
+                    for written, leased in _write_in_parts(client, puts, fence):
+                        done += written
+                        detached += leased
+                        show(done, total)
             except (ZraftError, KeyboardInterrupt):
                 if done:
                     note(f"imported {output.counted(done, 'key')} so far; run the same command again to continue")
@@ -177,6 +179,21 @@ def import_command(
     session.print({"imported": done}, f"imported {done} keys")  # also for one key: scripts parse this line
     for warning in warnings:
         note(warning)
+
+
+def _write_in_parts(client: Client, puts: dict[bytes, bytes], fence: Holder | None) -> Iterator[tuple[int, int]]:
+    """Set keys. After each transaction, yield how many it has set, and how many of those lost a lease.
+
+    The replaced values count toward the limit of a transaction too, and only the cluster knows their size.
+    """
+    try:
+        yield len(puts), _write(client, puts, fence)
+    except InvalidRequest as error:
+        if len(puts) == 1 or reason_of(error) is not Reason.TOO_MANY_CHANGES:
+            raise
+        items, half = list(puts.items()), len(puts) // 2
+        for part in (items[:half], items[half:]):
+            yield from _write_in_parts(client, dict(part), fence)
 
 
 def _write(client: Client, puts: dict[bytes, bytes], fence: Holder | None) -> int:

@@ -1,0 +1,51 @@
+"""`import` over existing values, which count toward the limit of a transaction."""
+
+import json
+from contextlib import nullcontext
+
+import pytest
+
+from tests.unit.cli.programs import run_cli
+from tests.unit.client.direct_client import DirectClient
+from tests.wording import mentions
+from zraft.errors import Unavailable
+from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_LARGE_VALUE_BYTES
+
+KEYS = [f"k{number}" for number in range(8)]
+TEXT = json.dumps(dict.fromkeys(KEYS, "new"))
+
+
+@pytest.fixture
+def store(monkeypatch):
+    """A client whose keys are so large that a transaction can replace only two. The first has a lease."""
+    assert 2 * MAX_LARGE_VALUE_BYTES < MAX_CHANGED_BYTES < 3 * MAX_LARGE_VALUE_BYTES
+    with DirectClient(HIGHEST_LEVEL) as client:
+        for key in KEYS:
+            client.set(key, bytes(MAX_LARGE_VALUE_BYTES), ttl=60 if key == KEYS[0] else None)
+        monkeypatch.setattr("zraft.cli.shared.session.CliSession.connect", lambda session: nullcontext(client))
+        yield client
+
+
+def imported(client):
+    return [key for key in KEYS if client.get(key) == b"new"]
+
+
+def test_an_import_replaces_larger_values(store):
+    result = run_cli("import", stdin=TEXT)
+    assert (result.exit_code, result.stdout) == (0, "imported 8 keys\n")
+    assert mentions(result.stderr, "overwrote 1 key ... lease")
+    assert imported(store) == KEYS
+
+
+def test_a_failure_reports_the_part_of_a_batch_that_was_imported(store, monkeypatch):
+    def txn(*arguments, send=store.txn):
+        if len(imported(store)) == 6:
+            raise Unavailable("txn: timed out")
+        return send(*arguments)
+
+    monkeypatch.setattr(store, "txn", txn)
+    result = run_cli("import", stdin=TEXT)
+    assert result.exit_code == 3
+    assert mentions(result.stderr, "imported 6 keys so far") and mentions(result.stderr, "overwrote 1 key ... lease")
+    assert imported(store) == KEYS[:6]
