@@ -81,44 +81,6 @@ def test_a_node_starts_with_a_popen_that_was_patched_after_the_import_as_by_geve
         assert isinstance(node._process, subprocess.Popen)
 
 
-POPEN_PATCHES = {
-    "mock": "subprocess.Popen = unittest.mock.Mock(wraps=subprocess.Popen)",
-    "function": "subprocess.Popen = functools.partial(subprocess.Popen)",
-    "proxy that poses as a class": "subprocess.Popen = unittest.mock.Mock(spec=type, wraps=subprocess.Popen)",
-    "finalizer": "subprocess.Popen.__del__ = lambda self: None",
-}
-
-
-@pytest.mark.parametrize("patch", POPEN_PATCHES)
-def test_a_node_starts_with_a_popen_that_was_patched_before_the_import(config, patch):
-    program = f"""
-        import functools, subprocess, unittest.mock, zraft
-        {POPEN_PATCHES[patch]}
-        with zraft.start_node({json.dumps(config, default=str)}, log_level="error") as node:
-            print(node.is_running)
-        del node  # runs the finalizer
-    """
-    command = [sys.executable, "-c", textwrap.dedent(program)]
-    assert subprocess.check_output(command, stderr=subprocess.STDOUT, text=True) == "True\n"
-
-
-@pytest.mark.parametrize("variable", ["", "node = "], ids=["dropped", "kept until the exit"])
-def test_leaving_a_node_running_emits_no_warning(config, variable):
-    program = f"import zraft; {variable}zraft.start_node({json.dumps(config, default=str)}, log_level='error')"
-    command = [sys.executable, "-W", "always::ResourceWarning", "-c", program]
-    assert subprocess.check_output(command, stderr=subprocess.STDOUT, text=True) == ""
-
-
-def test_leaving_another_process_running_still_emits_a_warning(config):
-    program = f"""
-        import subprocess, zraft
-        with zraft.start_node({json.dumps(config, default=str)}, log_level="error"):
-            subprocess.Popen(["cat"], stdin=subprocess.PIPE)
-    """
-    command = [sys.executable, "-W", "always::ResourceWarning", "-c", textwrap.dedent(program)]
-    assert "is still running" in subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
-
-
 def test_startup_needs_no_quorum_and_does_not_notify_systemd(config, tmp_path_factory, monkeypatch):
     ports = PortReservation()
     config["cluster"]["n2"] = {use: f"127.0.0.1:{ports.take()}" for use in ("client", "peer")}

@@ -7,7 +7,6 @@ import json
 import os
 import selectors
 import subprocess
-import warnings
 from collections.abc import Mapping
 from contextlib import suppress
 from os import PathLike
@@ -168,9 +167,6 @@ def _start_process(name: str, plan: Plan, *descriptors: int) -> subprocess.Popen
             )
         except OSError as error:
             raise ZraftError(f"cannot start {name} with the interpreter {command[0]}: {error.strerror}") from error
-        # The node ends by itself after its application, so leaving it running is no leak. A subclass of `Popen` could
-        # suppress the warning too, but gevent, tracers and mocks replace that class.
-        warnings.filterwarnings("ignore", f"subprocess {process.pid} is still running", ResourceWarning)
         try:
             _wait_until_started(name, command[0], process, reports)
         except BaseException as error:
