@@ -47,8 +47,9 @@ def test_a_member_that_is_restored_again_waits_for_a_recovery_or_a_complete_rest
 
         restore("n2", "n3")
         eventually("n2 and n3 wait", lambda: all("does not bootstrap" in node.log() for node in (n2, n3)), 40)
-        assert mentions(cli(cluster, "n1", "status"), "n2 was restored ... n1 ... keep their data")
-        assert "the best survivor is n1" in cli(cluster, "n1", "status")
+        advice = cli(cluster, "n1", "status")
+        assert mentions(advice, "n1 does not have ... to finish the restore ... later writes ... A restored node waits")
+        assert mentions(advice, "n2 was restored ... n1") and "survivor" not in advice
         assert all(status["leader"] is None for status in cluster.statuses().values())
 
         assert "unreachable" not in n2.log().rpartition("starting in term")[2]

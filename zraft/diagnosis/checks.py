@@ -18,11 +18,19 @@ from zraft.diagnosis.survivors import (
     describe_choice,
     is_safety_stopped,
     is_without_data,
+    must_finish_restore,
     recommended_survivor,
     survivors_of_lost_quorum,
 )
 from zraft.diagnosis.usage import describe_cause, describe_prefix, first_few, how_to_raise_quota
-from zraft.diagnosis.view import NO_RESPONSE, ClusterView, FailedReport, Report, describe_divergence
+from zraft.diagnosis.view import (
+    NO_RESPONSE,
+    ClusterView,
+    FailedReport,
+    Report,
+    describe_divergence,
+    holds_only_a_backup,
+)
 from zraft.protocol.levels import LEVEL_4
 
 CAUGHT_UP_MS = 2_000
@@ -35,6 +43,7 @@ MIB = 1024 * 1024
 QUOTA_WARNING_PERCENT = 80
 SLOW_DISK_MS = 100
 SLOW_CPU_MS = 50
+RESTORE_GUIDE = "see 'A restored node waits' in docs/guides/backups.md"
 
 Finding = tuple[str, str] | None
 """A message and a remedy, which may be "". The message of a node check is a phrase that follows the node's name."""
@@ -190,17 +199,15 @@ def unreachable(report: FailedReport, cluster: ClusterView) -> Finding:
         return _stall(actors)
     if why != NO_RESPONSE:
         return why, ""
-    if _is_vacant(name, cluster):
-        return f"is not admitted yet, and {why}", "restore the same backup there, and start it"
+    if cluster.is_vacant(name) or must_finish_restore(cluster):
+        # Restoring it a second time could discard writes that it has acknowledged since.
+        remedy = "restore the same backup there unless you already have, and start it"
+        return f"is not admitted yet, and {why}" if cluster.is_vacant(name) else why, remedy
     if cluster.best.get("role") == "follower" and cluster.best.get("leader") == name:
         return why, "check its log and the network; while it leads, the other nodes forward requests to it"
     if cluster.leader_hears(name):
         return why, f"the leader has just heard from it, so check its log, and that {report.endpoint} reaches it"
     return why, f"start it, or check its log, the network, and that it listens on {report.endpoint}"
-
-
-def _is_vacant(name: str, cluster: ClusterView) -> bool:
-    return name in cluster.members and cluster.members[name].get("admitted") is False
 
 
 @check("node", unready=True)
@@ -230,7 +237,7 @@ def damaged(node: Report, _: ClusterView) -> Finding:
 
 @check("node", unready=True, exported=False)
 def data_missing(node: Report, cluster: ClusterView) -> Finding:
-    if not is_without_data(node, cluster):
+    if not is_without_data(node, cluster) or must_finish_restore(cluster):
         return None
     remedy = f"mount its volume, or if the data is lost run `zraft-cli members replace {node['node']}`"
     return "is running without its data", remedy
@@ -246,6 +253,36 @@ def loading(node: Report, _: ClusterView) -> Finding:
     return ("is loading its data", "") if node.get("role") == "recovering" or node.get("loading") else None
 
 
+@check("node", unready=True)
+def not_admitted(node: Report, cluster: ClusterView) -> Finding:
+    if holds_only_a_backup(node):
+        blockers = ", ".join(node["restore_blocked_by"] or ())
+        admitted = f"to the cluster of {blockers}" if blockers else "yet"
+        return f"was restored, but is not admitted {admitted}", _remedy_while_waiting(node, cluster)
+    remedy = "stop it, restore the same backup there with --replace, and start it"
+    if must_finish_restore(cluster) and "last_index" in node:  # a node that is loading may have been restored
+        if node["last_index"]:
+            remedy = f"to finish the restore, {remedy}; to keep any later writes instead, {RESTORE_GUIDE}"
+    elif node.get("leader") or not cluster.is_vacant(node["node"]):
+        return None
+    return "does not have the restored data", remedy
+
+
+def _remedy_while_waiting(node: Report, cluster: ClusterView) -> str:
+    """Return "" if the next step belongs to another problem."""
+    name = node["node"]
+    if must_finish_restore(cluster) or survivors_of_lost_quorum(cluster):
+        if len(cluster.reports) > sum(map(holds_only_a_backup, cluster.responding)):
+            return ""
+    elif cluster.leader_id and node["restore_blocked_by"] and not cluster.is_vacant(name):
+        rejoin = f"replace {name}" if name in cluster.members else "add"
+        return (
+            f"to keep that cluster, which is serving, stop {name}, run `zraft-cli -c CONFIG set-aside` there, start "
+            f"it, and run `zraft-cli members {rejoin}`; to restore all nodes instead, {RESTORE_GUIDE}"
+        )
+    return f"if that persists, {RESTORE_GUIDE}"
+
+
 @check("node", unready=True, symptom=True)
 def joining(node: Report, cluster: ClusterView) -> Finding:
     if node.get("role") != "joining":
@@ -254,22 +291,6 @@ def joining(node: Report, cluster: ClusterView) -> Finding:
         return "is joining the cluster and has not caught up yet", ""
     # A full command would be given the caller's endpoints, and those lead to this node instead of the cluster.
     return "is waiting to be added to a cluster", "run `members add` with the endpoints of that cluster"
-
-
-@check("node", unready=True)
-def not_admitted(node: Report, cluster: ClusterView) -> Finding:
-    see = "see 'A restored node waits' in docs/guides/backups.md"
-    is_vacant = _is_vacant(node["node"], cluster)
-    if blockers := node.get("restore_blocked_by"):
-        return (
-            f"was restored, but is not admitted to the cluster of {', '.join(blockers)}",
-            f"keep their data, and {see}",
-        )
-    if blockers is not None:
-        return "was restored, and is not admitted yet", "start the other restored nodes"
-    return (
-        ("is not admitted, and does not have the restored data", see) if is_vacant and not node.get("leader") else None
-    )
 
 
 @check("node", unready=True)

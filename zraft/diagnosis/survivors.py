@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from zraft.diagnosis.view import ClusterView, FailedReport, Report, holds_only_a_backup
+from zraft.protocol.limits import INDEX_JUMP
 
 NO_CLUSTER_ID = "0" * 16
 _UNKNOWN_STORE_ID = "0" * 16
@@ -78,13 +79,38 @@ def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
     return all(2 * sum(name in running for name in group) > len(group) for group in groups)
 
 
-def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
-    """Return the survivors if there is no leader, all members were queried, and no quorum is running. Otherwise []."""
+def has_quorum(cluster: ClusterView) -> bool:
+    """Return whether the cluster of `cluster.best` has a leader, or enough running members to elect one."""
     cluster_id = cluster.best.get("cluster_id")
-    if cluster.leader_id or not cluster.covers(cluster.members):
-        return []
     running = {cluster.name_of(report) for report in cluster.reports if is_running(report, cluster_id)}
-    return [] if is_quorum(cluster, running) else survivors_in(cluster.responding, cluster_id)
+    return bool(cluster.leader_id) or is_quorum(cluster, running)
+
+
+def must_finish_restore(cluster: ClusterView) -> bool:
+    """Return whether restored nodes wait, and the next step is to restore the other members.
+
+    That discards later writes. So other members with a log that reaches the backup are kept if they have a quorum, or
+    if they are the restored cluster itself, and have yet to admit the waiting nodes.
+    """
+    waiting = [report for report in cluster.responding if holds_only_a_backup(report)]
+    if not waiting or not cluster.covers(cluster.members):
+        return False
+    backup_index = max(report["last_index"] for report in waiting) - INDEX_JUMP
+    survivors = survivors_in(cluster.responding, cluster.best.get("cluster_id"))
+    is_loading = any(report.get("role") == "recovering" for report in cluster.responding)  # its log is still unknown
+    if not is_loading and all(report["last_index"] < backup_index for report in survivors):
+        return True
+    return not has_quorum(cluster) and not all(cluster.is_vacant(report["node"]) for report in waiting)
+
+
+def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
+    """Return the survivors if all members were queried, and they have lost their quorum. Otherwise [].
+
+    Restored nodes are not lost: their backup, or the data that it replaced, can be newer than any survivor.
+    """
+    if has_quorum(cluster) or not cluster.covers(cluster.members) or must_finish_restore(cluster):
+        return []
+    return survivors_in(cluster.responding, cluster.best.get("cluster_id"))
 
 
 def recommended_survivor(cluster: ClusterView) -> str | None:

@@ -146,6 +146,10 @@ class ClusterView:
         """Return whether a member responds to the leader, although this client may be unable to reach it."""
         return name in self.members and bool(self.members[name].get("active"))
 
+    def is_vacant(self, name: str) -> bool:
+        """Return whether a restored cluster has started, and has not admitted this member yet."""
+        return name in self.members and self.members[name].get("admitted") is False
+
     def missing_links(self, min_ms: int = 0) -> list[Link]:
         """Return the links between running members that have been unconnected for `min_ms`, or are silent.
 

@@ -35,6 +35,12 @@ SESSION_TIMEOUT_MS = 15 * 60 * 1000
 
 MAX_MEMBERS = 64
 
+INDEX_JUMP = 1_000_000_000
+"""How far a new cluster's log index jumps ahead of the state that it starts from.
+
+This makes the new cluster appear more recent to scripts that compare the `index` of backups or nodes.
+"""
+
 Arguments = tuple[Any, ...]
 
 

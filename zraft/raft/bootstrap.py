@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 
 from zraft.messages import VACANT, EntryKind, RaftMessage, RequestVote, VoteResponse
 from zraft.protocol.levels import LEVEL_3
+from zraft.protocol.limits import INDEX_JUMP
 from zraft.raft import reconfiguration
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership, base_revision_of, epoch_of
@@ -25,12 +26,6 @@ from zraft.raft.node import RaftState
 MIN_CLOCK_US = 1_700_000_000_000_000  # November 2023; a clock before that was never set
 MAX_CLOCK_US = 1 << 52  # the year 2112; leaves half of the integers that JSON parsers keep exact
 FALLBACK_GAP = 1_000_000_000
-
-INDEX_JUMP = 1_000_000_000
-"""How far a new cluster's log index jumps ahead of the state that it starts from.
-
-This makes the new cluster appear more recent to scripts that compare the `index` of backups or nodes.
-"""
 
 SMALL_UNIT_US = 50  # MAX_CLOCK_US is then revision 5.6e13
 MAX_SMALL_REVISION = 9 * 10**13

@@ -293,3 +293,9 @@ def _returning_step(members: Membership, node: str) -> Membership:
     target = _target(voters, members.target)
     returning = tuple(name for name in members.returning if name != node and target)
     return members._replace(voters=voters, learners=learners, target=target, returning=returning)
+
+
+def how_to_refill(node: str) -> str:
+    """Return the remedies for a member with an empty data directory, which cannot always tell which one applies."""
+    replace = f"run `zraft-cli members replace {node}`"
+    return f"during a restore, restore this node too; otherwise, if its data is lost, {replace}"

@@ -18,8 +18,8 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from zraft.raft.bootstrap import INDEX_JUMP
-from zraft.raft.change import SET_ASIDE
+from zraft.protocol.limits import INDEX_JUMP
+from zraft.raft.change import SET_ASIDE, how_to_refill
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 
@@ -147,8 +147,7 @@ def wait_as_wiped(node: RaftState, sender: str) -> None:
     node.configs, node.is_wiped = [(0, Membership(0, {}))], True
     node.note(
         f"the data directory is empty, but {sender} has data of a cluster that includes {node.id}. If the volume is "
-        f"not mounted or the addresses are wrong, correct that; if the data was lost, run "
-        f"`zraft-cli members replace {node.id}`"
+        f"not mounted or the addresses are wrong, correct that; {how_to_refill(node.id)}"
     )
 
 

@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.unit.diagnosis.survivor_reports import damaged, down, member, survivor
+from tests.unit.diagnosis.survivor_reports import address, damaged, down, member, survivor
 from tests.wording import mentions
 from zraft.diagnosis import ClusterView, diagnose
-from zraft.diagnosis.survivors import may_hold_more
+from zraft.diagnosis.survivors import may_hold_more, recommended_survivor
+from zraft.protocol.limits import INDEX_JUMP
 
 LOST = [down("n3"), down("n4"), down("n5")]
 
@@ -107,9 +108,30 @@ def test_a_joint_configuration_needs_the_outgoing_voters_too():
     assert "survivor is n1" in advice(survivor("n1", 5, 2, members=members), down("n2"), down("n3"))
 
 
+def restored(name, **fields):
+    """Return a node that waits with a backup of entry 3."""
+    return survivor(name, INDEX_JUMP + 3, 2, term=900, cluster_id="0" * 16, restore_blocked_by=["n1"], **fields)
+
+
+@pytest.mark.parametrize("last_index", [2, 5], ids=["older than the backup", "newer"])
+def test_no_survivor_is_named_while_restored_nodes_wait_for_its_data(last_index):
+    reports = [*map(restored, ("n2", "n3", "n4")), survivor("n1", last_index, 2), down("n5")]
+    assert advice(*reports) == "" and recommended_survivor(ClusterView(reports)) is None
+
+
 def test_restored_nodes_never_outrank_the_survivor_despite_their_terms_and_indexes():
-    fields = {"term": 900, "cluster_id": "0" * 16, "restore_blocked_by": ["n1"]}
-    restored = [survivor(name, 1_000_000_003, 2, **fields) for name in ("n2", "n3", "n4")]
-    text = advice(*restored, survivor("n1", 5, 2), down("n5"))
-    assert mentions(text, "survivor is n1 (entry 5 of term 2); n5 did not")
-    assert not may_hold_more(restored[0], survivor("n1", 5, 2))
+    """`recover` on the survivor is a way back from a mistaken restore."""
+    assert not may_hold_more(restored("n2"), survivor("n1", 5, 2))
+
+
+def test_no_restore_is_advised_while_a_member_that_may_complete_a_quorum_is_loading():
+    voters = ("n1", "n2", "n3")
+    loading = {"node": "n3", "endpoint": address("n3").client, "role": "recovering"}
+    problems = diagnose(ClusterView([survivor("n1", 2, 2, voters), restored("n2", voters=voters), loading]))
+    assert [problem.node for problem in problems if problem.node] == ["n2", "n3"]
+
+
+def test_a_restored_node_that_is_no_member_of_the_serving_cluster_is_added_instead_of_replaced():
+    recovered = survivor("n1", 5, 2, ["n1"], role="leader", leader="n1")
+    (problem,) = diagnose(ClusterView([recovered, restored("n2")]))
+    assert mentions(problem.remedy, "to keep that cluster ... set-aside ... members add")

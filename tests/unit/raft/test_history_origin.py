@@ -2,7 +2,8 @@
 
 import pytest
 
-from zraft.raft.bootstrap import INDEX_JUMP, history_origin
+from zraft.protocol.limits import INDEX_JUMP
+from zraft.raft.bootstrap import history_origin
 from zraft.raft.membership import Membership
 
 REVISION = 5_000

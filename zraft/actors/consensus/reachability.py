@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from zraft.actors.consensus.status import role_of
 from zraft.messages import Inbound
 from zraft.raft import Address, Membership, RaftRole
+from zraft.raft.change import how_to_refill
 from zraft.raft.leader import Leader
 from zraft.raft.view import RaftView
 from zraft.system.commands import members_add
@@ -105,7 +106,7 @@ class Reachability:
             return
         reachable = {*raft.membership.electorate} - {*self.silent}
         if raft.is_wiped:
-            text = f"the data directory is empty: mount its volume, or run `zraft-cli members replace {raft.id}`"
+            text = f"the data directory is empty: mount its volume; {how_to_refill(raft.id)}"
         elif not raft.membership.voters:
             command = f"zraft-cli {members_add(raft.id, self.address)}"
             text = f"waiting to be added to a cluster: run `{command}` with the endpoints of that cluster"

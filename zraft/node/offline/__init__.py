@@ -10,7 +10,7 @@ from zraft.node.offline.data_directory import MARK_NAME
 from zraft.node.offline.new_cluster import NoData, Survivor, force_new_cluster, stopped_node
 from zraft.node.offline.replacement import is_option_used, record_option_used, settle
 from zraft.node.offline.state import Restored, State
-from zraft.raft.bootstrap import INDEX_JUMP
+from zraft.protocol.limits import INDEX_JUMP
 
 __all__ = [
     "INDEX_JUMP",

@@ -16,10 +16,11 @@ from zraft.messages import EntryKind
 from zraft.node.offline.old_data import last_set_aside
 from zraft.node.offline.replacement import replace_store
 from zraft.node.offline.state import READ_BYTES, Progress, Restored, State, detach, new_store_id, read_state
+from zraft.protocol.limits import INDEX_JUMP
 from zraft.protocol.wire.peers import unpack_entries
 from zraft.protocol.wire.values import WireError
 from zraft.raft import Address, Membership
-from zraft.raft.bootstrap import INDEX_JUMP, choose_base_revision, choose_epoch
+from zraft.raft.bootstrap import choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage.disk import RealDisk

@@ -8,8 +8,9 @@ from typing import NamedTuple
 
 from zraft.errors import StorageError
 from zraft.protocol.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.limits import INDEX_JUMP
 from zraft.raft import Membership
-from zraft.raft.bootstrap import INDEX_JUMP, MAX_SMALL_REVISION
+from zraft.raft.bootstrap import MAX_SMALL_REVISION
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage.errors import CorruptSnapshot

@@ -60,7 +60,7 @@ def test_a_healthy_cluster_has_no_problems(three):
         ({"node": "n4"}, "n4 ... not a member"),
         ({"node": "n4", "leader": None, "cluster_id": "0" * 16}, "n4 ... not a member ... n1"),
         ({"restore_blocked_by": []}, "n2 ... restored ... not admitted"),
-        ({"restore_blocked_by": ["n1"]}, "n2 ... restored ... not admitted ... n1 ... keep their data"),
+        ({"restore_blocked_by": ["n1"]}, "n2 ... restored ... not admitted ... n1 ... to keep that cluster"),
         ({"role": "pre-candidate", "leader": None}, "n2 ... no ... connection ... leader"),
         ({"access": {"fingerprint": "a", "trouble": "x"}}, "n2 ... cannot load ... access list ... log"),
     ],
