@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,6 +42,7 @@ from zraft.errors import ConfigError
 from zraft.net.curve import new_pair
 from zraft.protocol.kinds import Role
 from zraft.storage.sync import make_directories, sync_directory
+from zraft.system.ownership import create_directory
 from zraft.system.paths import exists
 from zraft.system.platforms import IS_UNIX, require_unix
 
@@ -48,6 +50,8 @@ if IS_UNIX:
     import fcntl
 
 ADMIN = "admin"
+REPLACED_DIRECTORY = ".replaced"
+"""Hidden, so that `cp DIR/*` skips it."""
 
 
 class Removal(NamedTuple):
@@ -218,12 +222,41 @@ def _delete(path: Path) -> None:
         raise ConfigError(f"{path}: cannot delete this file: {error.strerror}") from None
 
 
-def renew(directory: Path) -> list[str]:
-    """Rotate all node and client credentials and return the client names. Raises ConfigError on failure."""
+def renew(directory: Path) -> tuple[list[str], Path]:
+    """Rotate all node and client credentials. Return the client names, and the directory with the replaced files.
+
+    Raises ConfigError on failure.
+    """
     with _locked(directory):
         clients = list(read_clients(directory).by_key.values())
+        names = [client.name for client in clients]
+        kept = _keep_copies(directory, [CLIENTS_FILE, CLUSTER_FILE, *(name + KEY_SUFFIX for name in names)])
         _write_all(directory, clients)
-        return [client.name for client in clients]
+        return names, kept
+
+
+def _keep_copies(directory: Path, files: list[str]) -> Path:
+    """Copy the files into a numbered directory, and return it. No copy is overwritten, because it may still be in use.
+
+    The access list is copied first and replaced last. So an equal list marks the copies of an interrupted rotation,
+    which are completed instead of starting a set with a mixture of old and new keys.
+    """
+    text = read_text(directory / CLIENTS_FILE)
+    candidates = (directory / REPLACED_DIRECTORY / str(number) for number in count(1))
+    try:
+        kept = next(each for each in candidates if not exists(path := each / CLIENTS_FILE) or read_text(path) == text)
+        for each in (kept.parent, kept):
+            if each.is_symlink() or not each.is_dir():  # this fails for a link, which could make root write anywhere
+                create_directory(each, 0o700)
+            sync_directory(each.parent)
+        for name in files:
+            if exists(source := directory / name) and not exists(kept / name):
+                content = source.read_bytes().decode(errors="surrogateescape")
+                write_file(kept / name, content, is_secret=True, owner_of=source)
+    except OSError as error:
+        problem = f"cannot copy the old keys ({error.strerror}), so none was replaced"
+        raise ConfigError(f"{error.filename or directory}: {problem}: check its type and permissions") from None
+    return kept
 
 
 def _write_all(directory: Path, clients: list[AccessEntry]) -> None:

@@ -29,9 +29,9 @@ def create_file(path: PathLike, flags: int, mode: int = 0o600) -> int:
     return os.open(path, flags | os.O_CREAT, mode)
 
 
-def create_directory(path: PathLike) -> None:
+def create_directory(path: PathLike, mode: int = 0o777) -> None:
     with _other_users_directory(path) as parent:
-        os.mkdir(path)
+        os.mkdir(path, mode)
         if parent is not None:
             handle = os.open(os.path.basename(path), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
             _give_to_owner(parent, handle)

@@ -97,11 +97,11 @@ def test_invalid_client_names_are_rejected(auth_dir, name):
 def test_rotation_preserves_only_names_and_roles(auth_dir):
     directory.add(auth_dir, "web", Role.READ)
     before = {path.name: path.read_text() for path in auth_dir.iterdir()}
-    assert directory.renew(auth_dir) == ["admin", "web"]
+    assert directory.renew(auth_dir) == (["admin", "web"], auth_dir / ".replaced/1")
     assert names(auth_dir) == {"admin": Role.ADMIN, "web": Role.READ}
     cluster = read_cluster_key(auth_dir / "cluster.key").public
     assert read_credentials(auth_dir / "web.key").cluster == cluster == directory.read_clients(auth_dir).cluster
-    assert all(path.read_text() != before[path.name] for path in auth_dir.iterdir())
+    assert all(path.read_text() != before[path.name] for path in auth_dir.glob("[!.]*"))
 
 
 def test_a_world_readable_secret_logs_a_warning(auth_dir, caplog):
@@ -119,7 +119,7 @@ def test_a_write_that_fails_leaves_no_secret_behind(auth_dir):
     (auth_dir / "admin.key").mkdir()
     before = {path.name for path in auth_dir.iterdir()}
     with pytest.raises(ConfigError, match=facts("admin.key: ... write ... Is a directory")):
-        directory.renew(auth_dir)
+        directory.rotate(auth_dir, "admin")
     assert {path.name for path in auth_dir.iterdir()} == before
 
 

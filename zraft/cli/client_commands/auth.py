@@ -157,16 +157,18 @@ def rotate_command(session: CliSession, directory: Path, name: str | None) -> No
 
     Without NAME, `cluster.key` is replaced too, and no old key stays valid. Do this if `cluster.key` is compromised.
     Then copy `cluster.key` and `clients` to every node, restart the nodes, and give each client its new file.
+    The replaced files are kept in `DIR/.replaced/N`, with a new number N for each rotation.
     """
     from zraft.auth.directory import credentials_path, renew, rotate
 
     if name is None:  # an empty name, as from an unset shell variable, must not replace everything
-        paths = [str(credentials_path(directory, each)) for each in renew(directory)]
+        names, kept = renew(directory)
+        paths = [str(credentials_path(directory, each)) for each in names]
+        note(f"all keys were replaced; to go back, run `cp -f {shell_path(kept)}/* {shell_path(directory)}`")
     else:
         paths = [str(rotate(directory, name))]
         retire = f"`zraft-cli auth retire {shell_path(directory)} {shlex.quote(name)}`"
-        note(f"the old key of {name} stays valid until {retire}, except on nodes before 0.4.0")
-        click.echo(f"if you run such nodes, give {name} its new file before you copy `clients`", err=True)
+        note(f"the old key of {name} stays valid until {retire}")
     session.print(paths, "\n".join(paths))
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 
 import pytest
 
@@ -63,9 +64,9 @@ def test_the_key_alias_overrides_the_environment(client, monkeypatch, line):
 
 
 def test_released_command_names_are_silent_hidden_aliases(tmp_path):
-    for command in ("new", "renew"):
+    for command, notes in (("new", ""), ("renew", "all keys were replaced; to go back, run `[^`]*`\n")):
         result = run("keys", command, tmp_path / "auth")
-        assert (result.exit_code, result.stderr) == (0, "") and "admin.key" in result.stdout
+        assert result.exit_code == 0 and re.fullmatch(notes, result.stderr) and "admin.key" in result.stdout
     help_text = run("--help").stdout + run("auth", "--help").stdout + run_cluster("--help").stdout
     listed = {line.split()[0] for line in help_text.splitlines() if "  " in line.strip()}
     assert listed >= {"auth", "init", "rotate", "snapshot", "--credentials", "--auth"}
@@ -123,7 +124,8 @@ def test_one_client_can_be_rotated_and_its_old_key_retired(tmp_path):
         for name in ("", "wbe"):
             assert_error(run("auth", command, tmp_path, name), 2, "zraft-cli: ... no client named")
     rotated = run("auth", "rotate", tmp_path, "web")
-    assert rotated.stdout == f"{tmp_path / 'web.key'}\n" and "except on nodes before 0.4.0" in rotated.stderr
+    assert rotated.stdout == f"{tmp_path / 'web.key'}\n"
+    assert mentions(rotated.stderr, "old key of web stays valid ... auth retire") and rotated.stderr.count("\n") == 1
     key = listed()[1]["key"]
     assert listed() == [admin, {**web, "key": key, "old_keys": [web["key"]]}]
     assert mentions(run("auth", "list", tmp_path).stderr, "old keys ... web")

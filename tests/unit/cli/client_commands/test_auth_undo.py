@@ -1,0 +1,83 @@
+"""`auth rotate DIR` keeps the files that it replaces, and prints the command that puts them back."""
+
+import re
+import stat
+import subprocess
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from tests.unit.cli.programs import assert_error
+from tests.unit.cli.programs import run_cli as run
+from zraft.auth import files
+
+
+@pytest.fixture
+def auth(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run("auth", "init", directory := Path("my keys"))
+    run("auth", "add", directory, "web", "--role", "read")
+    return directory
+
+
+def contents(directory):
+    return {path.name: path.read_bytes() for path in directory.glob("[!.]*")}
+
+
+def rotate(directory):
+    """Return the command that goes back."""
+    result = run("auth", "rotate", directory)
+    assert result.exit_code == 0, result.output
+    return re.search(r"to go back, run `(.*)`", result.stderr)[1]
+
+
+def shell(command):
+    subprocess.run(command, shell=True, check=True)
+
+
+def test_each_of_several_rotations_can_be_undone(auth):
+    versions = [(contents(auth), rotate(auth)) for _ in range(3)]
+    for before, undo in versions:
+        assert contents(auth) != before
+        shell(undo)
+        assert contents(auth) == before
+
+
+def test_the_copies_are_private_and_a_wildcard_skips_them(auth):
+    auth.chmod(0o755)
+    rotate(auth)
+    modes = [stat.S_IMODE((auth / path).stat().st_mode) for path in (".replaced", ".replaced/1", ".replaced/1/web.key")]
+    assert modes == [0o700, 0o700, 0o600]
+    shell("mkdir copy && cp 'my keys'/* copy")
+    assert sorted(path.name for path in Path("copy").iterdir()) == ["admin.key", "clients", "cluster.key", "web.key"]
+
+
+@pytest.mark.parametrize("written", range(8))  # four copies, and then four replacements
+def test_an_interrupted_rotation_can_be_repeated_and_then_undone(auth, monkeypatch, written):
+    before, replace, calls = contents(auth), files.os.replace, count()
+
+    def interrupted(*paths):
+        if next(calls) == written:
+            raise KeyboardInterrupt
+        replace(*paths)
+
+    monkeypatch.setattr(files.os, "replace", interrupted)
+    assert run("auth", "rotate", auth).exit_code != 0
+    shell(rotate(auth))
+    assert contents(auth) == before
+
+
+def test_credentials_that_were_moved_to_their_application_need_no_copy(auth):
+    (auth / "web.key").unlink()
+    before = contents(auth)
+    rotate(auth)
+    assert contents(auth / ".replaced/1") == before
+
+
+@pytest.mark.parametrize("make", [Path.touch, lambda path: path.symlink_to("..")], ids=["file", "link"])
+def test_no_key_is_replaced_without_a_copy(auth, make):
+    make(auth / ".replaced")
+    before = contents(auth)
+    assert_error(run("auth", "rotate", auth), 2, "zraft-cli: my keys/.replaced: cannot copy ... none was replaced")
+    assert contents(auth) == before and not Path("1").exists()
