@@ -15,6 +15,7 @@ import pytest
 import zmq
 
 from tests.patience import PATIENT_SECONDS
+from tests.unit.cli.programs import run_cli
 from tests.wording import mentions
 from zraft.auth import directory as auth_directory
 from zraft.auth.files import read_cluster_key, read_credentials
@@ -231,3 +232,10 @@ def test_the_json_port_has_the_configured_role(cluster):
     with socket.create_connection(("127.0.0.1", cluster.nodes["n2"].json_port), SECONDS) as connection:
         connection.sendall(b'{"op": "set", "key": "j", "value": "1"}\n')
         assert json.loads(connection.makefile().readline())["ok"]
+
+
+def test_an_authentication_error_does_not_advise_a_stale_read(cluster, tmp_path):
+    auth_directory.create(tmp_path)
+    for credentials, cause in (("", "requires authentication"), (tmp_path / "admin.key", "another cluster's")):
+        result = run_cli("-e", cluster.endpoints[0], "--credentials", credentials, "--timeout", 2, "get", "k")
+        assert result.exit_code == 3 and cause in result.stderr and "--stale" not in result.stderr

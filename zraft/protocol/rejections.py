@@ -57,6 +57,7 @@ class Reason(Enum):
     CREDENTIALS_REVOKED = auto()  # most nodes reject credentials that worked before
     NOT_REPLICABLE = auto()  # a `TypeError` for a value that a replicated object cannot store
     DIVERGENCE_RECORDED = auto()  # a `Diverged` that another replica has already reported
+    NO_CONNECTION = auto()  # no node has accepted a connection, for example because authentication failed
     NO_CLUSTER = auto()  # nodes respond, but agree on no cluster, as before the first election; stale reads fail too
 
     @property

@@ -17,6 +17,7 @@ from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
 from zraft.cli import bench, chaos, main
 from zraft.errors import FutureRevision, InvalidRequest, OutcomeUnknown, RevisionCompacted, Unavailable
+from zraft.protocol.rejections import Reason, with_reason
 
 LOOPBACK = ("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7103")
 
@@ -404,6 +405,12 @@ def test_an_export_that_is_overtaken_by_compaction_suggests_a_backup(client):
 def test_a_stale_export_that_fails_over_to_a_lagging_node_is_incomplete(client):
     client.error = FutureRevision(3)
     assert_error(run("export", "--stale"), 1, "zraft-cli: ... incomplete ... not reached ... backup --stale FILE")
+
+
+@pytest.mark.parametrize("reason", [Reason.NO_CONNECTION, Reason.CREDENTIALS_REVOKED])
+def test_the_stale_option_is_not_named_if_it_would_fail_too(client, reason):
+    client.error = with_reason(Unavailable("timed out"), reason)
+    assert outcome(run("get", "k")) == (3, "", "zraft-cli: timed out\n")
 
 
 @pytest.mark.parametrize("line", ["get k", "range", "range --count", "export", "objects list", "locks", "txn"])

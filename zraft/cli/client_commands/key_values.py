@@ -40,11 +40,11 @@ stale_option = click.option(
 
 @contextmanager
 def suggesting_stale(is_useful: bool) -> Iterator[None]:
-    """Name --stale in the error of a read that times out within the block."""
+    """Name --stale in the error of a read that times out within the block, unless it would fail in the same way."""
     try:
         yield
     except Unavailable as error:
-        if not is_useful or reason_of(error) is Reason.NO_CLUSTER:
+        if not is_useful or reason_of(error) in (Reason.NO_CONNECTION, Reason.CREDENTIALS_REVOKED, Reason.NO_CLUSTER):
             raise
         advice = "without a quorum, --stale reads from any running node"
         raise Failure(f"{error}; {advice}", ExitStatus.UNAVAILABLE) from error

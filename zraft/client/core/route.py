@@ -444,10 +444,10 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
     if not any(link.connected for link in route.links.values()):
         for link in route.links.values():
             if link.last_error:
-                return f"timed out; {link.endpoint} {link.last_error}", Reason.OTHER
+                return f"timed out; {link.endpoint} {link.last_error}", Reason.NO_CONNECTION
         is_default = tuple(route.given) == DEFAULT_ENDPOINTS
         advice = ": start a local cluster with `zraft-cluster`, or set ZRAFT_ENDPOINTS" if is_default else ""
-        return f"timed out; no node can be reached at {', '.join(route.links)}{advice}", Reason.OTHER
+        return f"timed out; no node can be reached at {', '.join(route.links)}{advice}", Reason.NO_CONNECTION
     if route.is_revoked():
         return f"timed out; {REVOKED}", Reason.CREDENTIALS_REVOKED
     is_at_leader = call.link is route.target and not route.is_searching
