@@ -18,7 +18,7 @@ import yaml
 
 from zraft.auth.redaction import contains_secret, has_secret_line, redact
 from zraft.errors import ConfigError
-from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, parse_ip, split_endpoint
 from zraft.node.config.lenient import MAX_DIGITS, Loader, decode_text, expand_path, hint_for, needs_quotes
 from zraft.node.config.settings import (
     ACTORS,
@@ -138,7 +138,7 @@ class _Reader:
             log=self._log(),
             log_level=self._log_level(),
             source=Path(os.path.abspath(self._path)),
-            warnings=tuple(filter(None, (warning, *self._ignored_settings(json)))),
+            warnings=tuple(filter(None, (warning, *self._ignored_settings(json), *_unserved(cluster.get(node), bind)))),
         )
 
     # Parsing
@@ -441,6 +441,16 @@ class _Reader:
             if "log_writer" in group:  # each fsync would block the other actors
                 groups.append(("log_writer",))
         return tuple(group for group in groups if group)
+
+
+def _unserved(own: Addresses | None, bind: Addresses) -> Iterator[str]:
+    """Yield a warning for each own address whose IP version `bind` excludes. A proxy may translate, so it is valid."""
+    for use, address, listener in zip(Addresses._fields, own or (), bind, strict=False):
+        host, port = split_endpoint(listener)
+        wanted, bound = parse_ip(split_endpoint(address)[0]), parse_ip("0.0.0.0" if host == "*" else host)
+        if wanted and bound and wanted.version != bound.version and host != "::":
+            problem = f"bind.{use} listens only on IPv{bound.version}, but this node's address is {address}"
+            yield f'{problem}: set it to that address, or to "[::]:{port}" for all addresses'
 
 
 def _collide(one: str, other: str) -> bool:

@@ -430,6 +430,29 @@ def test_existing_data_in_an_unexpanded_path_is_used(tmp_path, monkeypatch, type
     assert mentions(config.warnings[0], f"existing data ... {tmp_path / typed}")
 
 
+@pytest.mark.parametrize(
+    ("own", "bind", "version"),
+    [
+        ("[::1]", "*", "IPv4"),
+        ("[::1]", "0.0.0.0", "IPv4"),
+        ("[::1]", "127.0.0.1", "IPv4"),
+        ("127.0.0.1", "[::1]", "IPv6"),
+        ("[::1]", "[::]", None),
+        ("127.0.0.1", "[::]", None),
+        ("127.0.0.1", "*", None),
+        ("127.0.0.2", "127.0.0.1", None),
+        ("localhost", "*", None),
+        ("[::1]", "n1.invalid", None),
+    ],
+)
+@pytest.mark.parametrize(("use", "port"), [("client", 7101), ("peer", 7201)])
+def test_an_own_address_of_an_ip_version_that_bind_excludes_is_a_warning(tmp_path, own, bind, version, use, port):
+    cluster = {"n1": {"client": f"{own}:7101", "peer": f"{own}:7201"}}
+    config = load(tmp_path, base(cluster=cluster, bind={use: f"{bind}:{port}"}, insecure=True))
+    assert len(config.warnings) == bool(version)
+    assert not version or mentions(config.warnings[0], f"bind.{use} ... {version} ... {own}:{port} ... [::]:{port}")
+
+
 def test_a_config_cannot_be_changed(tmp_path):
     config = load(tmp_path, base())
     with pytest.raises(AttributeError):
