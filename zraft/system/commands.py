@@ -57,9 +57,12 @@ def shell_path(path: Path) -> str:
 
 
 def _working_directory() -> str:
-    """Return "" if paths relative to it are useless: it was deleted, or it is the root, in which services run."""
+    """Return "" if paths relative to it are useless.
+
+    That is so if it was deleted, is the root, in which services run, or is closed to this user, as after `runuser`.
+    """
     try:
-        return os.getcwd().rstrip("/")
+        return os.getcwd().rstrip("/") if os.access(".", os.X_OK) else ""
     except OSError:
         return ""
 

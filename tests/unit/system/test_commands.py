@@ -36,6 +36,15 @@ def test_a_checkout_uses_its_scripts(home, monkeypatch):
         assert how_to_run("zraft-cli") == word
 
 
+def test_a_working_directory_that_the_user_cannot_enter(home, monkeypatch):
+    """`runuser` stays in root's home, where a relative path fails with "Permission denied"."""
+    (home / "root").mkdir()
+    monkeypatch.chdir(home / "root")
+    assert commands.shell_path(home / "etc/node.yaml") == "../etc/node.yaml"
+    monkeypatch.setattr(commands.os, "access", lambda *_: False)  # root, who may run the tests, can enter any directory
+    assert commands.shell_path(home / "etc/node.yaml") == str(home / "etc/node.yaml")
+
+
 def test_a_deleted_working_directory(home, monkeypatch):
     script = install(home / "checkout/bin")
     (home / "gone").mkdir()
