@@ -50,9 +50,13 @@ class ApplyQueue:
             # `slice` returns the same tuple that was sent to the peers, so it is encoded only once.
             self._deliver_run(first_run(self._log.slice(first, last), MAX_APPLY_BYTES), output)
 
+    def needs(self, first: int) -> bool:
+        """Whether a read from this entry on is still needed. The state machine may have loaded a snapshot since."""
+        return self.is_ready and first == self.delivered_index + 1
+
     def on_log_read(self, first: int, entries: Sequence[Entry], commit_index: int, output: Output) -> None:
-        """Deliver entries read from disk, unless the state machine has restarted since the read was requested."""
-        if not self.is_ready or first != self.delivered_index + 1:
+        """Deliver entries that were read from disk."""
+        if not self.needs(first):
             return
         self.is_reading = False
         last = min(commit_index, self._log.durable_index)

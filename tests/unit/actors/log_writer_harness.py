@@ -5,7 +5,7 @@ import errno
 from tests.unit.fake_bus import Clock, FakeContext, encoded, run_batch
 from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.log_writer import LogWriter
-from zraft.messages import Append, Recover
+from zraft.messages import Append, CompactLog, Recover
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import WriteAheadLog
 
@@ -68,3 +68,26 @@ def written(*appends):
     scene = LogWriterHarness()
     scene.say(*appends)
     return scene
+
+
+PAYLOAD = bytes(20_000)  # two of them fill a segment
+
+
+def large(index, sequence=0, responses=()):
+    return Append(sequence or index, None, ((index, 1, 1, PAYLOAD, False),), responses, None)
+
+
+def grown(last=20):
+    """Return a scene with the entries 1 to `last`, in many segments."""
+    scene = LogWriterHarness()
+    for index in range(1, last + 1):
+        scene.say(large(index))
+    assert scene.log is not None
+    return scene
+
+
+def compact(scene, *through):
+    """Request compaction up to each index and run it to completion."""
+    scene.say(*map(CompactLog, through))
+    while scene.actor.wakeup_ms == 0:
+        scene.wake()

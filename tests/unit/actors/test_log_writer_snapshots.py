@@ -2,27 +2,22 @@
 
 import pytest
 
-from tests.unit.actors.log_writer_harness import BROKEN, FULL, LogWriterHarness, append, written
+from tests.unit.actors.log_writer_harness import (
+    BROKEN,
+    FULL,
+    PAYLOAD,
+    LogWriterHarness,
+    append,
+    compact,
+    grown,
+    large,
+    written,
+)
 from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS
 from zraft.errors import StorageError
 from zraft.messages import Append, Appended, CompactLog, DiskFullChanged, LogRead, Outbound, ReadLog
-
-PAYLOAD = bytes(20_000)  # two of them fill a segment
-
-
-def large(index, sequence=0, responses=()):
-    return Append(sequence or index, None, ((index, 1, 1, PAYLOAD, False),), responses, None)
-
-
-def grown(last=20):
-    """Return a scene with the entries 1 to `last`, in many segments."""
-    scene = LogWriterHarness()
-    for index in range(1, last + 1):
-        scene.say(large(index))
-    assert scene.log is not None
-    return scene
 
 
 def base(scene):
@@ -88,13 +83,6 @@ def test_a_reset_is_atomic_at_every_kill_point():
 
 
 # ---- compaction ----------------------------------------------------------------------------------------------------
-
-
-def compact(scene, *through):
-    """Request compaction up to each index and run it to completion."""
-    scene.say(*map(CompactLog, through))
-    while scene.actor.wakeup_ms == 0:
-        scene.wake()
 
 
 def test_an_idle_log_is_compacted_segment_by_segment_at_once(scene):

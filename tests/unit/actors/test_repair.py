@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.actors.simulated import OPTIONS, Scene, ScriptedClient, actor, process_of, tiny_chunks
+from tests.unit.actors.simulated import OPTIONS, Scene, ScriptedClient, actor, files, model_of, process_of, tiny_chunks
 from tests.wording import facts, mentions
 from zraft.client import requests
 from zraft.errors import InvalidRequest
@@ -33,18 +33,9 @@ def started(options=CALM, writes=30):
     return scene
 
 
-def files(machine, suffix=""):
-    names = sorted(machine.disk.list_directory(f"/{machine.name}"))
-    return [f"/{machine.name}/{name}" for name in names if name.endswith(suffix)]
-
-
 def contents(machine):
     paths = (*files(machine, ".wal"), *files(machine, ".snapshot"), *files(machine, "meta"))
     return {path: machine.disk.contents(path) for path in paths}
-
-
-def model_of(scene, machine):
-    return scene.cluster.invariants.disk_models[machine.name]
 
 
 def status(machine):

@@ -68,7 +68,7 @@ def test_entries_read_from_disk_are_not_sent_if_they_were_overwritten(cluster):
     cluster.network.clear()
     node = cluster["n1"]
     progress = node.raft.leader.progress["n2"]
-    progress.reading, progress.next_index = True, 1
+    progress.reading, progress.next_index = 1, 1
     cluster.input(node, lambda raft: raft.on_log_read("n2", 1, [Entry(0, 0, EntryKind.COMMAND, b"replaced")]))
     assert all(entry.data != b"replaced" for message in appends(cluster, "n2") for entry in message.entries)
     assert not progress.reading

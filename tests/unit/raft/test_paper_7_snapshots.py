@@ -60,7 +60,7 @@ def test_entries_read_from_disk_are_not_sent_after_compaction(cluster):
     node = cluster["n1"]
     progress = node.raft.leader.progress["n3"]
     progress.probe()
-    progress.next_index, progress.reading = 4, True
+    progress.next_index, progress.reading = 4, 4
     entries = node.applied[3:6]
     cluster.input(node, lambda raft: raft.on_log_read("n3", 4, entries))
     assert not progress.reading and progress.state is ProgressState.SNAPSHOT

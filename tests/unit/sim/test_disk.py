@@ -1,6 +1,7 @@
 """The simulated disk: only a completed sync makes data durable, and a crash can come before its completion."""
 
 from collections import Counter
+from contextlib import nullcontext
 from random import Random
 
 import pytest
@@ -152,3 +153,20 @@ def test_damage_survives_a_power_failure(contents):
     disk.damage(path, contents)
     disk.crash(power=True)
     assert disk.contents(path) == contents
+
+
+@pytest.mark.parametrize("is_copy_on_write", [False, True])
+def test_a_volume_is_full_until_something_is_removed(is_copy_on_write):
+    scheduler, disk = make()
+    handle = durable_file(scheduler, disk)
+    disk.capacity_bytes, disk.other_bytes, disk.full_for_overwrites = 20, 10, is_copy_on_write
+    with pytest.raises(OSError, match="no space"):
+        disk.write(handle, 3, [b"0123456789"])
+    assert stored(disk) == b"old0123456" and disk.free_bytes("") == 0
+    with pytest.raises(OSError, match="no space") if is_copy_on_write else nullcontext():
+        disk.write(handle, 0, [b"new"])
+    assert stored(disk).startswith(b"old" if is_copy_on_write else b"new")
+    disk.unlink(PATH)
+    assert disk.free_bytes("") == 0, "the file is still open"
+    disk.close(handle)
+    assert disk.free_bytes("") == 10

@@ -296,8 +296,8 @@ class Running:
     def on_log_read(self, sender: str, message: LogRead) -> None:
         if not message.damage:
             self.raft.on_log_read(message.peer, message.first_index, unpack_runs(message.runs, message.first_index))
-        elif message.peer is None:
-            raise DataDamaged(message.damage)  # the state machine needs these entries
+        elif message.peer is None and self.raft.applying.needs(message.first_index):
+            raise DataDamaged(message.damage)
 
     def on_log_damaged(self, sender: str, message: LogDamaged) -> None:
         if index := self.raft.on_log_damaged(message.through):
