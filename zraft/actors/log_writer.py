@@ -173,10 +173,10 @@ class LogWriter(Actor):
     def on_append(self, sender: str, message: Append) -> None:
         """Queue a write. After a reset, only the term and vote of the earlier ones still matter."""
         if message.reset:
+            self.compact_through = message.reset.index
             for earlier in reversed(self.pending):
                 message = message._replace(hard_state=message.hard_state or earlier.hard_state)
             self.pending.clear()
-            self.compact_through = message.reset.index
         self.pending.append(message)
 
     def end_batch(self) -> None:
