@@ -1,6 +1,7 @@
 """Deeply nested input ends no program, even with the thread stacks of 1 MiB that Alpine's images have.
 
-glibc takes that size from `ulimit -s`. It is Python 3.12 and 3.13 that overflow it.
+glibc takes that size from `ulimit -s`. It is Python 3.12 and 3.13 that overflow it, and `OVERFLOW` makes the other
+versions do the same.
 """
 
 import socket
@@ -26,12 +27,31 @@ LIMIT = "-s 1024"
 PYTHON = ("sh", "-c", f'ulimit {LIMIT}; exec "$@"', "sh", sys.executable, "-m")
 NESTED = [b"[" * 20_000, b'{"a":' * 20_000, b'{"op":' + b"[" * 9_000 + b"]" * 9_000 + b"}"]
 JSON_KINDS = [RequestKind[name] for name in ("CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS", "QUOTA")]
+OVERFLOW = """
+import json, os, threading
+
+def start(thread, original=threading.Thread.start):
+    thread.stack_bytes = threading.stack_size()
+    threading.stack_size(thread.stack_bytes)  # reading it has reset it
+    original(thread)
+
+def raw_decode(decoder, s, idx=0, original=json.JSONDecoder.raw_decode):
+    if s.count("[") + s.count("{") > 8_000 and getattr(threading.current_thread(), "stack_bytes", 0) < 2 << 20:
+        os._exit(139)
+    return original(decoder, s, idx)
+
+threading.Thread.start, json.JSONDecoder.raw_decode = start, raw_decode
+"""
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with limited_node(tmp_path_factory.mktemp("node"), LIMIT, chaos=True) as node:
-        yield node
+    site = tmp_path_factory.mktemp("site")
+    (site / "sitecustomize.py").write_text(OVERFLOW)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(site), prepend=":")
+        with limited_node(tmp_path_factory.mktemp("node"), LIMIT, chaos=True) as node:
+            yield node
 
 
 @pytest.mark.parametrize("kind", JSON_KINDS, ids=lambda kind: kind.name)

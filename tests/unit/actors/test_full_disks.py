@@ -113,10 +113,15 @@ def test_a_node_removes_the_log_that_an_earlier_run_has_left(monkeypatch):
 def test_a_node_that_cannot_start_keeps_the_segments_before_the_damage():
     """Its log then opens with its base after the damage, but `salvage` needs the entries before that."""
     scene = Scene(1, OPTIONS._replace(nodes=1, snapshot_entries=1_000_000)).begin()
-    scene.serve(100)
     [machine] = scene.machines.values()
+    scene.serve(30)
     machine.crash(power=False)
-    machine.disk.damage(files(machine, ".wal")[2], None)
+    machine.start()
+    scene.serve(50)
+    log = actor(machine, "log_writer").log
+    _, (first_of_second_term, _) = log.term_runs()
+    machine.crash(power=False)
+    machine.disk.damage(files(machine, ".wal")[log._index.segment_of(first_of_second_term) - 1], None)
     model_of(scene, machine).is_damaged = True
     before = files(machine, ".wal")
     machine.start()

@@ -101,11 +101,19 @@ def test_a_follower_gets_a_snapshot_once_the_entries_that_could_not_be_read_are_
     scene.say("log_writer", LogRead("n3", 85, (), "corrupt"))
     assert log_reads(scene) == [], "it does not spin"
     if cause == "damage":
-        scene.say("log_writer", LogDamaged(95))
+        scene.say("log_writer", LogDamaged(85))
     else:  # it removes the damage before the log writer reports that
         scene.raft.leader.progress["n3"].last_contact_ms -= 1_000
         scene.say("snapshot_writer", saved(110, older=100))
     assert [each.reader for each in scene.context.taken_for("snapshot_writer") if type(each) is ReadSnapshot] == ["n3"]
+
+
+def test_the_response_to_an_earlier_read_causes_no_further_read():
+    scene = on_disk_only(applied=120)
+    scene.elect("n2")
+    scene.peers_say(("n3", AppendResponse(5, False, 120, 0, 86)))
+    scene.say("log_writer", LogRead("n3", 110, log(109, 112).tail))  # for an earlier term of this leader
+    assert log_reads(scene) == [("n3", 85)]
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])

@@ -135,3 +135,12 @@ def test_a_restored_node_that_is_no_member_of_the_serving_cluster_is_added_inste
     recovered = survivor("n1", 5, 2, ["n1"], role="leader", leader="n1")
     (problem,) = diagnose(ClusterView([recovered, restored("n2")]))
     assert mentions(problem.remedy, "to keep that cluster ... set-aside ... members add")
+
+
+@pytest.mark.parametrize(("last_index", "is_kept"), [(2, False), (3, True)])
+def test_a_serving_cluster_is_kept_if_its_log_reaches_the_last_entry_of_the_backup(last_index, is_kept):
+    voters = ("n1", "n2", "n3")
+    leader = survivor("n1", last_index, 2, voters, role="leader", leader="n1")
+    reports = [leader, restored("n2", voters=voters), survivor("n3", last_index, 2, voters, leader="n1")]
+    remedies = " ".join(problem.remedy for problem in diagnose(ClusterView(reports)))
+    assert ("to keep that cluster" in remedies, "restore the same backup" in remedies) == (is_kept, not is_kept)

@@ -49,3 +49,15 @@ def test_a_failure_reports_the_part_of_a_batch_that_was_imported(store, monkeypa
     assert result.exit_code == 3
     assert mentions(result.stderr, "imported 6 keys so far") and mentions(result.stderr, "overwrote 1 key ... lease")
     assert imported(store) == KEYS[:6]
+
+
+def test_every_part_of_a_batch_is_fenced(store, monkeypatch):
+    def txn(*arguments, send=store.txn, **options):
+        if len(imported(store)) == 2:
+            store.delete("lock")
+        return send(*arguments, **options)
+
+    token = store.set("lock", "")
+    monkeypatch.setattr(store, "txn", txn)
+    result = run_cli("import", "--fence", f"{token}:lock", stdin=TEXT)
+    assert result.exit_code != 0 and imported(store) == KEYS[:2]
