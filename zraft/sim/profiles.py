@@ -12,7 +12,7 @@ a profile, the seed determines only the schedule, except that those with small l
   paused and killed. `checks.queue_model` checks every revision and result.
 - `limits`: The limits of flow control, sessions, log entries and batches shrink at random, and the nodes are
   overloaded. One client makes concurrent calls with large results; `large-results` has this client too, but few faults.
-  After the faults, writes must resume, even on a bare quorum.
+  After the faults, writes must resume, even on a bare quorum. `backpressure` stalls actors until the bus has no credit.
 - Those that derive from `_VOLUMES`: Large values are written to volumes of a limited size (`limits.scaling`), as in
   about one ordinary seed in six. In `long-transfers` the sizes differ, and so do the nodes' snapshots of one index.
 """
@@ -119,6 +119,10 @@ PROFILES = {
         read_ratios=(0.2,), client_timeout_ms=(1_000, 3_000), spares=0, has_large_results=True,
         value_bytes=LARGE_VALUE_BYTES,
     ),
+    "backpressure": _LIGHT._replace(
+        faults=(*("burst",) * 8, "stall-storage", "pause-actor"), fault_interval_ms=30, has_small_limits=True,
+        clients=6, burst=2, think_ms=40, read_ratios=(0.5,), spares=0,
+    ),
     "large-results": _LIGHT._replace(
         faults=("transfer",), fault_interval_ms=2_000, has_small_limits=True, has_large_results=True, clients=1,
         burst=6, think_ms=50, read_ratios=(0.2,), spares=0, value_bytes=LARGE_VALUE_BYTES,
@@ -134,7 +138,9 @@ PROFILES = {
     ),
     # volumes
     "restarts": _VOLUMES._replace(faults=("restart",), fault_interval_ms=250),
-    "lagging-followers": _VOLUMES._replace(faults=("fall-behind", "fail-in-transfer"), snapshot_keep=0),
+    "lagging-followers": _VOLUMES._replace(
+        faults=("fall-behind", "fail-in-transfer", "lead-again-in-transfer"), snapshot_keep=0
+    ),
     "full-volumes": _VOLUMES._replace(
         faults=("fill-disk", "fall-behind", "fall-behind", "transfer", "restart"), fault_interval_ms=400,
         snapshot_keep=0, idle_share=0.2,

@@ -52,6 +52,20 @@ class RaceFaults(VolumeFaults):
         self._pause_slot(machine, actor, pause_us)
         return f"{actor} of {machine.name} for {pause_us} us"
 
+    def _lead_again_in_transfer(self, machine: SimMachine) -> str:
+        """Let a leader lose its leadership and regain it, while it waits for the next chunk of a snapshot."""
+
+        def interrupt(leader: SimMachine) -> None:
+            self._pause_slot(leader, "snapshot_writer", STALL_US[1])
+            self._later(lambda _: self._ask_transfer(leader, ""), leader, *PAUSE_US)
+            self._later(self._lead_again, leader, *STALL_US)
+
+        return self._late_in_a_transfer(machine, interrupt)
+
+    def _lead_again(self, former: SimMachine) -> None:
+        if self._active:
+            self._ask_transfer(self._leader() or former, former.name)
+
     def _cut_at_expiry(self, machine: SimMachine) -> str:
         """Cut the leader off just before a lease expires, and let it lead again as soon as it has a successor."""
         self._seek_expiry(self._scheduler.now_us + SEEK_EXPIRY_US)
@@ -77,4 +91,4 @@ class RaceFaults(VolumeFaults):
             self._scheduler.at(now_us + 10 * SEEK_US, self._seek_successor, former, end_us)
             return
         self._heal_pairs(both_ways(former.name, self._others(former)))
-        self._ask_transfer(leader or former, former.name)
+        self._lead_again(former)

@@ -91,6 +91,7 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults, RaceFaults):
             "stall-storage": self._stall_storage,
             "fill-in-turn": self._fill_in_turn,
             "fail-in-transfer": self._fail_in_transfer,
+            "lead-again-in-transfer": self._lead_again_in_transfer,
             "restart": self._restart,
             "fall-behind": self._fall_behind,
             "interrupt-transfer": self._interrupt_transfer,
