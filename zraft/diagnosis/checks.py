@@ -259,8 +259,10 @@ def not_admitted(node: Report, cluster: ClusterView) -> Finding:
         blockers = ", ".join(node["restore_blocked_by"] or ())
         admitted = f"to the cluster of {blockers}" if blockers else "yet"
         return f"was restored, but is not admitted {admitted}", _remedy_while_waiting(node, cluster)
+    if "last_index" not in node:  # it is loading, and may have been restored
+        return None
     remedy = "stop it, restore the same backup there with --replace, and start it"
-    if must_finish_restore(cluster) and "last_index" in node:  # a node that is loading may have been restored
+    if must_finish_restore(cluster):
         if node["last_index"]:
             remedy = f"to finish the restore, {remedy}; to keep any later writes instead, {RESTORE_GUIDE}"
     elif node.get("leader") or not cluster.is_vacant(node["node"]):

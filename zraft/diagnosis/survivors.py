@@ -79,18 +79,19 @@ def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
     return all(2 * sum(name in running for name in group) > len(group) for group in groups)
 
 
-def has_quorum(cluster: ClusterView) -> bool:
-    """Return whether the cluster of `cluster.best` has a leader, or enough running members to elect one."""
+def has_quorum(cluster: ClusterView, started: Collection[str] = ()) -> bool:
+    """Return whether the cluster of `cluster.best` has a leader, or can elect one with the `started` members too."""
     cluster_id = cluster.best.get("cluster_id")
     running = {cluster.name_of(report) for report in cluster.reports if is_running(report, cluster_id)}
-    return bool(cluster.leader_id) or is_quorum(cluster, running)
+    return bool(cluster.leader_id) or is_quorum(cluster, {*running, *started})
 
 
 def must_finish_restore(cluster: ClusterView) -> bool:
     """Return whether restored nodes wait, and the next step is to restore the other members.
 
     That discards later writes. So other members with a log that reaches the backup are kept if they have a quorum, or
-    if they are the restored cluster itself, and have yet to admit the waiting nodes.
+    may have one once the stopped members start, or if they are the restored cluster itself, and have yet to admit the
+    waiting nodes.
     """
     waiting = [report for report in cluster.responding if holds_only_a_backup(report)]
     if not waiting or not cluster.covers(cluster.members):
@@ -100,7 +101,9 @@ def must_finish_restore(cluster: ClusterView) -> bool:
     is_loading = any(report.get("role") == "recovering" for report in cluster.responding)  # its log is still unknown
     if not is_loading and all(report["last_index"] < backup_index for report in survivors):
         return True
-    return not has_quorum(cluster) and not all(cluster.is_vacant(report["node"]) for report in waiting)
+    stopped = [cluster.name_of(report) for report in cluster.reports if isinstance(report, FailedReport)]
+    may_serve = has_quorum(cluster, [name for name in stopped if not cluster.is_vacant(name)])
+    return not may_serve and not all(cluster.is_vacant(report["node"]) for report in waiting)
 
 
 def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:

@@ -137,3 +137,21 @@ def test_a_node_that_sees_only_itself_or_other_backups_refers_to_the_guide(machi
     for statuses in (machines.statuses(), machines.statuses()[:1]):
         remedies = [problem.remedy for problem in diagnose(ClusterView(statuses)) if problem.node]
         assert remedies == ["if that persists, see 'A restored node waits' in docs/guides/backups.md"] * len(statuses)
+
+
+def test_a_stopped_member_is_started_if_it_may_complete_a_quorum_with_later_writes(machines):
+    """Only n1 was restored, by mistake. The others kept serving until n3 stopped."""
+    machines.start(*NAMES)
+    machines.write("after the backup")
+    machines.stop(*NAMES)
+    arrange(machines, "ROo")
+    assert follow_health(machines, "ROo") == "start n3, replace n1"
+    assert machines.has("after the backup")
+
+
+def test_a_restored_node_that_is_still_loading_is_not_told_to_restore_again(machines):
+    arrange(machines, "AAr")
+    machines.site.advance(SETTLE_US)
+    loading = {"node": "n3", "endpoint": machines.site.shared.endpoint_of["n3"], "role": "recovering"}
+    problems = diagnose(ClusterView([*machines.statuses()[:2], loading]))
+    assert [(problem.name, problem.remedy) for problem in problems if problem.node] == [("loading", "")]
