@@ -8,7 +8,9 @@ deleted. Each step is durable before the next begins, so a power failure keeps t
 
 from __future__ import annotations
 
+import logging
 import os
+import stat
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -52,6 +54,8 @@ if IS_UNIX:
 ADMIN = "admin"
 REPLACED_DIRECTORY = ".replaced"
 """Hidden, so that `cp DIR/*` skips it."""
+
+log = logging.getLogger(__name__)
 
 
 class Removal(NamedTuple):
@@ -247,16 +251,35 @@ def _keep_copies(directory: Path, files: list[str]) -> Path:
         kept = next(each for each in candidates if not exists(path := each / CLIENTS_FILE) or read_text(path) == text)
         for each in (kept.parent, kept):
             if each.is_symlink() or not each.is_dir():  # this fails for a link, which could make root write anywhere
-                create_directory(each, 0o700)
+                _create_private_directory(each)
             sync_directory(each.parent)
         for name in files:
-            if exists(source := directory / name) and not exists(kept / name):
+            if not os.path.lexists(source := directory / name) or exists(kept / name):
+                continue
+            if not os.access(source, os.R_OK):  # it may belong to its application, and must not prevent a revocation
+                log.warning("%s cannot be read, so no copy of it is kept", source)
+            else:
                 content = source.read_bytes().decode(errors="surrogateescape")
                 write_file(kept / name, content, is_secret=True, owner_of=source)
     except OSError as error:
         problem = f"cannot copy the old keys ({error.strerror}), so none was replaced"
-        raise ConfigError(f"{error.filename or directory}: {problem}: check its type and permissions") from None
+        raise ConfigError(
+            f"{error.filename or directory}: {problem}: correct its permissions, or move it away"
+        ) from None
     return kept
+
+
+def _create_private_directory(path: Path) -> None:
+    """Create a directory for its owner, and for the group if that may replace the keys in the parent anyway."""
+    create_directory(path, 0o700)
+    if (parent := path.parent.stat()).st_mode & stat.S_IWGRP:
+        handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            with suppress(PermissionError):  # the user is not in that group
+                os.fchown(handle, -1, parent.st_gid)
+                os.fchmod(handle, 0o770)
+        finally:
+            os.close(handle)
 
 
 def _write_all(directory: Path, clients: list[AccessEntry]) -> None:

@@ -81,3 +81,18 @@ def test_no_key_is_replaced_without_a_copy(auth, make):
     before = contents(auth)
     assert_error(run("auth", "rotate", auth), 2, "zraft-cli: my keys/.replaced: cannot copy ... none was replaced")
     assert contents(auth) == before and not Path("1").exists()
+
+
+def test_an_unreadable_key_is_replaced_without_a_copy(auth, caplog):
+    """Its application may own it, or it is a link into that application's directory."""
+    (auth / "web.key").unlink()
+    (auth / "web.key").symlink_to("/nonexistent/web.key")
+    rotate(auth)
+    assert sorted(contents(auth / ".replaced/1")) == ["admin.key", "clients", "cluster.key"]
+    assert "web.key cannot be read, so no copy" in caplog.text and not (auth / "web.key").is_symlink()
+
+
+def test_a_group_that_may_replace_the_keys_may_keep_copies_too(auth):
+    auth.chmod(0o770)
+    rotate(auth)
+    assert [stat.S_IMODE((auth / path).stat().st_mode) for path in (".replaced", ".replaced/1")] == [0o770, 0o770]
