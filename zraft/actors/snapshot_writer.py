@@ -102,7 +102,7 @@ class SnapshotWriter(Actor):
     def on_measure_volume(self, sender: str, message: MeasureVolume) -> None:
         self.abandon("received", message.commit_index)
         newest = self.store.newest
-        if self.store.free_bytes < Volume(self.store.volume_bytes).needed_bytes(newest.size if newest else 0):
+        if self.errors or (newest and self.store.volume_bytes and self.store.free_bytes < newest.size):
             self.store.close_idle_files()  # a deleted one takes room until it is closed
         self.report_volume()
 

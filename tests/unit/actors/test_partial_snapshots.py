@@ -101,15 +101,22 @@ def test_a_restart_of_the_applier_ends_its_attempt(scene):
 # --- the sender
 
 
-@pytest.mark.parametrize(("free_bytes", "is_closed"), [(1 << 30, False), (1_000, True)])
-def test_a_deleted_snapshot_that_nobody_reads_gives_up_its_room_on_a_full_disk(scene, free_bytes, is_closed):
+@pytest.mark.parametrize(
+    ("capacity", "free_bytes", "has_failed", "is_closed"),
+    [(1 << 30, 1_000, False, False), (0, 0, False, False), (1 << 30, 100, False, True), (1 << 30, 1_000, True, True)],
+)
+def test_a_deleted_snapshot_that_nobody_reads_gives_up_its_room_if_the_next_one_does_not_fit(
+    scene, capacity, free_bytes, has_failed, is_closed
+):
     def can_read():
         return scene.say(ReadSnapshot("n3", 5, 100, 100))[-1][1].size > 0
 
-    scene.disk.capacity, scene.disk.room = 1 << 30, free_bytes
+    scene.disk.capacity, scene.disk.room = capacity, free_bytes
     for index in (5, 10, 20):
         scene.say(*chunks(index))
         assert can_read()
+    if has_failed:
+        fail(scene, 30, "")
     scene.say(MeasureVolume())
     assert can_read(), "a transfer that makes progress continues"
     scene.say(MeasureVolume(), MeasureVolume())
