@@ -8,7 +8,7 @@ import pytest
 from tests.unit.actors.consensus_harness import ConsensusHarness, stored
 from tests.wording import mentions
 from zraft.actors.consensus.reachability import REPEAT_INTERVALS_MS
-from zraft.messages import Heartbeat, HeartbeatResponse, LeaderChanged, VoteResponse
+from zraft.messages import DiskFullChanged, Heartbeat, HeartbeatResponse, LeaderChanged, VoteResponse
 from zraft.raft import RaftRole
 
 
@@ -181,3 +181,11 @@ def test_a_joining_node_without_advertised_addresses_names_the_required_options(
     for _ in range(60):
         scene.tick(50)
     assert_logged(lines, "members add n1 --peer ADDR --client ADDR")
+
+
+def test_a_node_with_a_full_disk_does_not_blame_its_peers(lines):
+    scene = ConsensusHarness(recovered=stored(5))
+    scene.say("log_writer", DiskFullChanged(True))
+    pass_time(scene, 3_000)
+    [line] = lines()
+    assert mentions(line, "the disk is full ... free some space")

@@ -107,6 +107,8 @@ class Reachability:
         reachable = {*raft.membership.electorate} - {*self.silent}
         if raft.is_wiped:
             text = f"the data directory is empty: mount its volume; {how_to_refill(raft.id)}"
+        elif raft.writing.is_full:  # it sends no requests for votes, so the silence of its peers means nothing
+            text = "the disk is full: free some space on each node for which `zraft-cli health` reports that"
         elif not raft.membership.voters:
             command = f"zraft-cli {members_add(raft.id, self.address)}"
             text = f"waiting to be added to a cluster: run `{command}` with the endpoints of that cluster"
