@@ -19,6 +19,7 @@ from typing import Any, overload
 
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
+from zraft.client.io.thread import daemon_thread
 from zraft.client.reprs import named_repr
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
@@ -406,7 +407,7 @@ class Mirror(_Mirror):
         return finish(_Mirror._wait_for(self, revision, timeout))
 
     def _start(self) -> None:
-        self._thread = threading.Thread(target=self._run_updater, name="zraft-mirror", daemon=True)
+        self._thread = daemon_thread(self._run_updater, "zraft-mirror")
         self._thread.start()
 
     def _run_updater(self) -> None:

@@ -17,11 +17,13 @@ import os
 import random
 import select
 import socket
+import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from math import inf
 from typing import Any
@@ -176,7 +178,7 @@ class Wakeup:
 class _UnpatchedThread:
     """A native replacement for `threading.Thread`, which gevent and eventlet turn into a greenlet."""
 
-    def __init__(self, target: Callable[[], object], name: str, daemon: bool) -> None:
+    def __init__(self, target: Callable[[], object]) -> None:
         self._target = target
         self._ended = native.allocate_lock()
         self._ended.acquire()
@@ -195,10 +197,18 @@ class _UnpatchedThread:
             self._ended.release()
 
 
+def daemon_thread(target: Callable[[], object], name: str) -> threading.Thread:
+    """Create a thread that serves all callers, and so must not inherit the context variables of the one that starts it.
+
+    Free-threaded builds pass those on by default.
+    """
+    options: dict[str, Any] = {"context": Context()} if getattr(sys.flags, "thread_inherit_context", False) else {}
+    return threading.Thread(target=target, name=name, daemon=True, **options)
+
+
 def new_thread(target: Callable[[], object], name: str) -> threading.Thread | _UnpatchedThread:
     """Create a native daemon thread, even if gevent or eventlet has patched `threading`."""
-    kind = _UnpatchedThread if _is_patched() else threading.Thread
-    return kind(target=target, name=name, daemon=True)
+    return _UnpatchedThread(target) if _is_patched() else daemon_thread(target, name)
 
 
 def run_in_thread(function: Callable[[], object]) -> None:

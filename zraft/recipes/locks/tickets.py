@@ -18,6 +18,7 @@ the new turn must end. If B is a job that A started in the lost turn, the new on
 any rule that repairs one program breaks the other. One object for each job is unambiguous, so a warning advises that.
 
 There is no mutex, because signal handlers may call in at any point: each change is one operation on a list or dict.
+Never search or iterate a shared list in place: that skips an item if another thread removes an earlier one.
 """
 
 from __future__ import annotations
@@ -132,6 +133,7 @@ class Tickets:
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
         self._queue: list[Ticket] = []
+        self._queued: set[Ticket] = set()  # the same tickets, for lookups that are atomic and need no copy
         self._blocks: list[Block] = []
         self._entering: list[object] = []  # the threads and tasks within `own_enter`
         self._own_entries: list[Block] = []  # one for each `own_enter` whose `own_exit` has not begun
@@ -163,13 +165,14 @@ class Tickets:
     def _held_in_context(self) -> list[Ticket]:
         tickets = (each() for each in reversed(_in_context.get()))
         return [
-            ticket for ticket in tickets if ticket is not None and ticket.acquisition.token and ticket in self._queue
+            ticket for ticket in tickets if ticket is not None and ticket.acquisition.token and ticket in self._queued
         ]
 
     async def admit(self, ticket: Ticket, deadline: Deadline) -> bool:
         """Queue `ticket` and wait for a slot. Returns whether it got one in time; `remove` it in either case."""
         self._losses.clear()
         self._owners.add(ticket.owner)
+        self._queued.add(ticket)
         self._queue.append(ticket)
         while ticket not in self.admitted():
             if deadline.expired or ticket.is_withdrawn:
@@ -185,6 +188,8 @@ class Tickets:
             self._queue.remove(ticket)
         except ValueError:
             return False
+        finally:
+            self._queued.discard(ticket)  # even if a signal handler raises in between
         if (block := ticket.block) is not None and block.has_exited:
             _remove(self._blocks, block)
         if self._capacity < UNLIMITED:
@@ -235,7 +240,7 @@ class Tickets:
     def _own(self) -> list[Ticket]:
         """Return the held tickets of the running block, or else of the caller, or else of its context, newest first."""
         if (block := self._ending_block) is not None:
-            return [block.ticket] if block.ticket is not None and block.ticket in self._queue else []
+            return [block.ticket] if block.ticket is not None and block.ticket in self._queued else []
         generator = _current_generator()
         is_in_block = generator and any(block.generator == generator for block in self._blocks.copy())
         if is_in_block and (own := [ticket for ticket in reversed(self.holding()) if ticket.generator == generator]):
@@ -263,7 +268,7 @@ class Tickets:
     def superseded_by(self, new: Ticket) -> list[Ticket]:
         """Return the tickets that nobody will release: those of a parent process, and lost ones that `new` renews."""
         if any(ticket.pid != new.pid for ticket in self._queue[:1]):
-            return [ticket for ticket in self._queue if ticket.pid != new.pid]
+            return [ticket for ticket in self._queue.copy() if ticket.pid != new.pid]
         return [each for each in self._related_to(new) if self._is_left_to_caller(each, new) and each.acquisition.lost]
 
     def _is_left_to_caller(self, ticket: Ticket, new: Ticket) -> bool:
@@ -325,21 +330,23 @@ class Tickets:
         """
         stack = ExitStack()
         # An `__enter__` that calls it to clean up has no entry yet, and must not take that of another holder.
-        if caller() not in self._entering and (block := self._take(self._own_entries)) is not None:
-            if block in self._blocks:  # a placeholder must not mark a ticket, which `to_release` would then avoid
+        if caller() not in self._entering.copy() and (block := self._take(self._own_entries)) is not None:
+            if block in self._blocks.copy():  # a placeholder must not mark a ticket, which `to_release` would avoid
                 self._update_ticket(block)
-            block.held_to_the_end = block.ticket in self._queue
+            block.held_to_the_end = block.ticket in self._queued
             stack.callback(self._exited, block)
         return stack
 
     def _exited(self, block: Block) -> None:
         block.has_exited = True
-        is_holding = block.ticket is not None and block.ticket.block is block and block.ticket in self._queue
+        is_holding = block.ticket is not None and block.ticket.block is block and block.ticket in self._queued
         if not is_holding and _remove(self._blocks, block):
             self._finish(block)
 
     def _update_ticket(self, block: Block) -> None:
-        if block.ticket not in self._queue and (ticket := next(filter(block.has_acquired_again, self.holding()), None)):
+        if block.ticket in self._queued:
+            return
+        if ticket := next(filter(block.has_acquired_again, self.holding()), None):
             block.ticket, ticket.block = ticket, block
 
     def _finish(self, block: Block) -> None:

@@ -125,7 +125,8 @@ class Claimer:
                 await revoke(lease, deadline.remaining)
 
     async def revoke_all(self) -> None:
-        leases = list(self._leases)
+        # `keyrefs` is atomic, whereas an iteration fails if another thread adds a lease.
+        leases = [lease for each in self._leases.keyrefs() if (lease := each()) is not None]
         self._spares.clear()
         await self.revoke(leases)
 

@@ -284,8 +284,8 @@ def _store_checksums() -> None:
 
     This needs a `Replicated` whose client is still open, and does not run in the workers of a process pool.
     """
-    for engine, pid in list(_open_engines.items()):
-        if pid == os.getpid():
+    for each in _open_engines.keyrefs():  # atomic, because daemon threads may still open and close replicas
+        if (engine := each()) is not None and _open_engines.get(engine) == os.getpid():
             finish(engine.store_checksum())
 
 
