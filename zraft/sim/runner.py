@@ -229,9 +229,10 @@ def _quiet_log(trace: Trace, now_us: Callable[[], int]) -> Iterator[None]:
     gc.disable()
     try:
         yield
+        if was_enabled:  # not in `finally`: it can take so long that a time limit raises again and skips the cleanup
+            gc.collect(0)  # all objects of the run are still in the youngest generation
     finally:
         if was_enabled:
-            gc.collect(0)  # all objects of the run are still in the youngest generation
             gc.enable()
         package_log.handlers, package_log.propagate = handlers, propagate
         package_log.setLevel(level)

@@ -1,5 +1,7 @@
 """zraft-sim: summaries, exit statuses, and the transcript and replay command of a failing seed."""
 
+import gc
+import logging
 import mmap
 import multiprocessing
 import os
@@ -9,6 +11,7 @@ import subprocess
 import sys
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
@@ -197,6 +200,16 @@ def test_a_single_seed_that_does_not_finish_shows_where_it_was(monkeypatch, bug,
     assert result.stdout.startswith(f"seed 1: ABORTED; {report}")
     assert place in result.stderr and f"replay: {SIM} --seed 1 " in result.stderr
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+
+@pytest.mark.parametrize("bug", [lambda cluster: 1 / 0, lambda cluster: None], ids=["aborted", "finished"])
+def test_a_limit_that_interrupts_garbage_collection_leaves_the_logger_as_it_was(monkeypatch, bug):
+    log = logging.getLogger("zraft")
+    before = log.handlers[:], log.level, log.propagate, gc.isenabled()
+    monkeypatch.setattr(gc, "collect", Mock(side_effect=sim_workers.LimitExceeded("it took too long")))
+    break_seed_1(monkeypatch, bug)
+    assert invoke("--seed", "1", "--seconds", "0").stdout.startswith("seed 1: ABORTED")
+    assert (log.handlers, log.level, log.propagate, gc.isenabled()) == before
 
 
 WAITING_WORKERS = """
