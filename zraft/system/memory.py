@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 import resource
@@ -89,7 +88,9 @@ def release_large_blocks() -> None:
     By default glibc raises its mmap threshold to the largest block that was freed. After that, a burst of large frames
     stays in the heap of whichever thread allocated it, and each thread has a heap of its own.
     """
-    with suppress(AttributeError):
+    with suppress(ImportError, AttributeError):
+        import ctypes  # missing if Python was built without libffi
+
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
         mallopt(_M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD_BYTES)

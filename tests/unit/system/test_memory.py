@@ -1,6 +1,8 @@
 """The memory limits from which the default quota is derived."""
 
 import resource
+import subprocess
+import sys
 
 import pytest
 
@@ -49,3 +51,10 @@ def test_default_quota(usable, quota):
 def test_too_little_memory_causes_a_warning(usable, quota, expected):
     warning = memory.memory_warning(usable * MIB, 32 * MIB, quota)
     assert expected in warning and bool(warning) == bool(expected)
+
+
+@pytest.mark.slow
+def test_a_node_does_not_need_ctypes():
+    program = "import sys; sys.modules['_ctypes'] = None; import zraft.node.process as p; p.release_large_blocks()"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
