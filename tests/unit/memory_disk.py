@@ -226,7 +226,7 @@ def each_failure(make, steps, error, least, only=()):
             except Killed:
                 pass
             except StorageError as raised:
-                assert re.search("/data.*Input/output error", str(raised)) and "\n" not in str(raised)
+                assert re.search(f"/data.*{os.strerror(errno.EIO)}", str(raised)) and "\n" not in str(raised)
         if not hit:
             break
         yield disk, script

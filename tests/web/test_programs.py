@@ -1,5 +1,6 @@
 """Starting the console: zraft-web, zraft-cluster --web, and an installed wheel."""
 
+import errno
 import os
 import shutil
 import socket
@@ -36,7 +37,7 @@ def test_a_port_in_use_is_reported(stopped, scheme):
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
         listen = url.replace("http://", scheme)
         result = CliRunner().invoke(web.cli, ["-e", stopped.endpoints[0], "--listen", listen], prog_name="zraft-web")
-    assert result.output == f"zraft-web: cannot listen on {url}: Address already in use; change --listen\n"
+    assert result.output == f"zraft-web: cannot listen on {url}: {os.strerror(errno.EADDRINUSE)}; change --listen\n"
 
 
 @pytest.mark.parametrize(("program", "arguments"), [(web, []), (cluster_program, ["--web"])])

@@ -1,6 +1,8 @@
 """Resolving and binding listen addresses, including unavailable ones."""
 
 import _socket
+import errno
+import os
 import socket
 import threading
 import time
@@ -59,7 +61,8 @@ def test_non_local_addresses_of_a_name_are_skipped():
 
 
 def test_a_non_local_address_is_rejected():
-    with pytest.raises(PortInUse, match=facts("json ... tcp://192.0.2.1:7101 ... assign ... `bind`")):
+    reason = os.strerror(errno.EADDRNOTAVAIL)
+    with pytest.raises(PortInUse, match=facts(f"json ... tcp://192.0.2.1:7101 ... {reason} ... `bind`")):
         tcp_port("tcp://192.0.2.1:7101")
     with pytest.raises(PortInUse, match=facts("json ... tcp://unknown.test:7101 ... not known")):
         tcp_port("tcp://unknown.test:7101")

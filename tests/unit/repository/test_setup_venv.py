@@ -7,6 +7,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+import sysconfig
 import venv
 import zipfile
 from pathlib import Path
@@ -335,7 +336,7 @@ def test_one_set_up_follows_a_change_and_names_it(set_up, commands, edit, capsys
 @pytest.mark.slow
 @pytest.mark.skipif(sys.prefix == sys.base_prefix, reason="the tests do not run in a virtualenv")
 def test_the_cli_runs_without_a_second_interpreter_and_ignores_the_packages_of_the_first(tmp_path):
-    user_packages = tmp_path / "lib" / NAME / "site-packages"
+    user_packages = Path(sysconfig.get_path("purelib", "posix_user", {"userbase": str(tmp_path)}))
     user_packages.mkdir(parents=True)
     (user_packages / "click.py").write_text("raise SystemExit('the wrong click')")
     code = f"""

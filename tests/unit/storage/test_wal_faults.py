@@ -225,7 +225,7 @@ def test_io_error_at_every_operation_of_recovery(disk):
             try:
                 open_log(copy)
             except StorageError as error:
-                assert "Input/output error" in str(error)
+                assert BROKEN.strerror in str(error)
         if not hit:
             break
         assert not copy.handles

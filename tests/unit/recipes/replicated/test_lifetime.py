@@ -248,9 +248,9 @@ class Lifetime:
             self.expected[name].append(number)
 
     async def bad_call(self):
-        with pytest.raises((OSError, ValueError)) as raised:
+        with pytest.raises((OSError, OverflowError, ValueError)) as raised:
             await self.rng.choice(self.replicas).call.visit(1_800_000_000 * 10**9)
-        self.expected["balance"] += raised.type is ValueError  # the error depends on the platform
+        self.expected["balance"] += raised.type is not OSError  # the error depends on the C library and its time_t
 
     async def checkpoint(self):
         await self.rng.choice(self.replicas).checkpoint()
