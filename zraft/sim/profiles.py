@@ -14,7 +14,7 @@ a profile, the seed determines only the schedule, except that those with small l
   overloaded. One client makes concurrent calls with large results; `large-results` has this client too, but few faults.
   After the faults, writes must resume, even on a bare quorum. `backpressure` stalls actors until the bus has no credit.
 - Those that derive from `_VOLUMES`: Large values are written to volumes of a limited size (`limits.scaling`), as in
-  about one ordinary seed in six. In `long-transfers` the sizes differ, and so do the nodes' snapshots of one index.
+  about one ordinary seed in seven. In `long-transfers` the sizes differ, and so do the nodes' snapshots of one index.
 """
 
 from __future__ import annotations
