@@ -272,14 +272,15 @@ def _keep_copies(directory: Path, files: list[str]) -> Path:
 def _create_private_directory(path: Path) -> None:
     """Create a directory for its owner, and for the group if that may replace the keys in the parent anyway."""
     create_directory(path, 0o700)
-    if (parent := path.parent.stat()).st_mode & stat.S_IWGRP:
-        handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-        try:
+    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        os.fchmod(handle, 0o700)  # a default ACL that is meant for files leaves out the search permission
+        if (parent := path.parent.stat()).st_mode & stat.S_IWGRP:
             with suppress(PermissionError):  # the user is not in that group
                 os.fchown(handle, -1, parent.st_gid)
                 os.fchmod(handle, 0o770)
-        finally:
-            os.close(handle)
+    finally:
+        os.close(handle)
 
 
 def _write_all(directory: Path, clients: list[AccessEntry]) -> None:
