@@ -143,4 +143,4 @@ def test_unreadable_entries_need_a_repair_only_if_the_applier_waits_for_them():
     scene.say("log_writer", LogRead("n3", 1, (), "checksum mismatch"))
     assert scene.actor.status()["role"] == "leader"
     with pytest.raises(DataDamaged, match="checksum mismatch"):
-        scene.say("log_writer", LogRead(None, 1, (), "checksum mismatch"))
+        scene.say("log_writer", LogRead(None, 2, (), "checksum mismatch"))

@@ -8,7 +8,7 @@ from zraft.sim.faults.volumes import VolumeFaults
 from zraft.sim.node import DISK_OWNERS, SimMachine, SimProcess
 
 TOGETHER = ("consensus", "log_writer", "snapshot_writer", "applier")
-FAILURES = ("pause", "kill", "kill and pause")  # the last makes the restart slow
+FATES = (("pause",), ("kill",), ("kill", "pause"))  # the last makes the restart slow
 TOGETHER_US = 20_000
 PAUSE_US = (20_000, 100_000)
 STALL_US = (100_000, 1_400_000)
@@ -23,11 +23,11 @@ class RaceFaults(VolumeFaults):
         """Kill and pause several actors of a node, so that some fail while others recover."""
         if machine.process is None:
             return ""
-        failures = {actor: self._rng.choice(FAILURES) for actor in self._rng.sample(TOGETHER, self._rng.randint(3, 4))}
-        for actor, failure in failures.items():
-            delay_us = 0 if failure == "pause" else self._rng.randrange(TOGETHER_US)
-            self._scheduler.at(self._scheduler.now_us + delay_us, self._fail, machine.process, actor, failure)
-        return f"{machine.name}: {', '.join(f'{failure} {actor}' for actor, failure in failures.items())}"
+        fates = {actor: self._rng.choice(FATES) for actor in self._rng.sample(TOGETHER, self._rng.randint(3, 4))}
+        for actor, steps in fates.items():
+            delay_us = self._rng.randrange(TOGETHER_US) if "kill" in steps else 0
+            self._scheduler.at(self._scheduler.now_us + delay_us, self._fail, machine.process, actor, steps)
+        return f"{machine.name}: " + ", ".join(f"{step} {actor}" for actor, steps in fates.items() for step in steps)
 
     def _fail_in_transfer(self, machine: SimMachine) -> str:
         """Let several actors of a snapshot's sender or receiver fail as the transfer ends."""
@@ -35,13 +35,13 @@ class RaceFaults(VolumeFaults):
             machine, lambda leader: self._fail_together(self._rng.choice([leader, machine]))
         )
 
-    def _fail(self, process: SimProcess, actor: str, failure: str) -> None:
+    def _fail(self, process: SimProcess, actor: str, steps: tuple[str, ...]) -> None:
         if not (self._active and process.alive):
             return
-        if "kill" in failure:
+        if "kill" in steps:
             self._availability.disturbed(process.machine.name)
             process.kill(actor, 0)
-        if "pause" in failure:
+        if "pause" in steps:
             self._pause_slot(process.machine, actor, self._rng.randint(*PAUSE_US))
 
     def _stall_storage(self, machine: SimMachine) -> str:
