@@ -124,6 +124,18 @@ def restore_signal_mask():
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
+@pytest.fixture(autouse=True)
+def restore_credentials():
+    """Undo --credentials after each test, because it changes the process environment."""
+    before = {variable: os.environ.get(variable) for variable in ("ZRAFT_CREDENTIALS", "ZRAFT_KEY")}
+    yield
+    for variable, value in before.items():
+        if value is None:
+            os.environ.pop(variable, None)
+        else:
+            os.environ[variable] = value
+
+
 def pytest_terminal_summary(terminalreporter):
     """Print one line for each reason why tests were skipped."""
     reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))

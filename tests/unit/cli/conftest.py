@@ -21,14 +21,6 @@ def client(monkeypatch):
 
 
 @pytest.fixture(autouse=True)
-def restore_credentials(monkeypatch):
-    """Undo --credentials after each test, because it changes the process environment."""
-    for variable in ("ZRAFT_CREDENTIALS", "ZRAFT_KEY"):
-        monkeypatch.setenv(variable, "")  # `delenv` alone records nothing for an unset variable
-        monkeypatch.delenv(variable)
-
-
-@pytest.fixture(autouse=True)
 def default_sighup():
     """Reset SIGHUP: under `nohup` it is ignored, and the programs would then not handle it."""
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
