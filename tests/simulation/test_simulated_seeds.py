@@ -81,4 +81,4 @@ def test_operations_in_progress_explain_what_others_have_seen(monkeypatch: pytes
 def test_short_seeds_cover_every_kind_of_fault() -> None:
     """A kind of fault that is never drawn would test nothing. The summary of --seeds shows which faults took effect."""
     drawn = {kind for seed in SHORT_SEEDS for kind in draw_options(seed, nodes_of(seed), SHORT_MS).faults}
-    assert drawn == {*FAULTS, *REPAIRS_IN_CHANGES}
+    assert drawn == {*FAULTS, *REPAIRS_IN_CHANGES, "fill-disk"}
