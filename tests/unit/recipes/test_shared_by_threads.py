@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import subprocess
 import sys
 import weakref
 from contextlib import contextmanager
@@ -83,6 +84,23 @@ def test_checksums_are_stored_at_exit_while_another_thread_opens_a_replica(clien
     assert stored == [True]
 
 
+def test_checksums_are_stored_at_exit_while_another_thread_closes_a_replica(client, monkeypatch):
+    stored = []
+
+    async def close_the_second():
+        second.close()
+
+    async def store_checksum():
+        stored.append(True)
+
+    first, second, third = (Replicated(client, name, Journal) for name in "abc")
+    with first, second, third, monkeypatch.context() as patch:
+        patch.setattr(first._engine, "store_checksum", close_the_second)
+        patch.setattr(third._engine, "store_checksum", store_checksum)
+        api._store_checksums()
+    assert stored == [True]
+
+
 @pytest.mark.parametrize(
     "start",
     [lambda client: client, lambda client: Mirror(client, "m/"), lambda client: Replicated(client, "j", Journal)],
@@ -98,6 +116,31 @@ def test_a_shared_thread_does_not_keep_the_context_of_the_caller_that_started_it
     with started:
         gc.collect()
         assert first() is None
+
+
+FIRST_REQUEST = """
+import contextvars, gc, sys, weakref, zraft
+
+class Tenant: ...
+
+def first_request():
+    tenant = Tenant()
+    contextvars.ContextVar("tenant").set(tenant)
+    client.get("k")
+    return weakref.ref(tenant)
+
+with zraft.Client(sys.argv[1:]) as client:
+    first = contextvars.Context().run(first_request)
+    gc.collect()
+    print(first())
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="threads inherit no context before Python 3.14")
+def test_a_shared_thread_keeps_no_context_if_an_option_makes_threads_inherit_it(node):
+    command = [sys.executable, "-X", "thread_inherit_context=1", "-c", FIRST_REQUEST, node.endpoint]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENT_SECONDS)
+    assert done.stdout == "None\n", done.stderr
 
 
 def test_on_lost_does_not_see_the_context_of_another_caller(client):

@@ -54,7 +54,16 @@ def test_too_little_memory_causes_a_warning(usable, quota, expected):
 
 
 @pytest.mark.slow
-def test_a_node_does_not_need_ctypes():
-    program = "import sys; sys.modules['_ctypes'] = None; import zraft.node.process as p; p.release_large_blocks()"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+@pytest.mark.parametrize(
+    "error",
+    [
+        "ModuleNotFoundError(\"No module named '_ctypes'\")",
+        "ImportError('libffi.so.8: cannot open shared object file')",
+    ],
+    ids=["not built", "library missing"],
+)
+def test_a_node_does_not_need_ctypes(error, tmp_path):
+    (tmp_path / "ctypes.py").write_text(f"raise {error}")
+    program = "import sys; sys.path.insert(0, sys.argv[1]); import zraft.node.process as p; p.release_large_blocks()"
+    done = subprocess.run([sys.executable, "-c", program, tmp_path], capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")

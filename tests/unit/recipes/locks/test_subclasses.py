@@ -101,7 +101,7 @@ def test_a_dependency_ends_its_own_block_in_another_thread(client, on):
     kept = on(0, next, first)
     on(1, next, second)
     on(0, next, second, None)
-    assert keys(client) == {kept.key} and [each.ticket.acquisition for each in semaphore._tickets._blocks] == [kept]
+    assert keys(client) == {kept.key} and [each.ticket.acquisition for each in semaphore._tickets._blocks[:]] == [kept]
     first.close()
 
 
