@@ -9,7 +9,6 @@ import random
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar, overload
 
@@ -1001,8 +1000,7 @@ class AsyncClient(BaseClient):
     def _plan_lease(self, ttl: float, on_lost: Callable[[], object] | None, wanted_id: int = 0) -> AsyncLease:
         """Return a lease that is about to be granted. Its TTL counts from now, and `_keep` starts its renewals."""
         loop = asyncio.get_running_loop()
-        # The callback that notices a loss serves all callers, and has the context of any of them.
-        lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost, context=copy_context())
+        lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
         return AsyncLease(planned(wanted_id, ttl, loop.time(), lost, suspended_seconds), self)
 
     async def transact(

@@ -1,6 +1,5 @@
 """Threads that share a client or a recipe neither disturb each other's lookups nor see each other's context."""
 
-import asyncio
 import gc
 import subprocess
 import sys
@@ -12,10 +11,9 @@ from unittest.mock import Mock
 
 import pytest
 
-import zraft
 from tests.patience import PATIENT_SECONDS
 from tests.unit.recipes.journal import Journal
-from zraft.recipes import AsyncLock, Lock, Mirror, Queue, Replicated, Semaphore
+from zraft.recipes import Lock, Mirror, Queue, Replicated, Semaphore
 from zraft.recipes.replicated import api
 
 pytestmark = pytest.mark.slow
@@ -149,15 +147,3 @@ def test_on_lost_does_not_see_the_context_of_another_caller(client):
     with Lock(client, "report", ttl=1, on_lost=lambda: seen.put(tenant.get())) as lock:
         client.delete(lock.key)
         assert seen.get(timeout=PATIENT_SECONDS) is None
-
-
-async def test_an_async_on_lost_sees_the_context_of_its_holder(node):
-    seen = asyncio.Queue()
-    async with zraft.AsyncClient([node.endpoint]) as client:
-        tenant.set("alice")
-        await client.get("k")
-        tenant.set("bob")
-        async with AsyncLock(client, "report", ttl=1, on_lost=lambda: seen.put_nowait(tenant.get())) as lock:
-            tenant.set("carol")
-            await client.delete(lock.key)
-            assert await asyncio.wait_for(seen.get(), PATIENT_SECONDS) == "bob"

@@ -92,3 +92,21 @@ async def test_a_task_that_has_ended_counts_only_if_it_replaced_a_lost_turn(node
     assert await asyncio.create_task(lock.acquire()) and warnings(caplog) == 0
     await lock.release()
     assert warnings(caplog) == 1
+
+
+@in_virtual_time
+async def test_on_lost_can_acquire_again_for_a_holder_whose_acquiring_task_has_ended(node):
+    """Before Python 3.12, `asyncio.wait_for` acquires in such a task."""
+    again = []
+    lock = AsyncLock(
+        node.client, "a", ttl=1, on_lost=lambda: again.append(asyncio.create_task(lock.acquire(timeout=5)))
+    )
+    await asyncio.create_task(lock.acquire())
+    for _ in range(5):
+        await node.client.set("k", "v", fence=lock)
+        await asyncio.sleep(0.1)
+    node.is_down = True
+    await asyncio.sleep(1.5)
+    node.is_down = False
+    assert await again[0]
+    await lock.release()
