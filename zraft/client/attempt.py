@@ -15,7 +15,7 @@ from zraft.client.operations import Steps
 from zraft.client.pages import read_pages
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.txn import Comparison, Keys, Operation
-from zraft.client.values import KeyValue, encode_json
+from zraft.client.values import Entries, KeyValue, encode_json
 from zraft.client.writes import Fence, commit
 from zraft.errors import InvalidRequest, RevisionCompacted, Unavailable
 from zraft.protocol.rejections import reason_of, with_reason
@@ -116,7 +116,9 @@ class Attempt:
         if not at:
             self._revisions.append(found.revision)
             at = self._revisions[0]
-            if found.revision != at:
+            if not at:  # the store had never been written, and a read at revision 0 returns the current state
+                found = Entries((), 0, False, at)
+            elif found.revision != at:
                 return (yield from self._read(keys))
         if keys.end == keys.start + b"\0":
             unchanged = [keys.mod_revision == (found[0].mod_revision if found else 0)]
@@ -127,16 +129,18 @@ class Attempt:
 
     def _updated(self) -> list[Bounds]:
         """The keys and ranges that were both read and written. Taking turns only helps with conflicts on these."""
-        return [bounds for bounds in self._comparisons if any(_contains(bounds, key) for key in self._written)]
+        written = self._written.copy()  # threads that the function has started may still be using the attempt
+        return [bounds for bounds in self._comparisons.copy() if any(_contains(bounds, key) for key in written)]
 
     def _commit(self, fence: Fence | None, level: ClusterLevel) -> Steps[list[Bounds] | None]:
         """Commit the writes and return None. After a conflict, return those of `_updated` that have changed."""
         if not self._operations:
             return None
-        comparisons = [each for unchanged in self._comparisons.values() for each in unchanged]
+        comparisons = [each for unchanged in self._comparisons.copy().values() for each in unchanged]
+        operations = self._operations.copy().values()
         updated = self._updated()
         probes = [txn.txn(self._comparisons[bounds]) for bounds in updated]
-        result = yield from commit("transact", txn.txn(comparisons, self._operations.values(), probes), fence, level)
+        result = yield from commit("transact", txn.txn(comparisons, operations, probes), fence, level)
         if result.succeeded:
             return None
         return [bounds for bounds, probe in zip(updated, result.results, strict=True) if not probe.succeeded]

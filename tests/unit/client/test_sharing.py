@@ -1,14 +1,16 @@
 """Each iterator and handle that a client returns is safe to share between threads or tasks, or raises."""
 
 import asyncio
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 
 import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
-from zraft.client import pages
+from zraft.client import attempt, pages
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import RequestKind
 
@@ -133,3 +135,32 @@ async def test_concurrent_reads_of_a_transaction_see_one_revision(client, node):
     async with zraft.AsyncClient([node.endpoint]) as reader:
         assert await reader.transact(read_both) == [b"", b""]
         assert await reader.get("p/001") == b"new"
+
+
+def transact_with_a_late_read(client, step):
+    """Finish a read at this step after the function has returned, as a thread could. Return whether it was reached."""
+    attempts, steps = [], count()
+
+    def function(t):
+        t.set("p/000", t.get("p/000") + t.get("p/001") + b"x")
+        attempts.append(t)
+
+    def trace(frame, event, argument):
+        if frame.f_code.co_filename != attempt.__file__:
+            return None
+        if attempts and next(steps) == step:
+            attempts[0].get("p/002")
+        return trace
+
+    previous = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        client.transact(function)
+    finally:
+        sys.settrace(previous)
+    return next(steps) > step
+
+
+def test_a_transaction_commits_although_a_thread_is_still_reading(client):
+    last = next(step for step in count() if not transact_with_a_late_read(client, step))
+    assert last > 10 and client.get("p/000") == b"x" * (last + 1)

@@ -7,7 +7,7 @@ import time
 import pytest
 
 import zraft
-from tests.unit.client.fake_node import FakeNode
+from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts, mentions
 from zraft.protocol.kinds import RequestKind
 from zraft.txn import key
@@ -74,6 +74,29 @@ def test_reads_see_a_snapshot_and_their_own_writes(client):
     client.set("a", "1")
     assert client.transact(function) == [(b"a", b"1"), (b"b", b"2"), (b"x", b"new")]
     assert client.range("") == [(b"a", b"1"), (b"b", b"2"), (b"x", b"new")]
+
+
+@pytest.mark.parametrize(
+    ("store", "read", "results"),
+    [
+        (Store(level=5), lambda t: t.get("b"), [None, b"new"]),
+        (Store(level=5), lambda t: t.range("b"), [[], [(b"b", b"new")]]),
+    ],
+    ids=["get", "range"],
+)
+def test_the_snapshot_of_a_store_that_was_never_written_stays_empty(client, read, results):
+    """Its revision is 0, except at level 2."""
+    seen = []
+
+    def function(t):
+        t.get("a")
+        if not seen:
+            client.set("b", "new")
+        seen.append(read(t))
+        t.set("c", "done")
+
+    client.transact(function)
+    assert seen == results and client.get("c") == b"done"
 
 
 def test_a_read_only_transaction_sends_no_write(node, client):
