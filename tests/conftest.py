@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.event_loops import loop_kind, pytest_generate_tests  # noqa: F401 (a fixture and a hook)
+from tests.prerequisites import unprivileged  # noqa: F401 (a fixture)
 from tests.sampling import configure_hypothesis
 
 try:

@@ -1,7 +1,5 @@
 """`zraft-node --check` predicts whether a node would start, and changes nothing. Most tests then try the start."""
 
-import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -10,7 +8,6 @@ import pytest
 import yaml
 
 from tests.cluster.cluster import HOST, Cluster, eventually
-from tests.prerequisites import missing
 from tests.unit.node.offline.old_cluster import MEMBERS, OLD_CLUSTER, encoded, make_node, state_at
 from zraft.auth.files import RESTRICTED
 from zraft.errors import SafetyStop
@@ -41,16 +38,6 @@ def data(node, tmp_path):
     start(node)
     assert node.stop() == 0
     return tmp_path / "n1"
-
-
-@pytest.fixture
-def unprivileged(tmp_path):
-    """The prefix for a command that file modes must apply to, even if the tests run as root."""
-    (probe := tmp_path / "probe").touch(mode=0)
-    prefix = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.access(probe, os.R_OK) else []
-    if prefix and (not shutil.which("setpriv") or subprocess.run([*prefix, "test", "!", "-r", probe]).returncode):
-        missing("requires an ordinary user, or setpriv")
-    return prefix
 
 
 def start(node):

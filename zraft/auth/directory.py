@@ -52,8 +52,8 @@ if IS_UNIX:
     import fcntl
 
 ADMIN = "admin"
-REPLACED_DIRECTORY = ".replaced"
-"""Hidden, so that `cp DIR/*` skips it."""
+REPLACED_PREFIX = ".replaced-"
+"""The directories with replaced keys are hidden, so that `cp DIR/*` skips them."""
 
 log = logging.getLogger(__name__)
 
@@ -240,19 +240,14 @@ def renew(directory: Path) -> tuple[list[str], Path]:
 
 
 def _keep_copies(directory: Path, files: list[str]) -> Path:
-    """Copy the files into a numbered directory, and return it. No copy is overwritten, because it may still be in use.
-
-    The access list is copied first and replaced last. So an equal list marks the copies of an interrupted rotation,
-    which are completed instead of starting a set with a mixture of old and new keys.
-    """
+    """Copy the files into a numbered directory, and return it. No copy is overwritten, as it may still be in use."""
     text = read_text(directory / CLIENTS_FILE)
-    candidates = (directory / REPLACED_DIRECTORY / str(number) for number in count(1))
+    candidates = (directory / f"{REPLACED_PREFIX}{number}" for number in count(1))
     try:
-        kept = next(each for each in candidates if not exists(path := each / CLIENTS_FILE) or read_text(path) == text)
-        for each in (kept.parent, kept):
-            if each.is_symlink() or not each.is_dir():  # this fails for a link, which could make root write anywhere
-                _create_private_directory(each)
-            sync_directory(each.parent)
+        kept = next(each for each in candidates if not os.path.lexists(each) or _is_unfinished(each, text))
+        if not exists(kept):
+            _create_private_directory(kept)
+        sync_directory(directory)
         for name in files:
             if not os.path.lexists(source := directory / name) or exists(kept / name):
                 continue
@@ -263,10 +258,20 @@ def _keep_copies(directory: Path, files: list[str]) -> Path:
                 write_file(kept / name, content, is_secret=True, owner_of=source)
     except OSError as error:
         problem = f"cannot copy the old keys ({error.strerror}), so none was replaced"
-        raise ConfigError(
-            f"{error.filename or directory}: {problem}: correct its permissions, or move it away"
-        ) from None
+        raise ConfigError(f"{error.filename or directory}: {problem}") from None
     return kept
+
+
+def _is_unfinished(kept: Path, access_list: str) -> bool:
+    """Return whether `kept` is from an interrupted rotation, so that a new set could mix old and new keys.
+
+    The access list is copied first and replaced last, so its copy is then missing or still current.
+    """
+    if kept.is_symlink() or not kept.is_dir():  # a link could make root write anywhere
+        return False
+    if not os.access(kept, os.R_OK | os.W_OK | os.X_OK):  # a former owner's copies must not prevent a revocation
+        return False
+    return not exists(path := kept / CLIENTS_FILE) or (os.access(path, os.R_OK) and read_text(path) == access_list)
 
 
 def _create_private_directory(path: Path) -> None:

@@ -97,7 +97,7 @@ def test_invalid_client_names_are_rejected(auth_dir, name):
 def test_rotation_preserves_only_names_and_roles(auth_dir):
     directory.add(auth_dir, "web", Role.READ)
     before = {path.name: path.read_text() for path in auth_dir.iterdir()}
-    assert directory.renew(auth_dir) == (["admin", "web"], auth_dir / ".replaced/1")
+    assert directory.renew(auth_dir) == (["admin", "web"], auth_dir / ".replaced-1")
     assert names(auth_dir) == {"admin": Role.ADMIN, "web": Role.READ}
     cluster = read_cluster_key(auth_dir / "cluster.key").public
     assert read_credentials(auth_dir / "web.key").cluster == cluster == directory.read_clients(auth_dir).cluster

@@ -157,7 +157,7 @@ def rotate_command(session: CliSession, directory: Path, name: str | None) -> No
 
     Without NAME, `cluster.key` is replaced too, and no old key stays valid. Do this if `cluster.key` is compromised.
     Then copy `cluster.key` and `clients` to every node, restart the nodes, and give each client its new file.
-    The replaced files are kept in `DIR/.replaced/N`, with a new number N for each set of keys.
+    The replaced files are kept in `DIR/.replaced-N`, with a new number N for each set of keys.
     """
     from zraft.auth.directory import credentials_path, renew, rotate
 

@@ -1,10 +1,14 @@
 """`auth rotate DIR` keeps the files that it replaces, and prints the command that puts them back."""
 
+import errno
+import os
 import re
 import stat
 import subprocess
+import sys
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -47,8 +51,8 @@ def test_each_of_several_rotations_can_be_undone(auth):
 def test_the_copies_are_private_and_a_wildcard_skips_them(auth):
     auth.chmod(0o755)
     rotate(auth)
-    modes = [stat.S_IMODE((auth / path).stat().st_mode) for path in (".replaced", ".replaced/1", ".replaced/1/web.key")]
-    assert modes == [0o700, 0o700, 0o600]
+    modes = [stat.S_IMODE((auth / path).stat().st_mode) for path in (".replaced-1", ".replaced-1/web.key")]
+    assert modes == [0o700, 0o600]
     shell("mkdir copy && cp 'my keys'/* copy")
     assert sorted(path.name for path in Path("copy").iterdir()) == ["admin.key", "clients", "cluster.key", "web.key"]
 
@@ -72,15 +76,34 @@ def test_credentials_that_were_moved_to_their_application_need_no_copy(auth):
     (auth / "web.key").unlink()
     before = contents(auth)
     rotate(auth)
-    assert contents(auth / ".replaced/1") == before
+    assert contents(auth / ".replaced-1") == before
+
+
+def test_no_key_is_replaced_without_a_copy(auth, monkeypatch):
+    before = contents(auth)
+    monkeypatch.setattr(os, "mkdir", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    assert_error(run("auth", "rotate", auth), 2, "zraft-cli: my keys: cannot copy ... No space ... none was replaced")
+    assert contents(auth) == before
 
 
 @pytest.mark.parametrize("make", [Path.touch, lambda path: path.symlink_to("..")], ids=["file", "link"])
-def test_no_key_is_replaced_without_a_copy(auth, make):
-    make(auth / ".replaced")
+def test_only_a_real_directory_receives_the_copies(auth, make):
+    make(auth / ".replaced-1")
     before = contents(auth)
-    assert_error(run("auth", "rotate", auth), 2, "zraft-cli: my keys/.replaced: cannot copy ... none was replaced")
-    assert contents(auth) == before and not Path("1").exists()
+    rotate(auth)
+    assert contents(auth / ".replaced-2") == before and not Path("clients").exists()
+
+
+@pytest.mark.parametrize("foreign", [".replaced-1", ".replaced-1/clients"])
+def test_the_copies_of_a_former_owner_do_not_prevent_a_rotation(auth, unprivileged, foreign):
+    rotate(auth)
+    before = contents(auth)
+    (auth / foreign).chmod(0)
+    try:
+        subprocess.run([*unprivileged, sys.executable, "-m", "zraft.cli.main", "auth", "rotate", auth], check=True)
+    finally:
+        (auth / foreign).chmod(0o700)
+    assert contents(auth / ".replaced-2") == before != contents(auth)
 
 
 def test_an_unreadable_key_is_replaced_without_a_copy(auth, caplog):
@@ -88,11 +111,11 @@ def test_an_unreadable_key_is_replaced_without_a_copy(auth, caplog):
     (auth / "web.key").unlink()
     (auth / "web.key").symlink_to("/nonexistent/web.key")
     rotate(auth)
-    assert sorted(contents(auth / ".replaced/1")) == ["admin.key", "clients", "cluster.key"]
+    assert sorted(contents(auth / ".replaced-1")) == ["admin.key", "clients", "cluster.key"]
     assert "web.key cannot be read, so no copy" in caplog.text and not (auth / "web.key").is_symlink()
 
 
 def test_a_group_that_may_replace_the_keys_may_keep_copies_too(auth):
     auth.chmod(0o770)
     rotate(auth)
-    assert [stat.S_IMODE((auth / path).stat().st_mode) for path in (".replaced", ".replaced/1")] == [0o770, 0o770]
+    assert stat.S_IMODE((auth / ".replaced-1").stat().st_mode) == 0o770

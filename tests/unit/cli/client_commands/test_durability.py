@@ -68,7 +68,7 @@ def auth(syncs):
         ("remove auth web", "clients web.key web.password"),
         ("rotate auth web", "clients web.key"),
         ("retire auth web", "clients"),
-        ("rotate auth", ".replaced cluster.key admin.key web.key clients"),
+        ("rotate auth", ".replaced-1 cluster.key admin.key web.key clients"),
         ("remove-password auth web", "web.password"),
     ],
 )
@@ -83,7 +83,7 @@ def test_each_step_of_an_auth_command_is_durable_before_the_next(auth, syncs, co
 
 def test_the_copies_of_replaced_keys_are_durable(auth, syncs):
     assert run("auth", "rotate", "auth").exit_code == 0
-    assert all(map(syncs.is_durable, ["auth/.replaced", "auth/.replaced/1"]))
+    assert syncs.is_durable("auth/.replaced-1")
 
 
 def test_a_new_password_is_durable(auth, syncs):
