@@ -63,7 +63,8 @@ class ClusterPort:
         frames: list[tuple[str, bytes]] = []
         for endpoint, dealer in self._dealers.items():
             while len(frames) < limit and dealer.socket.poll(0):
-                frames.append((endpoint, dealer.socket.recv(zmq.NOBLOCK)))
+                if (frame := dealer.receive()) is not None:
+                    frames.append((endpoint, frame))
         return frames
 
     def close(self) -> None:

@@ -41,3 +41,24 @@ def test_a_dropped_link_reconnects_on_the_next_send(context):
     assert port.drain(10) == [(endpoint, b"answer")]
     assert len(listened) == 1, "the host listens to the same socket as before"
     port.close()
+
+
+def test_a_frame_that_is_discarded_between_the_poll_and_the_read_is_skipped(context, monkeypatch):
+    router = context.socket(zmq.ROUTER)
+    router.linger = 0
+    endpoint = f"tcp://127.0.0.1:{router.bind_to_random_port('tcp://127.0.0.1')}"
+    port, listened, poll = ClusterPort(context), [], zmq.Socket.poll
+    port.watch(listened.append)
+    eventually(lambda: port.send(endpoint, b"one"))
+    router.send_multipart(router.recv_multipart())
+    eventually(lambda: bool(listened[0].poll(10)))
+
+    def poll_and_lose_the_connection(socket, timeout):
+        events = poll(socket, timeout)
+        router.close()
+        eventually(lambda: not poll(socket, 0, zmq.POLLOUT))
+        return events
+
+    monkeypatch.setattr(zmq.Socket, "poll", poll_and_lose_the_connection)
+    assert port.drain(10) == [] and router.closed
+    port.close()

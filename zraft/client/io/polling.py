@@ -66,8 +66,8 @@ class Polling:
             if events & POLLOUT:
                 self._poller.register(handle, POLLIN)
                 core.on_writable(endpoint, now)
-            if events & POLLIN:
-                core.on_frame(endpoint, sockets.dealers[endpoint].receive(), now)
+            if events & POLLIN and (frame := sockets.dealers[endpoint].receive()) is not None:
+                core.on_frame(endpoint, frame, now)
 
     def _poll(self, seconds: float) -> list[tuple[Any, int]]:
         """Wait up to `seconds`, and return the ready sockets with their events."""
