@@ -79,7 +79,11 @@ def test_ownership_survives_snapshot_transfer_a_crash_and_a_restore(cluster, tmp
             revision = shop.set("shop/k", "v")
             for node in cluster.running:
                 admin.snapshot(node.endpoint, revision)
-        eventually("compaction", lambda: cluster.statuses()[cluster.leader().name]["compacted_index"] > missed, TIMEOUT)
+        eventually(
+            "compaction",
+            lambda: cluster.statuses().get(cluster.leader().name, {}).get("compacted_index", 0) > missed,
+            TIMEOUT,
+        )
         cluster.restart_node(behind)
         cluster.wait_converged()
         assert cluster.statuses()[behind]["snapshot_index"], "it takes no snapshot itself, so it must have received one"

@@ -37,7 +37,9 @@ def cli(cluster, *arguments):
 
 
 def wait_for_quota(cluster, quota):
-    eventually(f"the quota is {quota}", lambda: cluster.statuses()[cluster.leader().name].get("quota_bytes") == quota)
+    eventually(
+        f"the quota is {quota}", lambda: cluster.statuses().get(cluster.leader().name, {}).get("quota_bytes") == quota
+    )
 
 
 def test_a_full_store_reports_it_and_its_queue_drains(make_cluster, tmp_path):
@@ -158,7 +160,9 @@ def test_a_full_cluster_survives_under_a_memory_limit(make_cluster, tmp_path, mo
             node.start()
         # A restart brings back the whole oldest segment, from which a new member could catch up without a snapshot.
         cluster.wait_converged(240)
-        eventually("the log is compacted", lambda: cluster.statuses()[cluster.leader().name].get("compacted_index"))
+        eventually(
+            "the log is compacted", lambda: cluster.statuses().get(cluster.leader().name, {}).get("compacted_index")
+        )
         joining = cluster.start_joining("n4")
         client.add_member("n4", joining.peer, joining.endpoint)
         after = cluster.wait_converged(240)

@@ -326,7 +326,10 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
 
         # n3 is down when the feature level rises. The leader remembers that it last ran the current version.
         replace(cluster, n3, CURRENT_CODE)
-        eventually("n1 has heard from n3", lambda: cluster.statuses()["n1"]["available_feature_level"] == HIGHEST_LEVEL)
+        eventually(
+            "n1 has heard from n3",
+            lambda: cluster.statuses().get("n1", {}).get("available_feature_level") == HIGHEST_LEVEL,
+        )
         assert n3.stop() == 0
         cluster.lead("n1")
         assert transact(cluster, session, 1)[0] == old_data.OK

@@ -162,7 +162,9 @@ def test_the_first_response_of_a_replaced_cluster_has_its_id(path):
 
         def actual():
             # A new leader reports 0 until it has logged the id.
-            return eventually("an id", lambda: int(cluster.statuses()[cluster.leader().name]["cluster_id"], 16))
+            return eventually(
+                "an id", lambda: int(cluster.statuses().get(cluster.leader().name, {}).get("cluster_id", "0"), 16)
+            )
 
         await call(api, "kv/put", key=b"k")
         assert await reported() == (old := actual())

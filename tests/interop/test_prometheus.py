@@ -190,7 +190,11 @@ def write_without_one_member(cluster: Cluster) -> None:
         socket.connect(leader.endpoint)
         for _ in range(11):
             socket.send(pack_requests([(number, RequestKind.WRITE, b"") for number in range(1_000)]))
-        eventually("11,000 entries are written", lambda: cluster.statuses()[leader.name]["commit_index"] > 11_000, 60)
+        eventually(
+            "11,000 entries are written",
+            lambda: cluster.statuses().get(leader.name, {}).get("commit_index", 0) > 11_000,
+            60,
+        )
 
 
 def delay_one_member(cluster: Cluster) -> None:
