@@ -1061,7 +1061,8 @@ class AsyncClient(BaseClient):
         if isinstance(step, list):
             return runner.ask_all(step, deadline)
         if isinstance(step, At):
-            return runner.ask(step.request, min(deadline, runner.loop.time() + step.seconds), step.endpoint)
+            seconds = step.seconds + runner._core.handshake_seconds
+            return runner.ask(step.request, min(deadline, runner.loop.time() + seconds), step.endpoint)
         return runner.survey(deadline, step.all_members)
 
     def _running(self, loop: asyncio.AbstractEventLoop) -> EventLoopRunner:

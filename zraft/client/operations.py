@@ -26,7 +26,7 @@ from zraft.protocol.rejections import Reason, reason_of
 
 
 class At(NamedTuple):
-    """A step that sends `request` only to the node at `endpoint`, and waits at most `seconds`."""
+    """A step that sends `request` only to the node at `endpoint`, and waits at most `seconds` beyond a handshake."""
 
     endpoint: str
     request: Request

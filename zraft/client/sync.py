@@ -1073,7 +1073,8 @@ class Client(BaseClient):
         if isinstance(step, list):
             return thread.ask_all(step, deadline)
         if isinstance(step, At):
-            return thread.ask(step.request, min(deadline, time.monotonic() + step.seconds), step.endpoint)
+            seconds = step.seconds + thread._core.handshake_seconds
+            return thread.ask(step.request, min(deadline, time.monotonic() + seconds), step.endpoint)
         return thread.survey(deadline, step.all_members)
 
     def _serving(self) -> ClientThread:

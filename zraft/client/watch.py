@@ -25,8 +25,6 @@ from zraft.client.values import Change, ChangeBatch
 from zraft.client.waiting import Waiting
 from zraft.protocol.query_schema import WatchDetails
 
-PROGRESS_SECONDS = 5.0  # the timeout of the request that `request_progress` sends
-
 MAX_BATCH_BYTES = 1024 * 1024
 """`next_batch` joins the waiting batches up to this size, so a program that is slow per batch still keeps up."""
 
@@ -145,8 +143,8 @@ class BaseWatch:
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, including a call that waits in another thread or task."""
         self._reader.awaits_progress = True
-        subscription, deadline = self._reader.subscription, self._waiting.now() + PROGRESS_SECONDS
-        self._act(lambda core: core.streams.request_progress(subscription, deadline))
+        subscription = self._reader.subscription
+        self._act(lambda core: core.streams.request_progress(subscription))
 
     def _deadline(self, timeout: Duration | None) -> float:
         return inf if timeout is None else self._waiting.now() + to_seconds(timeout, "timeout", minimum=-inf)

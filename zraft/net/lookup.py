@@ -13,7 +13,7 @@ from contextlib import suppress
 from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, parse_ip, split_endpoint
 from zraft.net.native_threads import native
 
-TRY_SECONDS = 1.0  # connect timeout when probing an address
+TRY_SECONDS = 1.0  # connect timeout when probing an address; it doubles after no address has responded in time
 SLOW_SECONDS = 2.0  # a slower lookup is reported as a failure
 
 
@@ -29,16 +29,16 @@ def find_addresses(endpoint: str) -> list[str]:
     return list(dict.fromkeys(join_endpoint(str(address[0]), port) for *_, address in found))
 
 
-def greets(endpoint: str) -> bool:
-    """Return whether the endpoint sends a greeting, as a live ZeroMQ socket does. Blocks for up to 2 * TRY_SECONDS.
+def greets(endpoint: str, seconds: float = TRY_SECONDS) -> bool:
+    """Return whether the endpoint sends a greeting, as a live ZeroMQ socket does. Blocks for up to twice `seconds`.
 
     A successful connect is not enough, because the kernel also accepts connections for a hung or paused process.
     """
-    return accepts(endpoint, and_speaks=True)
+    return accepts(endpoint, True, seconds)
 
 
-def accepts(endpoint: str, and_speaks: bool = False) -> bool:
-    """Return whether the endpoint accepts TCP connections. Blocks for up to TRY_SECONDS."""
+def accepts(endpoint: str, and_speaks: bool = False, seconds: float = TRY_SECONDS) -> bool:
+    """Return whether the endpoint accepts TCP connections. Blocks for up to `seconds`."""
     host, port = split_endpoint(endpoint)
     if host in WILDCARD_HOSTS:
         host = "127.0.0.1"
@@ -46,7 +46,7 @@ def accepts(endpoint: str, and_speaks: bool = False) -> bool:
         family, kind, protocol, _, address = _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM)[0]
         attempt = _socket.socket(family, kind, protocol)
         try:
-            attempt.settimeout(TRY_SECONDS)
+            attempt.settimeout(seconds)
             attempt.connect(address)
             return not and_speaks or attempt.recv(1) != b""
         finally:
@@ -63,6 +63,7 @@ class Lookup:
         self._endpoint = endpoint
         self._failure = ""  # of the last lookup
         self._began_at = 0.0
+        self._try_seconds = TRY_SECONDS
         self._runs = False
 
     @property
@@ -89,7 +90,9 @@ class Lookup:
             if self.address in found:  # prefer the current address, which may just be slow
                 found.sort(key=lambda address: address != self.address)
             if len(found) > 1 and not (is_connected and found[0] == self.address):
-                found = [next(filter(greets, found), found[0])]
+                live = next((address for address in found if greets(address, self._try_seconds)), None)
+                self._try_seconds = TRY_SECONDS if live else 2 * TRY_SECONDS
+                found = [live or found[0]]
             self.address = found[0]
             self._failure = ""
         except OSError as error:

@@ -8,7 +8,10 @@ import zmq
 
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
-HANDSHAKE_SECONDS = 5
+HANDSHAKE_SECONDS = 5  # with credentials, it takes nearly four round trips once TCP has connected
+TCP_TIMEOUT_SECONDS = 4
+"""For unacknowledged data and keepalive probes. On Linux, both ends of a client's connection replace it while data
+flows (`TcpConnection.take_over_timeout`). Peers keep it, because their windows shrink to what the link carries."""
 
 _OPTIONS = {
     zmq.LINGER: 0,
@@ -19,7 +22,7 @@ _OPTIONS = {
     zmq.TCP_KEEPALIVE_IDLE: 1,
     zmq.TCP_KEEPALIVE_INTVL: 1,
     zmq.TCP_KEEPALIVE_CNT: 3,
-    zmq.TCP_MAXRT: 4_000,
+    zmq.TCP_MAXRT: TCP_TIMEOUT_SECONDS * 1000,
     # By default the kernel retries one connection attempt for minutes, with exponential backoff.
     zmq.CONNECT_TIMEOUT: 2_000,
     zmq.HANDSHAKE_IVL: HANDSHAKE_SECONDS * 1000,

@@ -13,6 +13,9 @@ from collections.abc import Container
 from contextlib import suppress
 from typing import NamedTuple
 
+from zraft.net.options import TCP_TIMEOUT_SECONDS
+from zraft.system.connections import TcpConnection
+
 _TCP_INFO = struct.Struct("=128xQ64xQQ")  # bytes received, sent and retransmitted, since Linux 4.19
 
 
@@ -57,6 +60,8 @@ class Connection:
         self.is_closed = False
         self.frames_read = self.bytes_read = 0
         self.bytes_queued = self.bytes_sent = 0
+        self._tcp = TcpConnection(descriptor, *self._peer[:2])
+        self._had_backlog = False
 
     def counters(self) -> Counters | None:
         """Return the kernel's counters, or None if it has none or the greetings have not been exchanged yet.
@@ -69,6 +74,18 @@ class Connection:
         except (OSError, AttributeError, struct.error):
             return None
         return Counters(received, sent - retransmitted) if received and sent else None  # gVisor reports zeros
+
+    def has_stalled(self) -> bool:
+        """Return whether the client has gone or has frozen. Call it well within each `TCP_TIMEOUT_SECONDS`.
+
+        This replaces the kernel's timeout from the first backlog on. A client that waits for a response keeps pinging.
+        """
+        progress = self._tcp.progress()
+        if progress.is_backlogged and not self._had_backlog:
+            self._had_backlog = True
+            self._tcp.take_over_timeout()
+        is_frozen = progress.is_backlogged and progress.idle_seconds > TCP_TIMEOUT_SECONDS + progress.timeout_seconds
+        return is_frozen or (self._had_backlog and progress.is_black_holed)
 
     def is_alive(self) -> bool:
         """Return whether the descriptor still belongs to this connection."""

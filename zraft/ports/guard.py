@@ -19,6 +19,7 @@ import zmq
 
 from zraft.auth.access import RejectionLog
 from zraft.bus.poller import is_readable
+from zraft.flow.limits import SMALL_QUEUE_BYTES
 from zraft.net.handshakes import open_monitor
 from zraft.net.options import HANDSHAKE_SECONDS
 from zraft.ports.connection import BorrowedSocket, Connection
@@ -36,6 +37,7 @@ FULL_ACCEPT_QUEUE = 1
 """Evicted clients reconnect at once. While a port is full, a short queue drops most attempts, so that TCP backs off."""
 FULL_SECONDS = 2.0
 
+STALL_CHECK_SECONDS = 1.0
 EVENTS_PER_TURN = 64  # the actor may be waiting for the lock, and the other port for its turn
 
 _EVENT = struct.Struct("=Hi")  # event type and descriptor
@@ -66,7 +68,7 @@ class Guard:
         self._by_descriptor: dict[int, Connection] = {}
         self._listeners: dict[BorrowedSocket, int] = {}  # with their port numbers
         self._full_until: float | None = None
-        self._swept_at = time.monotonic()
+        self._swept_at = self._check_stalls_at = time.monotonic()
         self._has_counters = True
         self._handshake_failed = False  # the next event identifies the connection
         self._rejection_log = RejectionLog(log)
@@ -140,6 +142,10 @@ class Guard:
             self._evict(filter(self._has_large_handshake, list(self.slots.handshaking)), "its handshake is too large")
             flooders = self._input.find_excess(self._by_descriptor.values(), seconds)
             self._evict(flooders, "it sends faster than this node reads")
+            if now >= self._check_stalls_at:
+                self._check_stalls_at = now + STALL_CHECK_SECONDS
+                readers = [each for each in self._by_descriptor.values() if each.bytes_queued > SMALL_QUEUE_BYTES]
+                self._evict(filter(Connection.has_stalled, readers), "it has stopped reading its responses")
             self._evict(self.slots.find_idle(now), "the port is full, and it is idle")
             self._evict(self.slots.find_lingering(now), "the port is full")
             if self._full_until is not None and now >= self._full_until:

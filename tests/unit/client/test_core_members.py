@@ -11,7 +11,6 @@ from zraft.client.core.discovery import (
     ASK_AGAIN_SECONDS,
     ASK_EVERY_SECONDS,
     ASK_IN_SEARCH_SECONDS,
-    RESPONSE_SECONDS,
 )
 from zraft.client.core.link import PING_AFTER_SECONDS, SEND_RETRY_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.client.core.route import LAST_RESORT_SECONDS, MAX_HOLD_SECONDS, MAX_LINKS
@@ -83,7 +82,7 @@ def test_an_empty_discovery_response_is_retried_soon():
     read_from(script, D)
     assert script.asked == [D] and script.core.endpoints == [D]
     script.members[D] = [*OLD, D]
-    script.sent(after=RESPONSE_SECONDS + ASK_AGAIN_SECONDS)
+    script.sent(after=ASK_AGAIN_SECONDS)
     assert script.asked == [D, D] and script.core.endpoints == [D, *OLD]
 
 
@@ -296,7 +295,7 @@ def test_an_idle_client_survives_more_replacements_than_the_link_limit():
         members = [*members[1:], f"tcp://127.0.0.1:{port}"]
         script.members = {endpoint: list(members) for endpoint in members}
         script.down = set(script.core.endpoints) - set(members)
-        script.sent(after=(MAX_LINKS + 3) * (RESPONSE_SECONDS + ASK_AGAIN_SECONDS) + 4 * ASK_EVERY_SECONDS)
+        script.sent(after=(MAX_LINKS + 3) * ASK_AGAIN_SECONDS + 4 * ASK_EVERY_SECONDS)
         assert len(script.core._route.links) <= MAX_LINKS + len(OLD)
     assert set(members) <= set(script.core.endpoints)
     script.get()
@@ -379,7 +378,7 @@ def test_dead_given_endpoints_do_not_slow_a_search():
 def test_discovery_moves_on_from_an_unreachable_node():
     script = with_members(A, B, C)
     script.down = {B}
-    script.sent(after=ASK_EVERY_SECONDS + RESPONSE_SECONDS + ASK_AGAIN_SECONDS + 0.01)
+    script.sent(after=ASK_EVERY_SECONDS + ASK_AGAIN_SECONDS + 0.01)
     assert script.asked == [A, C]
 
 
@@ -396,7 +395,7 @@ def test_an_idle_client_rarely_wakes_while_all_nodes_are_down():
 
     script._turn = counted
     script.sent(after=120.0)
-    assert turns < 4 * 120 / (RESPONSE_SECONDS + ASK_AGAIN_SECONDS)
+    assert turns < 4 * 120 / ASK_AGAIN_SECONDS
 
 
 @pytest.mark.parametrize(

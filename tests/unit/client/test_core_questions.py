@@ -5,9 +5,10 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, ok
 from zraft.client import requests
-from zraft.client.core.link import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
+from zraft.client.core.question import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import LEADER_ONLY, pack_ids
+from zraft.system.connections import Progress
 
 STEP = 0.05
 
@@ -202,4 +203,34 @@ def test_nothing_is_retried_while_an_older_node_works_through_its_queue(script):
         script.get(timeout=60)
     for attempt in script.sent():
         assert retries(script, 0.8) == []
+        script.response(attempt, body=ok(None, 1))
+
+
+def test_a_question_that_found_the_queue_full_is_asked_again(script):
+    _, attempts = two_reads(script)
+    script.core.on_opened(A, lambda: Progress(0.0, 0.2, is_backlogged=True))
+    script.pending_at[A] = [attempt.id for attempt in attempts]
+    script.down = {A}
+    assert retries(script, 2) == []
+    script.core.on_opened(A, Progress)
+    script.down = set()
+    assert retries(script, 2) == [] and script.questions
+
+
+def test_a_list_that_waits_behind_a_large_response_is_not_lost(script):
+    """A follower has responded to a later ping itself, and is now passing on what the leader has sent."""
+    two_reads(script)
+    ask_and_wait(script, 1)
+    script.sign_of_life(A)
+    script.core.on_opened(A, lambda: Progress(0.0, 0.2))
+    assert script.sent(after=10) == []
+
+
+def test_a_request_is_not_stuck_while_those_before_it_get_their_responses(script):
+    for key in b"abcd":
+        script.submit(requests.get_value(bytes([key])), 200.0)
+    attempts = script.sent()
+    script.pending_at[A] = [attempt.id for attempt in attempts]
+    for attempt in attempts:
+        assert retries(script, MAX_HELD_SECONDS / 2) == []
         script.response(attempt, body=ok(None, 1))

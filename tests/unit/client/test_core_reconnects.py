@@ -6,10 +6,12 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.core.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS
+from zraft.client.core.link import TRANSFER_SECONDS
+from zraft.client.core.question import REPEATED_BYTES_A_SECOND
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
 from zraft.errors import OutcomeUnknown
 from zraft.protocol.kinds import RequestKind
+from zraft.system.connections import Progress
 
 DETECTION_SECONDS = 0.4  # until a ping has timed out
 
@@ -87,7 +89,7 @@ def test_a_large_write_gets_the_time_to_arrive():
 
 def test_a_response_that_is_arriving_is_not_interrupted():
     script = frozen(A)
-    script.core.on_opened(A, lambda: script.now < 130)
+    script.core.on_opened(A, lambda: Progress(max(0.0, script.now - 127), 0.2))
     script.get(timeout=60)
     assert 30 <= seconds_until_reconnected(script) < 31.1
 
@@ -166,3 +168,39 @@ def test_a_timeout_blames_the_configured_endpoint_and_not_a_member_that_was_neve
     outcomes = [script.get(timeout=tenths / 10) for tenths in range(5, 30)]
     script.sent(after=3)
     assert {str(outcome.error) for outcome in outcomes} == {f"get: timed out; last error: {A} does not respond"}
+
+
+@pytest.mark.parametrize(
+    ("after_the_first_second", "seconds"),
+    [
+        pytest.param(lambda idle: Progress(idle, 0.2), 1 + TRANSFER_SECONDS, id="freezes"),
+        pytest.param(lambda idle: Progress(idle, 2.5), 1 + 2 * 2.5, id="freezes on a long link"),
+        pytest.param(lambda idle: Progress(), 1, id="closes the connection"),
+    ],
+)
+def test_a_stale_read_leaves_a_node_that_fails_in_the_middle_of_its_response(after_the_first_second, seconds):
+    script = frozen(A, B)
+    began = script.now
+    moving = Progress(0.0, 0.2)
+    script.core.on_opened(A, lambda: after_the_first_second(idle) if (idle := script.now - began - 1) > 0 else moving)
+    script.submit(requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE), timeout=60)
+    assert script.next_attempt().body == script.next_attempt(within=10).body
+    assert seconds <= script.now - began < seconds + 1
+
+
+def test_a_ping_waits_as_long_as_tcp_would():
+    script = frozen(A, B)
+    began = script.now
+    script.core.on_opened(A, lambda: Progress(script.now - began, 1.5))
+    script.submit(requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE))
+    assert [script.next_attempt(within=10).endpoint for _ in range(2)] == [A, B]
+    assert script.now - began == pytest.approx(1.6, abs=0.01)
+
+
+def test_a_transfer_does_not_stop_the_pings():
+    """The bytes may be the handshake of a hidden reconnection. The node takes the pings as a sign of life, too."""
+    script = frozen(A)
+    script.core.on_opened(A, lambda: Progress(0.0, 0.2))
+    script.get(timeout=60)
+    script.sent(after=10)
+    assert 10 <= script.pings <= 12

@@ -8,10 +8,10 @@ from zraft.client import requests
 from zraft.client.core.link import (
     DEAD_SECONDS,
     PING_AFTER_SECONDS,
-    REPEAT_AFTER_SECONDS,
     SEND_RETRY_SECONDS,
     SILENT_AFTER_PING_SECONDS,
 )
+from zraft.client.core.question import REPEAT_AFTER_SECONDS
 from zraft.client.core.route import BUSY_SECONDS, MAX_HOLD_SECONDS, MIN_HOLD_SECONDS
 from zraft.errors import Unavailable
 from zraft.protocol.kinds import RequestKind

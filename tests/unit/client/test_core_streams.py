@@ -192,7 +192,7 @@ def test_a_watch_that_was_dropped_ends_with_its_next_response(script):
 
 def test_a_progress_response_that_another_has_overtaken_repeats_nothing(script):
     reader, attempt = streaming(script)
-    script.core.streams.request_progress(reader.subscription, script.now + 5)
+    script.core.streams.request_progress(reader.subscription)
     progress = script.next_attempt()
     assert asked(progress) == (READ, 10)
     partial(script, attempt, 10, 11)
@@ -209,7 +209,7 @@ def test_a_malformed_partial_response_is_not_delivered(script):
 def test_a_progress_response_leaves_the_pending_request_alone(script):
     """The node would go on streaming to a replaced request, so each progress request would multiply the responses."""
     reader, attempt = streaming(script)
-    script.core.streams.request_progress(reader.subscription, script.now + 5)
+    script.core.streams.request_progress(reader.subscription)
     script.response(script.next_attempt(), body=ok([(b"k", b"v", 11, 1, 1)], 15))
     assert (read(reader), script.sent()) == ([11], [])
     partial(script, attempt, 10, 11)
@@ -220,7 +220,7 @@ def test_a_progress_response_leaves_the_pending_request_alone(script):
 def test_a_progress_response_that_establishes_a_watch_replaces_its_request(script):
     reader = watch(script, 5, outlives_compaction=True)
     first = script.next_attempt()
-    script.core.streams.request_progress(reader.subscription, script.now + 5)
+    script.core.streams.request_progress(reader.subscription)
     script.response(script.next_attempt(), body=ok([], 5))
     assert [decode_query(each.body)[1][-1].established for each in (first, script.next_attempt())] == [False, True]
 
@@ -240,3 +240,35 @@ def test_a_subscription_that_was_replaced_ends_with_its_next_response(script):
     reader.subscription = reader.renew()
     script.response(script.next_attempt(), body=ok([], 6))
     assert script.sent() == []
+
+
+def test_progress_requests_wait_for_the_pending_one_and_share_the_next(script):
+    reader, _ = streaming(script)
+    script.core.streams.request_progress(reader.subscription)
+    first = script.next_attempt()
+    for _ in range(2):
+        script.core.streams.request_progress(reader.subscription)
+    assert script.sent() == []
+    script.response(first, body=ok([], 12))
+    second = script.next_attempt()
+    assert asked(second) == (READ, 12)
+    script.response(second, body=ok([], 13))
+    assert script.sent() == []
+
+
+def test_a_progress_request_ends_with_its_watch(script):
+    reader, _ = streaming(script)
+    script.core.streams.request_progress(reader.subscription)
+    script.next_attempt()
+    script.core.streams.remove(reader.subscription)
+    assert not script.core._calls.live
+
+
+def test_a_progress_request_follows_its_watch_to_another_stream(script):
+    behind, ahead = watch(script, 5), watch(script, 6)
+    first, _ = script.sent()
+    script.core.streams.request_progress(ahead.subscription)
+    script.next_attempt()
+    script.response(first, body=ok([], 7))
+    assert behind.subscription.stream is ahead.subscription.stream
+    assert (READ, 7) in map(asked, script.sent())

@@ -9,9 +9,14 @@ import zmq
 from zraft.auth.files import write_credentials
 from zraft.client.credentials import CredentialsFile
 from zraft.client.io import rotation
-from zraft.client.io.rotation import PATIENCE_SECONDS, RELOAD_SECONDS, ROTATION_PATIENCE_SECONDS, URGENT_RELOAD_SECONDS
+from zraft.client.io.rotation import (
+    PATIENCE_SECONDS,
+    RELOAD_SECONDS,
+    ROTATION_PATIENCE_SECONDS,
+    TRIAL_SECONDS,
+    URGENT_RELOAD_SECONDS,
+)
 from zraft.net.curve import new_pair
-from zraft.net.options import HANDSHAKE_SECONDS
 
 A, B = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
 PAIRS = {label: new_pair() for label in ("old", "new", "other", "cluster")}
@@ -237,7 +242,7 @@ def test_an_unfinished_trial_is_closed(scene, end):
         scene.open(A)
     if end == "closed":
         scene.rotation.close()
-    scene.wait(HANDSHAKE_SECONDS if end == "timeout" else 0.1)
+    scene.wait(TRIAL_SECONDS if end == "timeout" else 0.1)
     assert trial not in scene.sockets
 
 

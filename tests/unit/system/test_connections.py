@@ -4,30 +4,31 @@ import os
 import socket
 import sys
 import time
-from unittest.mock import Mock
+from contextlib import suppress
 
 import pytest
 
 from tests.unit.eventually import eventually
 from zraft.system import connections as module
-from zraft.system.connections import Connections
+from zraft.system.connections import Progress, TcpConnection
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")]
 
 IP_MINTTL = 21
+LONG_AGO_MS = 60_000
 
 
 @pytest.fixture
-def ends(monkeypatch):
-    """Both ends of a connection, and its monitor."""
-    monkeypatch.setattr(module, "_table", module._Table())
+def ends():
+    """Both ends of a connection that has been used in both directions, and its monitor."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
         accepted, _ = server.accept()
         with client, accepted:
-            connections = Connections("127.0.0.1", str(server.getsockname()[1]))
-            connections.find()
-            yield client, accepted, connections
+            client.sendall(b"?")
+            accepted.sendall(accepted.recv(1))
+            client.recv(1)
+            yield client, accepted, TcpConnection(client.fileno(), "127.0.0.1", str(server.getsockname()[1]))
 
 
 def drop_incoming_packets(connection):
@@ -35,101 +36,98 @@ def drop_incoming_packets(connection):
     connection.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
 
 
-def stays(connections):
-    for _ in range(25):
-        time.sleep(0.1)
-        assert not connections.are_black_holed()
+def fill(client):
+    client.setblocking(False)
+    with suppress(BlockingIOError):
+        while True:
+            client.send(bytes(1 << 20))
 
 
-def test_a_black_hole_is_detected_after_two_seconds(ends):
-    client, other, connections = ends
-    client.sendall(b"arrives")
-    assert not connections.are_black_holed()
-    drop_incoming_packets(other)
-    client.sendall(b"vanishes")
+@pytest.mark.parametrize(("size", "seconds"), [(10, 2), pytest.param(20_000, 4, marks=pytest.mark.thorough)])
+def test_a_black_hole_is_detected(ends, size, seconds):
+    """A large transfer gets more time, because the network may be dropping only large packets."""
+    client, other, connection = ends
     begun = time.monotonic()
-    while not connections.are_black_holed():
-        assert time.monotonic() < begun + 10
-        time.sleep(0.01)
-    assert time.monotonic() > begun + 1.9
+    client.sendall(b"?")
+    other.sendall(other.recv(1))
+    client.recv(1)
+    drop_incoming_packets(other)
+    client.sendall(bytes(size))
+    eventually(lambda: connection.progress().is_black_holed)
+    assert time.monotonic() > begun + seconds - 0.1
     client.close()
-    assert not connections.are_black_holed(), "the descriptor may be another file's now"
+    assert connection.progress() == Progress(), "the descriptor may be another file's now"
+
+
+def test_a_connection_to_another_address_is_left_alone(ends):
+    client, _, _ = ends
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4_000)
+    reused = TcpConnection(client.fileno(), "127.0.0.1", "1")
+    reused.take_over_timeout()
+    assert (reused.progress(), client.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)) == (Progress(), 4_000)
 
 
 def test_sockets_of_other_libraries_stay_blocking(ends):
     """Python would make them non-blocking if the program has set a default socket timeout."""
-    client, other, connections = ends
+    client, _, connection = ends
     socket.setdefaulttimeout(5)
     try:
-        assert not connections.are_black_holed()
+        assert connection.progress() != Progress()
     finally:
         socket.setdefaulttimeout(None)
-    assert os.get_blocking(client.fileno()) and os.get_blocking(other.fileno())
+    assert os.get_blocking(client.fileno())
 
 
-@pytest.mark.thorough
-def test_a_large_unacknowledged_transfer_gets_more_time(ends):
-    """The network may be dropping only large packets."""
-    client, other, connections = ends
-    drop_incoming_packets(other)
-    client.sendall(bytes(20_000))
-    stays(connections)
+def test_sent_bytes_are_progress_only_while_more_wait_behind_them(ends):
+    client, other, connection = ends
+    time.sleep(0.3)
+    client.sendall(b"the kernel of a frozen node acknowledges this")
+    assert connection.progress().idle_seconds > 0.25 and not connection.progress().is_backlogged
+    fill(client)
+    eventually(lambda: connection.progress().idle_seconds > 1)
+    assert connection.progress().is_backlogged and not connection.progress().is_black_holed
+    eventually(lambda: other.recv(100_000) and not fill(client) and connection.progress().idle_seconds < 0.5)
 
 
-def test_a_slow_reader_is_not_a_black_hole(ends):
-    client, _, connections = ends
-    client.setblocking(False)
-    with pytest.raises(BlockingIOError):
-        while True:
-            client.send(bytes(1 << 20))
-    stays(connections)
+def test_received_bytes_are_progress(ends):
+    _, other, connection = ends
+    eventually(lambda: connection.progress().idle_seconds > 0.3)
+    eventually(lambda: other.send(b"x") and connection.progress().idle_seconds < 0.3)
 
 
-def test_clients_share_one_scan_and_one_inspection(ends, monkeypatch):
-    host, port = ends[0].getpeername()
-    opened = Mock(wraps=module._socket.socket)
-    monkeypatch.setattr(module._socket, "socket", opened)
-    monkeypatch.setattr(module, "monotonic", lambda: 0.0)
-    for _ in range(400):
-        connections = Connections(host, str(port))
-        connections.find()
-        assert not connections.are_black_holed()
-    assert 0 < opened.call_count < 2 * len(os.listdir("/proc/self/fd"))
-
-
-@pytest.mark.thorough
-def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
-    assert not ends[2].are_black_holed()
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
-        connections = Connections("127.0.0.1", str(server.getsockname()[1]))
-        connections.find()
-        with server.accept()[0] as other:
-            drop_incoming_packets(other)
-            client.sendall(b"vanishes")
-            eventually(connections.are_black_holed)
-    assert not ends[2].are_black_holed()
-
-
-def report_tcp_info(monkeypatch, info):
-    """Imitate a kernel whose TCP_INFO has only zeros after `info`."""
+def report_tcp_info(monkeypatch, **fields):
+    """Imitate a kernel whose TCP_INFO has these fields, and zeros for the others."""
+    info = module._INFO.pack(*module._Info(**{**dict.fromkeys(module._Info._fields, 0), **fields}))
 
     class Socket(module._socket.socket):
         def getsockopt(self, level, option, size):
-            return info.ljust(size, b"\0")[:size]
+            return info
 
     monkeypatch.setattr(module._socket, "socket", Socket)
 
 
-def test_missing_counters_do_not_mean_that_bytes_have_just_arrived(ends, monkeypatch):
-    client, other, connections = ends
-    other.sendall(b"x")
-    client.recv(1)
-    assert connections.has_received(client.fileno(), 60_000)
-    report_tcp_info(monkeypatch, b"")
-    assert not connections.has_received(client.fileno(), 60_000)
+BACKLOG = {"unsent_bytes": 50_000, "received_ms": LONG_AGO_MS}
+STATES = {
+    "a long link": ({"timeout_us": 1_500_000}, Progress(0, 1.5)),
+    "retransmitting": ({**BACKLOG, "retransmits": 2, "timeout_us": 9, "acked_ms": 9_000}, Progress(9, 0, True)),
+    "a closed window": ({**BACKLOG, "sent_ms": 9_000}, Progress(9, 0, True)),
+    "a closed window, and no response": ({**BACKLOG, "probes": 3, "acked_ms": 9_000}, Progress(9, 0, True, True)),
+    "keepalive behind a long queue": ({"probes": 3, "acked_ms": 3_000}, Progress(0)),
+}
 
 
-@pytest.mark.parametrize(("sent_bytes", "is_black_holed"), [(10, True), (0, False)])
-def test_missing_counters_do_not_mean_that_only_a_small_packet_is_lost(ends, monkeypatch, sent_bytes, is_black_holed):
-    report_tcp_info(monkeypatch, module._INFO.pack(5, 10_000, 0, sent_bytes, 0))
-    assert ends[2].are_black_holed() is is_black_holed
+@pytest.mark.parametrize(("fields", "expected"), STATES.values(), ids=STATES)
+def test_the_statistics_are_interpreted(ends, monkeypatch, fields, expected):
+    report_tcp_info(monkeypatch, sent_bytes=1, received_bytes=1, **fields)
+    assert ends[2].progress() == expected
+
+
+@pytest.mark.parametrize("counters", [("sent_bytes", "received_bytes"), ("sent_bytes",), ("received_bytes",), ()])
+def test_without_counters_nothing_is_concluded_and_the_kernel_keeps_its_timeout(ends, monkeypatch, counters):
+    client, _, connection = ends
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4_000)
+    report_tcp_info(monkeypatch, retransmits=5, acked_ms=LONG_AGO_MS, **dict.fromkeys(counters, 1))
+    connection.take_over_timeout()
+    is_known = len(counters) == 2
+    assert connection.progress() == (Progress(0, is_black_holed=True) if is_known else Progress())
+    assert client.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == (0 if is_known else 4_000)

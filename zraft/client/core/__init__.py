@@ -9,5 +9,6 @@ regained connections. `responders` remembers which nodes have served the calls.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits
-for a new or a directly reachable leader, and `cleanup` revokes the leases of abandoned calls.
+for a new or a directly reachable leader, `question` finds lost requests, and `cleanup` revokes the leases of abandoned
+calls.
 """

@@ -18,7 +18,8 @@ from zraft.protocol.txn_schema import Field, Operator
 from zraft.protocol.wire.clients import cluster_text
 
 REJECTION_SECONDS = 2.0
-"""How long to wait for the new cluster's rejection of a request in flight, which proves that it had no effect."""
+"""How long to wait for the new cluster's rejection of a request in flight, which proves that it had no effect. If it
+is later, as behind a transfer, the outcome is reported as unknown, which is always true."""
 
 
 class CarryOver:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Sequence
+from math import inf
 from typing import Any
 
 from zraft.client.core.calls import Calls
 from zraft.client.core.discovery import ASK_CLUSTER
-from zraft.client.core.link import SEND_RETRY_SECONDS, Call, Link, OnDone
+from zraft.client.core.link import MAX_ROUND_TRIP_SECONDS, SEND_RETRY_SECONDS, Call, Link, OnDone
 from zraft.client.core.requests import Request
 from zraft.client.core.route import Route, last_error
 from zraft.errors import ZraftError
@@ -36,7 +37,8 @@ ASK_STATUS = Request("cluster", RequestKind.STATUS, _to_status)
 class Round:
     """Concurrent requests for the cluster id, which `examine` can follow with requests for the status.
 
-    The first response shortens the wait for the other endpoints, except for the `awaited` ones.
+    The first response shortens the wait for the other endpoints, except for the `awaited` ones. A round without a
+    response outlasts its deadline while one may be in transit, because the next round would ignore it.
 
     Attributes:
         clusters: Maps each reported cluster id to the endpoints that reported it.
@@ -49,12 +51,13 @@ class Round:
         self._statuses: dict[int, list[dict[str, Any]]] = {}
         self._deadline = self._short_deadline = now + RESPONSE_SECONDS
         self._calls = calls
+        self._links = links
         self._opened = [link for link in links if not link.connected]
         self._awaited = awaited
         self._open = {link.endpoint: self._ask_id(link) for link in links}
 
     def _ask(self, link: Link, request: Request, on_done: OnDone) -> Call:
-        call = Call(request, self._deadline, on_done, True)
+        call = Call(request, inf, on_done, True)
         call.link = link
         link.pinned.append(call)
         self._calls.add(call)
@@ -66,6 +69,7 @@ class Round:
                 if not self.clusters:
                     took_seconds = link.heard_at - call.sent_at
                     self._short_deadline = link.heard_at + max(SEND_RETRY_SECONDS, ROUND_TRIP_FACTOR * took_seconds)
+                    self._deadline = max(self._deadline, link.heard_at + took_seconds)
                 self.clusters.setdefault(cluster_id, []).append(link.endpoint)
             elif error is None:
                 self.without_id.append(link.endpoint)
@@ -87,7 +91,8 @@ class Round:
         if not new_ids:
             return False
         self._stop_waiting()
-        self._deadline = self._short_deadline = now + RESPONSE_SECONDS
+        round_trip_seconds = max(link.round_trip_seconds for link in self._links)
+        self._deadline = self._short_deadline = now + RESPONSE_SECONDS + round_trip_seconds
         for cluster_id in new_ids:
             self._statuses[cluster_id] = []
             for endpoint in self.clusters[cluster_id]:
@@ -112,7 +117,11 @@ class Round:
     @property
     def due_at(self) -> float:
         """The deadline for responses."""
-        return self._deadline if any(endpoint in self._awaited for endpoint in self._open) else self._short_deadline
+        if not (self.clusters or self.without_id):
+            in_transit = [call.sent_at for call in self._open.values() if call.is_in_transit]
+            return max(self._deadline, max(in_transit, default=-inf) + MAX_ROUND_TRIP_SECONDS)
+        is_awaited = any(endpoint in self._awaited for endpoint in self._open)
+        return self._deadline if is_awaited else min(self._deadline, self._short_deadline)
 
     def is_done(self, now: float) -> bool:
         """Return whether all nodes have responded, further statuses would change nothing, or time is up."""

@@ -16,7 +16,7 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
-from zraft.client.core.link import Call, Link, OnDone
+from zraft.client.core.link import MAX_ROUND_TRIP_SECONDS, Call, Link, OnDone
 from zraft.client.core.requests import Request
 from zraft.client.core.route import Route
 from zraft.errors import ZraftError
@@ -24,9 +24,8 @@ from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import WHY_NO_LEADER, unpack_term_report
 
 ASK_EVERY_SECONDS = 10.0
-RESPONSE_SECONDS = 1.0
-# The retry delay after a timeout or an empty response.
-ASK_AGAIN_SECONDS = 1.0
+# The interval between requests after a timeout or an empty response. One that waits behind a transfer is only repeated.
+ASK_AGAIN_SECONDS = MAX_ROUND_TRIP_SECONDS
 # The minimum interval between requests while no leader can be found.
 ASK_IN_SEARCH_SECONDS = 0.1
 
@@ -80,11 +79,11 @@ class Discovery:
             elif number > self._last_authoritative:
                 self._route.add_known(endpoints or [])
 
-        return link, Call(ASK_ENDPOINTS, now + RESPONSE_SECONDS, on_done, True)
+        return link, Call(ASK_ENDPOINTS, now + ASK_AGAIN_SECONDS, on_done, True)
 
     def _on_response(self, endpoints: list[str], proven: bool, asked_at: float) -> None:
         if not endpoints:
-            self.due_at = asked_at + ASK_AGAIN_SECONDS + RESPONSE_SECONDS
+            self.due_at = asked_at + ASK_AGAIN_SECONDS
         elif proven:
             self._route.replace_known(endpoints)
         else:
@@ -136,7 +135,7 @@ class Leaderless:
         if now - self._asked_at.get(endpoint, -inf) < ASK_CAUSE_EVERY_SECONDS:
             return
         self._asked_at[endpoint] = now
-        self._submit(ASK_CAUSE, now + ASK_CAUSE_EVERY_SECONDS, partial(self._on_cause, endpoint, now), endpoint)
+        self._submit(ASK_CAUSE, now + CAUSE_VALID_SECONDS, partial(self._on_cause, endpoint, now), endpoint)
 
     def _on_cause(self, endpoint: str, asked_at: float, text: Any, error: ZraftError | None) -> None:
         # Only its status shows that a node is damaged. That is too expensive to request from every node in an election,

@@ -15,7 +15,7 @@ from math import inf
 from typing import Protocol
 
 from zraft.client.core.endpoints import DEFAULT_ENDPOINTS, is_endpoint
-from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link, LinkState
+from zraft.client.core.link import Call, Link, LinkState
 from zraft.flow import limits
 from zraft.protocol.rejections import Reason
 from zraft.protocol.wire.clients import ResponseStatus
@@ -140,8 +140,8 @@ class Route:
         return True
 
     def on_silence_ended(self, link: Link) -> None:
-        """Make `link` the target again if a large message explains its silence and no other leader has been found."""
-        if self.is_searching and any(call.size_bytes > REPEATED_BYTES_A_SECOND for call in link.pending.values()):
+        """Make `link`, which was only slow, the target again if no other leader has been found."""
+        if self.is_searching:
             self._set_target(link)
 
     def not_leader(self, link: Link, hint: str, now: float) -> None:
@@ -152,7 +152,8 @@ class Route:
         self._fail(link, now)
         self.on_leaderless(link, now)
         hinted = self._find(hint)
-        if hinted is None or hinted is link or hinted.is_dead(now) or hinted.endpoint in self._tried_again:
+        asked_at = now - link.round_trip_seconds  # on a long link, no endpoint is skipped for a whole round trip
+        if hinted is None or hinted is link or hinted.is_dead(asked_at) or hinted.endpoint in self._tried_again:
             # Sending a large message again through another node would only congest the link that is carrying it.
             if hint and not any(each.may_be_transferring(now) for each in self.links.values()):
                 self.is_forwarding = True
@@ -283,7 +284,7 @@ class Route:
 
     def on_leaderless(self, link: Link, now: float) -> None:
         if link.leaderless_until == inf:
-            link.on_leaderless(now + RECONNECT_SECONDS + self._extra_seconds(link))
+            link.on_leaderless(now + self._reconnect_seconds(link))
 
     def on_silent(self, link: Link, now: float) -> None:
         if link.state is not LinkState.SILENT:
@@ -292,9 +293,12 @@ class Route:
     def on_send_failed(self, link: Link, now: float) -> None:
         """Limit the handshake of a reconnection, because a load balancer may have chosen the frozen node again."""
         if link.state is LinkState.RECONNECTING and link.reconnect_at == inf:
-            link.reconnect_later(now + RECONNECT_SECONDS + self._extra_seconds(link))
+            link.reconnect_later(now + self._reconnect_seconds(link))
         if link.is_rejecting:
             link.on_credentials_rejected(now)
+
+    def _reconnect_seconds(self, link: Link) -> float:
+        return RECONNECT_SECONDS + link.handshake_seconds + self._extra_seconds(link)
 
     def _extra_seconds(self, link: Link) -> float:
         """Return how much longer than the minimum to wait before reconnecting `link`."""

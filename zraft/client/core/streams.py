@@ -13,7 +13,7 @@ read at different speeds. So each has its own buffer, a `Subscription`, which:
 
 Invariants:
 
-- A stream stops with its last subscription, and has at most one `call`. Progress requests run beside that call.
+- A stream stops with its last subscription, and has at most one `call`. One progress request may run beside it.
 - Responses may overlap, but a subscription is given only the changes after its `received`, in whole revisions.
 - A response that starts after the stream's position would leave a gap. It is dropped, and the request is sent again.
 """
@@ -121,6 +121,8 @@ class _Stream:
     """The subscriptions that have received the same changes, and the call that brings the next ones."""
 
     call: Call | None = None
+    progress: Call | None = None
+    asks_again = False  # once `progress` has ended, because two such requests could bring the same changes
 
     def __init__(self, position: WatchPosition) -> None:
         self.position = position
@@ -170,12 +172,17 @@ class Streams:
             if not stream.subscriptions:
                 self._stop(stream)
 
-    def request_progress(self, subscription: Subscription, deadline: float) -> None:
+    def request_progress(self, subscription: Subscription) -> None:
         """Ask for the changes up to now, so that a batch arrives soon even if there are none."""
         if (stream := subscription.stream) is not None and not subscription.deliveries:
-            position = stream.position
-            request = position.next_request()._replace(kind=RequestKind.READ)
-            self._submit(request, deadline, partial(self._on_progress, subscription, position.since, position.offset))
+            self._ask_for_progress(stream)
+
+    def _ask_for_progress(self, stream: _Stream) -> None:
+        position, stream.asks_again = stream.position, stream.progress is not None
+        if not stream.asks_again:
+            on_done = partial(self._on_progress, stream, position.since, position.offset)
+            call = self._submit(position.next_request()._replace(kind=RequestKind.READ), inf, on_done)
+            stream.progress = None if call.done else call
 
     def on_partial(self, call: Call, since: int, batch: ChangeBatch) -> None:
         """Handle one of the responses to a STREAM request, which has the changes after revision `since`."""
@@ -224,13 +231,16 @@ class Streams:
             self._request(stream)
 
     def _on_progress(
-        self, subscription: Subscription, since: int, offset: int | None, result: Any, error: ZraftError | None
+        self, stream: _Stream, since: int, offset: int | None, result: Any, error: ZraftError | None
     ) -> None:
-        if error is None and (stream := subscription.stream) is not None:
+        stream.progress = None
+        if error is None:
             was_established = stream.position.is_established
             self._take(stream, since, offset, result)  # the pending request stays, and what it repeats is skipped
             if stream.subscriptions and stream.position.is_established != was_established:
                 self._request(stream)  # a compaction would cancel the pending one
+        if stream.asks_again and stream.subscriptions:
+            self._ask_for_progress(stream)
 
     def _take(self, stream: _Stream, since: int, offset: int | None, result: Any) -> None:
         """Deliver what is new in the result of a request from this revision and offset."""
@@ -252,6 +262,8 @@ class Streams:
         for subscription in other.subscriptions:
             stream.add(subscription)
         other.subscriptions = {}
+        if other.progress is not None:
+            self._ask_for_progress(stream)
         self._stop(other)
 
     def _publish(self, stream: _Stream, batch: ChangeBatch, since: int) -> None:
@@ -266,6 +278,9 @@ class Streams:
 
     def _stop(self, stream: _Stream, error: ZraftError | None = None) -> None:
         self._withdraw(stream)
+        if stream.progress is not None:
+            self._cancel(stream.progress)
+            stream.progress = None
         selection = stream.selection
         self._by_selection[selection].remove(stream)
         if not self._by_selection[selection]:

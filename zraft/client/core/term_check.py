@@ -28,7 +28,8 @@ WORTHWHILE_READS = 16
 # The maximum number of reads that share one check.
 MAX_CHECKED_READS = 16
 
-# How long to wait for the term report after the leader's response, before retrying the read.
+# How long to wait for the term report after the leader's response, before retrying the read. Both requests leave
+# together, and on a slow link the small report arrives well before a large response.
 TERM_REPORT_SECONDS = 0.005
 
 # How long to skip a partner whose term report was late or failed the condition, and to pause all checks if the leader

@@ -15,12 +15,13 @@ import zmq
 
 from zraft.client.core.denials import Denials
 from zraft.client.credentials import CredentialsFile, Key
-from zraft.net.dealer import Dealer
-from zraft.net.options import HANDSHAKE_SECONDS, Security
+from zraft.net.dealer import AUTH_REOPEN_SECONDS, CHECK_SECONDS, Dealer
+from zraft.net.options import Security
 
 RELOAD_SECONDS = 2.0  # between reads of the file, each followed by the trials that it calls for
 URGENT_RELOAD_SECONDS = 0.5  # the same while a node rejects the key in use
 POLL_SECONDS = 0.02  # between checks of the trials and the held calls
+TRIAL_SECONDS = 3 * AUTH_REOPEN_SECONDS + CHECK_SECONDS  # on a long link, only the second, longer handshake succeeds
 
 # How long denied calls wait for a key that the node accepts. Revoked clients must fail promptly, so they wait long only
 # if the file shows that a rotation is under way.
@@ -111,7 +112,7 @@ class Rotation:
             for key in self._candidates(endpoint, used):
                 if key != used and (endpoint, key) not in self._trials:
                     with suppress(zmq.ZMQError):  # out of descriptors; the next reload tries again
-                        trial = _Trial(self._connect(endpoint, key.security), now + HANDSHAKE_SECONDS)
+                        trial = _Trial(self._connect(endpoint, key.security), now + TRIAL_SECONDS)
                         self._trials[endpoint, key] = trial
 
     def _candidates(self, endpoint: str, used: Key) -> list[Key]:

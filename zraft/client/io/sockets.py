@@ -67,7 +67,7 @@ class Sockets:
             dealer = self._connect(endpoint, self._security)
         else:
             dealer = self._rotation.open(endpoint, core.denials, now)
-        core.on_opened(endpoint, dealer.is_receiving)
+        core.on_opened(endpoint, dealer.progress)
         self.dealers[endpoint] = dealer
         self.by_endpoint[endpoint] = dealer.socket
         self.endpoint_of[dealer.socket] = endpoint
