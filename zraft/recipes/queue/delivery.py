@@ -196,22 +196,23 @@ class Delivery:
                 return await self._end(release, [delete(self.entry.key), self._stored.delete(self._source.layout)])
         return await self._end(release, [delete(self.entry.key)])
 
-    async def fail(self, error: str | None, delay: float | None = None) -> bool:
+    async def fail(self, error: str | None, delay: float | None = None, timeout: float | None = None) -> bool:
         """Schedule a retry, by default after the policy's delay, or move the job to the dead letters.
 
         Without an `error`, the job keeps its last one.
         """
-        return await self._fail(self._failure(error)._replace(attempts=self.attempts, has_crashed=False), delay)
+        record = self._failure(error)._replace(attempts=self.attempts, has_crashed=False)
+        return await self._fail(record, delay, timeout)
 
-    async def fail_unstarted(self) -> bool:
+    async def fail_unstarted(self, timeout: float) -> bool:
         """Like `fail`, on behalf of the previous worker."""
-        return await self._fail(self._failure(None)._replace(attempts=self.attempts - 1), None)
+        return await self._fail(self._failure(None)._replace(attempts=self.attempts - 1), None, timeout)
 
     def _failure(self, error: str | None) -> Record:
         record = self._record or Record(self._position, self._position)
         return record if error is None else record._replace(failed_at=time.time_ns() // 10**9, error=error)
 
-    async def _fail(self, record: Record, delay: float | None) -> bool:
+    async def _fail(self, record: Record, delay: float | None, timeout: float | None) -> bool:
         client, layout, policy, _ = self._source
         # A move must not change the length of a stored error: in a full store, the claim that it ends would pay for
         # the growth out of the reserve. So the new error is written first, and the quota judges that write alone.
@@ -220,7 +221,7 @@ class Delivery:
             record = record.cut_to(self._stored)
         if policy.is_exhausted(record.attempts):
             layout = layout.dead()
-            was_held = await self._moves().to_dead_letters(record)
+            was_held = await self._moves(timeout).to_dead_letters(record)
             if was_held:
                 noun = "attempt" if record.attempts == 1 else "attempts"
                 log.warning("%s became a dead letter after %d %s: %r", self, record.attempts, noun, record.error)
@@ -229,9 +230,9 @@ class Delivery:
                 delay = policy.delay_after(record.attempts)
             if record.attempts == 1 and not delay:
                 is_needed = record.error or self._stored is not None
-                was_held = await self._moves().in_place(1, record if is_needed else None)
+                was_held = await self._moves(timeout).in_place(1, record if is_needed else None)
             else:
-                was_held = await self._moves().to_end(record, delay)
+                was_held = await self._moves(timeout).to_end(record, delay)
         # One in 16 new records pays for checking 64, so the records that older workers leave behind stay a minority.
         # An id ends with a random hexadecimal digit, which picks them.
         if was_held and record.id.endswith(b"0") and (self._stored is None or layout is not self._source.layout):
@@ -239,7 +240,7 @@ class Delivery:
                 await records.sweep_some(client, layout, layout.record_key(record.id))
         return was_held
 
-    async def put_back(self, delay: float = 0.0) -> bool:
+    async def put_back(self, delay: float = 0.0, timeout: float | None = None) -> bool:
         """Undo this delivery, and return whether the job got the delay. If the request fails, the claim expires."""
         count = self.attempts - 1
         stored = self._stored
@@ -250,9 +251,9 @@ class Delivery:
         try:
             if delay:
                 with suppress(QuotaExceeded, PermissionDenied):
-                    await self._moves().in_place(count, record, min(mark, Mark.RECORDED), delay)
+                    await self._moves(timeout).in_place(count, record, min(mark, Mark.RECORDED), delay)
                     return True
-            await self._moves().in_place(count, record, mark)
+            await self._moves(timeout).in_place(count, record, mark)
         except ZraftError as error:
             self._drop()
             log.warning("%s could not be put back, so this attempt may count: %s", self, error)
@@ -275,8 +276,8 @@ class Delivery:
             self,
         )
 
-    def _moves(self) -> Moves:
-        end = partial(self._end, self._claimer.release)
+    def _moves(self, timeout: float | None) -> Moves:
+        end = partial(self._end, partial(self._claimer.release, timeout=timeout))
         return Moves(self._source.layout, self._source.delays, self.entry, self._position, self._stored, end)
 
     async def _end(

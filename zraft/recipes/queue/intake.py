@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from zraft.errors import ZraftError
 from zraft.recipes.queue import records
@@ -12,7 +13,7 @@ from zraft.recipes.queue.claimer import Claim, Claimer
 from zraft.recipes.queue.delivery import Delivery, Source
 from zraft.recipes.queue.layout import Mark, is_id, mark_of, seconds_until_due
 from zraft.recipes.queue.search import Search
-from zraft.recipes.waiting import Deadline, pause, retrying
+from zraft.recipes.waiting import Deadline, patient_timeout, pause, retrying
 
 MAX_DELIVERIES_IN_PLACE = 3
 """A job that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
@@ -48,12 +49,13 @@ class Intake:
             delivery = await self.accept(claim, deadline)
             if delivery is not None:
                 return delivery
-            if deadline.expired and self._owed_delay(claim):  # the jobs behind it are due even later
+            # The jobs behind a delayed one are due even later, and on a slow link every claim may arrive too late.
+            if deadline.expired and (self._owed_delay(claim) or claim.lease.lost):
                 break
         return None
 
     async def accept(self, claim: Claim, deadline: Deadline) -> Delivery | None:
-        """Return the delivery of a claimed job, unless that is not due, or has crashed too often to run now."""
+        """Return the delivery of a claimed job, unless that is lost, not due, or has crashed too often to run now."""
         delivery = Delivery(self._source, self._claimer, claim)
         owed = self._owed_delay(claim)
         if owed:
@@ -61,11 +63,13 @@ class Intake:
             return None
         if claim.entry.version > 1 or records.may_have_record(self.layout, claim.entry):
             await self._prepare(delivery, deadline, delivery.load)
-            if delivery.is_lost:  # another worker may have moved or deleted the record, and with it the job's id
-                await delivery.put_back()
-                return None
+        if delivery.is_lost:  # another worker may have finished the job, or moved its record, and with it the job's id
+            await delivery.put_back(timeout=patient_timeout(self.client, deadline))
+            return None
         if self._source.policy.is_exhausted(delivery.attempts - 1) or claim.entry.version > MAX_DELIVERIES_IN_PLACE:
-            await self._prepare(delivery, deadline, delivery.fail_unstarted)
+            await self._prepare(
+                delivery, deadline, partial(delivery.fail_unstarted, patient_timeout(self.client, deadline))
+            )
             return None
         return delivery
 
@@ -75,7 +79,7 @@ class Intake:
 
     async def postpone(self, delivery: Delivery, seconds: float, deadline: Deadline) -> None:
         """Put a job back with a delay, without using up an attempt."""
-        if not await delivery.put_back(seconds):
+        if not await delivery.put_back(seconds, patient_timeout(self.client, deadline)):
             await pause(self.client, min(seconds, UNDELAYED_SECONDS), deadline)
 
     async def _prepare(self, delivery: Delivery, deadline: Deadline, step: Callable[[], Awaitable[object]]) -> None:
@@ -101,5 +105,5 @@ class Intake:
         with suppress(ZraftError):
             await records.sweep_some(self.client, self.layout, self.layout.records)
 
-    async def close(self) -> None:
-        await self._claimer.revoke_all()
+    async def close(self, seconds: float = inf) -> None:
+        await self._claimer.close(seconds)

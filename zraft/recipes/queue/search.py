@@ -34,6 +34,7 @@ from zraft.recipes.queue.layout import Layout
 from zraft.recipes.waiting import Deadline
 
 Question = Callable[[], Awaitable[int]]
+Fallback = Callable[[Deadline], Awaitable[int]]
 
 STALL_SECONDS = 30.0
 """How long workers wait for their turn to wait for a hint, before they stop taking turns. A turn is much shorter."""
@@ -59,7 +60,7 @@ class Search:
         """Claim the oldest available job. Return None if there is none in time."""
         # The queue may be empty, so claim without asking only with a spare lease.
         if self._is_busy and claimer.has_spare_lease:
-            claim = await self._claim(claimer)
+            claim = await self._claim(claimer, deadline)
         else:
             claim = await self._count_and_claim(claimer, deadline)
         self._is_busy = claim is not None
@@ -72,7 +73,7 @@ class Search:
             await turn.enter_context(Turn(self._client.turns)).wait(("count", self._name))
             deadline.raise_if_interrupted()
             count = partial(hints.count_available, self._client, self._name)
-            return await self._ask_and_claim(count, partial(self._fallback.count_available, deadline), claimer, turn)
+            return await self._ask_and_claim(count, self._fallback.count_available, claimer, turn, deadline)
 
     async def _wait_and_claim(self, claimer: Claimer, deadline: Deadline) -> Claim | None:
         with ExitStack() as turn:
@@ -81,7 +82,7 @@ class Search:
                 if not await waiting.wait(("wait", self._name), self._client.waiting.now() + deadline.remaining):
                     return None
             wait = partial(self._wait_for_hint, deadline)
-            return await self._ask_and_claim(wait, partial(self._fallback.wait_for_items, deadline), claimer, turn)
+            return await self._ask_and_claim(wait, self._fallback.wait_for_items, claimer, turn, deadline)
 
     async def _wait_for_hint(self, deadline: Deadline) -> int:
         try:
@@ -94,18 +95,20 @@ class Search:
             return 0
 
     async def _ask_and_claim(
-        self, ask: Question, fallback: Question, claimer: Claimer, turn: ExitStack
+        self, ask: Question, fallback: Fallback, claimer: Claimer, turn: ExitStack, deadline: Deadline
     ) -> Claim | None:
-        expected = self._expected or await self._client.level.choose_query(Query.AVAILABLE, ask, fallback)
+        expected = self._expected or await self._client.level.choose_query(
+            Query.AVAILABLE, ask, partial(fallback, deadline)
+        )
         if not expected:
             return None
         self._expected = expected - 1
         if expected > 1:  # the last worker keeps its turn, or the next would count the same job again
             turn.close()
-        return await self._claim(claimer)
+        return await self._claim(claimer, deadline)
 
-    async def _claim(self, claimer: Claimer) -> Claim | None:
-        claim = await claimer.claim()
+    async def _claim(self, claimer: Claimer, deadline: Deadline) -> Claim | None:
+        claim = await claimer.claim(deadline)
         if claim is None:
             self._expected = 0
         return claim

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from math import inf
 from typing import Any
 
 from zraft import txn
-from zraft.client.aio import AsyncClient
 from zraft.client.core.validity import Validity
+from zraft.client.operations import Operations
 from zraft.client.values import key_value
 from zraft.protocol.key_layout import CLAIMS
 from zraft.protocol.txn_schema import Field, Operator
@@ -60,13 +61,13 @@ def _confirms_what_is_lost(patch: Any) -> None:
 
 def _without_comparison(patch: Any, *fields: Field) -> None:
     """Remove from all transactions the comparisons of these fields of claim keys."""
-    original = vars(AsyncClient)["txn"]
+    original = vars(Operations)["txn"]
 
-    def transact(self: AsyncClient, compare: Iterable[txn.Comparison], *operations: Any, **options: Any) -> Any:
+    def transact(self: Operations, compare: Iterable[txn.Comparison], *operations: Any, **options: Any) -> Any:
         kept = [each for each in compare if CLAIMS not in each.keys.start or each.condition.field not in fields]
         return original(self, kept, *operations, **options)
 
-    patch(AsyncClient, "txn", transact)
+    patch(Operations, "txn", transact)
 
 
 @mutant("item-goes-with-its-worker", "one-worker-an-item")
@@ -126,5 +127,5 @@ def _no_quarantine(patch: Any) -> None:
 
 def _claim_by_name(patch: Any) -> None:
     """Make workers claim as they do below feature level 5, whatever the level of the run."""
-    patch(Claimer, "claim", lambda self: self._scan.claim(self._attempt))
+    patch(Claimer, "claim", lambda self, deadline: self._scan.claim(partial(self._attempt, deadline)))
     patch(Claimer, "release_and_claim", Claimer.release)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from unittest import mock
 
 import zraft
 from tests.unit.client.batches import singles
@@ -9,6 +10,7 @@ from tests.unit.recipes.virtual_node import ENDPOINT
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import unpack_requests
 from zraft.recipes import AsyncQueue
+from zraft.recipes.queue import claimer
 
 
 def record_requests(node):
@@ -42,11 +44,14 @@ class Fleet:
         self.calls = Counter()
         self.started = asyncio.Queue()
         self.tasks = []
+        self._counting_claims = mock.patch.object(claimer, "long_poll", self._counted("txn", claimer.long_poll))
 
     async def __aenter__(self):
+        self._counting_claims.start()
         return self
 
     async def __aexit__(self, *_):
+        self._counting_claims.stop()
         for task in self.tasks:
             task.cancel()
         await asyncio.gather(*self.tasks, return_exceptions=True)

@@ -107,9 +107,9 @@ def survivors(jobs, monkeypatch):
     found = []
     original = Delivery._moves
 
-    def moves(self):
+    def moves(self, timeout):
         found.append(list(filter(is_running, jobs.notes("started"))))
-        return original(self)
+        return original(self, timeout)
 
     monkeypatch.setattr(Delivery, "_moves", moves)
     return found

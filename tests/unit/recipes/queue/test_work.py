@@ -6,6 +6,7 @@ import signal
 import pytest
 
 import zraft
+from tests.unit.recipes.queue.working import Handler, at_both_levels, at_level_5, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.adapters import abandon
 from zraft.recipes import AsyncQueue
@@ -14,42 +15,9 @@ from zraft.recipes.queue.work import QUOTA_RETRY_SECONDS
 
 pytestmark = pytest.mark.slow
 
-at_both_levels = pytest.mark.parametrize("level", [4, 5])
-at_level_5 = pytest.mark.parametrize("level", [5])
-
-
-async def filled(node, count, **options):
-    queue = AsyncQueue(node.client, "jobs", **options)
-    for number in range(count):
-        await queue.put(str(number))
-    return queue
-
-
-async def remaining(queue):
-    """Return the values and attempts of the available items."""
-    found = []
-    while item := await queue.take(0):
-        async with item:
-            found.append((int(item.value), item.attempts))
-    return found
-
 
 class Fatal(BaseException):
     pass
-
-
-class Handler:
-    def __init__(self, seconds=0):
-        self.seconds = seconds
-        self.items = []
-
-    async def __call__(self, item):
-        self.items.append(item)
-        await asyncio.sleep(self.seconds)
-
-    @property
-    def values(self):
-        return [int(item.value) for item in self.items]
 
 
 @at_level_5
