@@ -115,6 +115,16 @@ def test_an_unreadable_key_is_replaced_without_a_copy(auth, caplog):
     assert "web.key cannot be read, so no copy" in caplog.text and not (auth / "web.key").is_symlink()
 
 
+@pytest.mark.parametrize("number", [errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS])
+def test_keys_are_rotated_on_a_file_system_without_modes(auth, monkeypatch, number):
+    auth.chmod(0o770)
+    before = contents(auth)
+    for name in ("fchmod", "fchown"):
+        monkeypatch.setattr(os, name, Mock(side_effect=OSError(number, os.strerror(number))))
+    rotate(auth)
+    assert contents(auth / ".replaced-1") == before != contents(auth)
+
+
 def test_a_group_that_may_replace_the_keys_may_keep_copies_too(auth):
     auth.chmod(0o770)
     rotate(auth)
