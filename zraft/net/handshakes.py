@@ -1,4 +1,4 @@
-"""Diagnoses authentication failures from a socket's handshake events."""
+"""Diagnoses why a socket gets no connection to a node, from its handshake events."""
 
 from __future__ import annotations
 
@@ -19,8 +19,13 @@ _EVENT = struct.Struct("=Hi")
 _ABORTED = int(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
 _REJECTED = int(zmq.EVENT_HANDSHAKE_FAILED_AUTH)
 _MECHANISM_MISMATCH = int(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
+_SUCCEEDED = int(zmq.EVENT_HANDSHAKE_SUCCEEDED)
+_ENDED = int(zmq.EVENT_DISCONNECTED)
 _GREETING_START = b"\xff" + bytes(8) + b"\x7f\x03"  # ZMTP's signature and major version, without a mechanism
 _MECHANISM = slice(12, 32)
+
+_REJECTION = "rejected these credentials"
+NOT_A_NODE = "is not a zraft node, but another program or a proxy's error page: check the address"
 
 REPEATED = 3
 """The number of aborted handshakes that indicates a real failure, rather than a node starting or stopping."""
@@ -50,9 +55,10 @@ def _mismatch(has_credentials: bool) -> str:
 
 
 class Greeting:
-    """Reads a node's ZMTP greeting in a short-lived thread, and sets `error` if only one side uses authentication.
+    """Reads a server's greeting in a short-lived thread, and sets `error` if no handshake with it can succeed.
 
-    libzmq rarely reports that mismatch, because the node usually closes the connection before it sends its mechanism.
+    libzmq takes any other protocol for ZMTP 1.0. It also rarely reports that only one side uses authentication, because
+    the node usually closes the connection before it sends its mechanism.
     """
 
     def __init__(self, address: str, has_credentials: bool) -> None:
@@ -69,6 +75,9 @@ class Greeting:
             probe.sendall(_GREETING_START)
             while len(received) < _MECHANISM.stop and (data := probe.recv(_MECHANISM.stop)):
                 received += data
+                if received[0] != _GREETING_START[0]:
+                    self.error = NOT_A_NODE
+                    return
         if received[_MECHANISM] == (b"NULL" if has_credentials else b"CURVE").ljust(20, b"\0"):
             self.error = _mismatch(has_credentials)
 
@@ -76,40 +85,51 @@ class Greeting:
 class Handshakes:
     """Monitors the failed handshakes of `socket`. The constructor raises `zmq.ZMQError` if out of descriptors.
 
+    Args:
+        follows: Whether to keep `is_established`. That takes events without end, so `update` must run regularly.
+
     Attributes:
         counts: Whether to count handshakes aborted without a reason, as happens with another cluster's credentials.
             Enable this only briefly: libzmq retries immediately, and each event uses memory until `update` is called,
             which an idle program may not do for days.
         aborted: How many of those it has counted.
+        is_unexplained: Whether a connection has ended without any other event, as after some protocol errors.
+        is_established: Whether a handshake has succeeded, and its connection is still open.
         last_error: The failure as a phrase to print after the address, or "" if none is known.
         is_done: Whether libzmq has stopped retrying, so that the caller must reconnect.
     """
 
-    def __init__(self, socket: zmq.Socket[Any], has_credentials: bool, counts: bool, last_error: str = "") -> None:
+    def __init__(
+        self, socket: zmq.Socket[Any], has_credentials: bool, counts: bool, last_error: str = "", follows: bool = False
+    ) -> None:
         self.counts = counts
         self.last_error = last_error
-        self.is_done = False
+        self.is_done = self.is_established = self.is_unexplained = False
         self._has_credentials = has_credentials
         self.aborted = 0
+        self._last_event = _ENDED
         self._socket = socket
-        self._monitor = open_monitor(socket, _REJECTED | _MECHANISM_MISMATCH | (_ABORTED if self.counts else 0))
+        events = (_ABORTED | _ENDED if counts else 0) | (_SUCCEEDED | _ENDED if follows else 0)
+        self._monitor = open_monitor(socket, _REJECTED | _MECHANISM_MISMATCH | events)
 
     def update(self) -> None:
         while self._monitor.poll(0):
             event, _ = _EVENT.unpack(self._monitor.recv_multipart()[0])
-            if event == _ABORTED:
+            if event == _SUCCEEDED:
+                self.last_error, self.aborted, self.is_unexplained = "", 0, False
+            elif event == _ENDED:
+                self.is_unexplained |= self._last_event == _ENDED
+            elif event == _ABORTED:
                 self.aborted += 1
                 if self.aborted == REPEATED and self._has_credentials and not self.last_error:
                     self.last_error = (
                         "uses another cluster's credentials, or cannot authenticate clients right now, "
                         "or is a proxy without a working node behind it"
                     )
-                continue
-            self.is_done = True
-            if event == _REJECTED:
-                self.last_error = "rejected these credentials"
             else:
-                self.last_error = _mismatch(self._has_credentials)
+                self.is_done = True
+                self.last_error = _REJECTION if event == _REJECTED else _mismatch(self._has_credentials)
+            self._last_event, self.is_established = event, event == _SUCCEEDED
 
     @property
     def has_outdated_rejection(self) -> bool:

@@ -10,8 +10,8 @@ from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 HANDSHAKE_SECONDS = 5  # with credentials, it takes nearly four round trips once TCP has connected
 TCP_TIMEOUT_SECONDS = 4
-"""For unacknowledged data and keepalive probes. On Linux, both ends of a client's connection replace it while data
-flows (`TcpConnection.take_over_timeout`). Peers keep it, because their windows shrink to what the link carries."""
+"""For unacknowledged data and keepalive probes. On Linux, both ends of a client's connection replace it once they have
+a backlog (`TcpConnection.take_over_timeout`). Peers keep it, because their windows shrink to what a link carries."""
 
 _OPTIONS = {
     zmq.LINGER: 0,

@@ -77,7 +77,7 @@ class Guard:
 
     def set_limits(self, connections: int, unread_bytes: int) -> None:
         """Call this before the router is bound."""
-        self._input = InputLimit(unread_bytes)
+        self._input = InputLimit(unread_bytes, allows_heartbeats=self._what == "client")
         self.slots = Slots(connections, self._is_established)
         self._router.setsockopt(zmq.BACKLOG, min(ACCEPT_QUEUE, connections))
 

@@ -16,7 +16,8 @@ from zraft.ports.connection import Connection
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 HEARTBEAT_BYTES_PER_SECOND = 1024
-"""An allowance for ZeroMQ heartbeats, which the kernel counts but the actor never sees."""
+"""An allowance for the ZeroMQ heartbeats of clients, which the kernel counts but the actor never sees. Peers get none,
+because it would hide the Raft heartbeats that pile up while `transport` is stalled."""
 
 FRAME_OVERHEAD_BYTES = 64  # libzmq's memory for each frame, which dominates in a flood of tiny ones
 MIN_SAMPLED_FRAMES = 32
@@ -38,7 +39,8 @@ class InputLimit:
             caller then subtracts it.
     """
 
-    def __init__(self, total_bytes: int = limits.MAX_UNREAD_BYTES) -> None:
+    def __init__(self, total_bytes: int = limits.MAX_UNREAD_BYTES, allows_heartbeats: bool = True) -> None:
+        self._allows_heartbeats = allows_heartbeats
         self._total_bytes = total_bytes
         self.abandoned_bytes = 0
         self._samples: dict[Connection, _Sample] = {}
@@ -70,7 +72,7 @@ class InputLimit:
             return 0
         frames_read, bytes_read = connection.frames_read, connection.bytes_read
         frames, read = frames_read - last.frames_read, bytes_read - last.bytes_read
-        allowance = int(seconds * HEARTBEAT_BYTES_PER_SECOND) + 1
+        allowance = int(seconds * HEARTBEAT_BYTES_PER_SECOND) + 1 if self._allows_heartbeats else 0
         unread = max(0, last.unread + counters.received - last.received - read - allowance)
         # The unread frames probably resemble the latest ones that were read.
         ratio = 1 + FRAME_OVERHEAD_BYTES * frames / read if frames >= MIN_SAMPLED_FRAMES else last.memory_per_byte

@@ -72,9 +72,10 @@ class SlowLink:
     Args:
         endpoints: The client's. At first, only they are `reachable`.
         has_statistics: Whether the kernel reports the progress of a connection.
+        has_proxy: Whether a proxy beside the client takes all requests at once.
     """
 
-    def __init__(self, shape, endpoints=NODES, has_statistics=True):
+    def __init__(self, shape, endpoints=NODES, has_statistics=True, has_proxy=False):
         self.core = ClientCore(endpoints, random.Random(1))
         self.shape, self.now = shape, 100.0
         self.up, self.down = Direction(shape), Direction(shape)
@@ -82,10 +83,11 @@ class SlowLink:
         self.advertised = NODES
         self.opened = []
         self.reachable, self._has_statistics = endpoints, has_statistics
+        self._has_proxy = has_proxy
         self._connections = {}
         self._events, self._order = [], itertools.count()
 
-    def submit(self, request, timeout=300.0):
+    def submit(self, request, timeout=1000.0):
         outcome = Outcome()
         outcome.call = self.core.submit(request, self.now + timeout, outcome)
         return outcome
@@ -101,7 +103,7 @@ class SlowLink:
         self._at(end, lambda: None)
         self.run_until(lambda: self.now >= end, seconds + 1)
 
-    def run_until(self, is_done, within=300.0):
+    def run_until(self, is_done, within=1000.0):
         began = self.now
         self._turn()
         while not is_done():
@@ -135,6 +137,9 @@ class SlowLink:
         self.opened.append(endpoint)
         works = endpoint in self.reachable
         ready_at = self.now + HANDSHAKE_ROUND_TRIPS * self.shape.round_trip_seconds if works else inf
+        return self._connect(endpoint, ready_at)
+
+    def _connect(self, endpoint, ready_at):
         connection = self._connections[endpoint] = Connection(endpoint, ready_at)
         self._at(ready_at, lambda: self._is_open(connection) and self.core.on_writable(endpoint, self.now))
         if self._has_statistics:
@@ -149,15 +154,22 @@ class SlowLink:
             return Progress()
         half = self.shape.round_trip_seconds / 2
         is_backlogged = (connection.sent[-1][1] - half - self.now) * self.shape.bytes_per_second >= SMALL_BYTES
+        is_backlogged = is_backlogged and not self._has_proxy
         acknowledged = [(begin + half, end + half) for begin, end in connection.sent] if is_backlogged else []
         moved_at = max(min(end, self.now) for begin, end in connection.received + acknowledged if begin <= self.now)
-        return Progress(self.now - moved_at, self.shape.round_trip_seconds + 0.2, is_backlogged)
+        return Progress(self.now - moved_at, 0.2 + self.shape.round_trip_seconds * (not self._has_proxy), is_backlogged)
 
     # ---- the nodes' side
 
     def freeze(self, endpoint):
         """Stop responding on the open connection. A new one works, as behind a load balancer."""
         self._connections[endpoint].is_frozen = True
+
+    def cut(self):
+        """Drop all connections, as after an outage. The leader's is the last to come back."""
+        for endpoint, connection in self._connections.items():
+            ready_at = self.now + self.shape.round_trip_seconds * HANDSHAKE_ROUND_TRIPS + 2 * (endpoint == A)
+            self._connect(endpoint, ready_at if connection.ready_at < inf else inf)
 
     def change(self, value):
         self.revision, self.value = self.revision + 1, value

@@ -11,6 +11,7 @@ import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from tests.wording import facts
+from zraft.client.core.core import ClientCore
 from zraft.client.io.sockets import Sockets
 from zraft.diagnosis import most_authoritative
 from zraft.protocol.kinds import RequestKind
@@ -111,6 +112,14 @@ def test_adding_an_unreachable_member_fails_fast(ask, monkeypatch):
             ask([leader.endpoint], lambda client: client.add_member("n4", PEER, gone.endpoint))
         assert 0.15 < time.monotonic() - start < 2.0
         assert changes(leader) == []
+
+
+@pytest.mark.usefixtures("stall_free_clock")
+def test_a_new_member_gets_the_time_for_a_handshake_on_a_long_link(ask, monkeypatch):
+    monkeypatch.setattr("zraft.client.requests.NEW_MEMBER_SECONDS", -1.0)
+    monkeypatch.setattr(ClientCore, "handshake_seconds", property(lambda _: 6.0, lambda *_: None), raising=False)
+    with leader_that_answers(ResponseStatus.OK, b'{"index": 1}') as leader, FakeNode(name="n4") as new:
+        assert ask([leader.endpoint], lambda client: client.add_member("n4", PEER, new.endpoint)) == 1
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,14 @@
 """A clock may only ask: every load works on every link, and nothing large crosses it twice."""
 
+from math import inf
+
 import pytest
 
-from tests.unit.client.scripted_cluster import CLUSTER, A, B, C
+from tests.unit.client.scripted_cluster import CLUSTER, A, B, C, Script
 from tests.unit.client.slow_link import HANDSHAKE_ROUND_TRIPS, NODES, Shape, SlowLink
 from zraft.client import requests
+from zraft.client.core.core import MAX_OPEN_SECONDS
+from zraft.client.core.link import Link
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
 from zraft.client.core.streams import POLLS_BEFORE_STREAMING
 from zraft.client.watch import WatchReader, select
@@ -193,3 +197,38 @@ def test_the_first_response_of_a_new_connection_crosses_the_link_once(shape):
 def test_the_time_for_a_new_connection_is_known_after_the_first_call(shape):
     link = started(shape)
     assert 5 * shape.round_trip_seconds < link.core.handshake_seconds < 10 * shape.round_trip_seconds
+
+
+@every_link
+def test_a_large_write_after_an_outage_crosses_the_link_once(shape):
+    """It is not used to search for the leader, and stays with a follower that is already forwarding it."""
+    link = started(shape)
+    link.cut()
+    writes(link)
+    assert crossings(link) < 1.02
+
+
+@every_link
+def test_a_write_that_a_proxy_has_taken_gets_the_time_to_arrive(shape):
+    link = SlowLink(shape, (A,), has_proxy=True)
+    link.advertised = (B, C)
+    link.finish(link.submit(requests.set_key(b"k", b"")))
+    writes(link)
+    assert crossings(link) < 1.02
+
+
+def test_the_round_trip_is_that_of_the_fastest_response():
+    """A node that was slow once must not delay later failovers."""
+    link = Link(A)
+    for seconds in (1.5, 0.01, 0.9):
+        link.on_round_trip(seconds)
+    assert link.round_trip_seconds == 0.01
+
+
+def test_opening_a_session_does_not_outlast_an_abandoned_write_for_long():
+    script = Script()
+    write = script.set(timeout=inf)
+    script.sent()
+    script.core.cancel(write.call)
+    script.sent(after=MAX_OPEN_SECONDS)
+    assert not [call for call in script.core._calls.live if call.deadline == inf and not call.pinned]

@@ -1,13 +1,16 @@
 """The runner's timer, which may rely only on what every event loop promises."""
 
 import asyncio
+from math import inf
 from random import Random
 
 import pytest
 
+from zraft import AsyncClient
 from zraft.client.core.core import ClientCore
 from zraft.client.io.event_loop import EventLoopRunner
 from zraft.client.io.sockets import Sockets
+from zraft.net.dealer import Dealer
 
 
 class Alarm(ClientCore):
@@ -70,3 +73,24 @@ async def test_a_timer_can_move(delays):
         await alarm.set(delay)
     await asyncio.wait_for(alarm.rang.wait(), 10)
     assert alarm.runner.works()
+
+
+async def test_a_response_that_arrives_during_its_send_is_not_missed(node, monkeypatch):
+    """Any operation on a socket may consume the edge of its descriptor, so no later event would announce it."""
+    send = Dealer.send
+
+    def send_slowly(dealer, frame):
+        is_sent = send(dealer, frame)
+        if is_sent:
+            dealer.socket.poll(1_000)
+        return is_sent
+
+    async with AsyncClient(node.endpoint, timeout=60) as client:
+        await client.set("k", "v")
+        runner = client._running(asyncio.get_running_loop())
+        with monkeypatch.context() as patch:
+            patch.setattr(Dealer, "send", send_slowly)
+            patch.setattr(runner, "_set_timer", lambda _: None)  # a ping's timer would find the response too
+            runner._timer.cancel()
+            runner._timer_at = inf
+            assert await asyncio.wait_for(client.get("k"), 20) == b"v"

@@ -5,6 +5,7 @@ import socketserver
 import threading
 import time
 from contextlib import ExitStack
+from math import inf
 from unittest.mock import Mock
 
 import pytest
@@ -217,12 +218,27 @@ def test_a_link_asks_for_one_greeting_and_only_after_repeated_aborts(make, monke
             assert greeting.call_count == (aborted >= REPEATED)
 
 
+def test_aborted_handshakes_add_up_across_reconnections(make, monkeypatch):
+    """On a long link, the client reconnects after one or two. It would never try the keys of a rotated cluster."""
+    monkeypatch.setattr(module, "Greeting", Mock(return_value=Mock(error="")))
+    monkeypatch.setattr(module, "CLIENT_RECONNECT_MS", 600_000)
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        dealer = make(Dealer, f"tcp://127.0.0.1:{proxy.getsockname()[1]}", 10, True, KNOWN)
+        for aborted in range(1, REPEATED):
+            proxy.accept()[0].close()
+            eventually(lambda aborted=aborted: not dealer.last_error() and dealer._handshakes.aborted == aborted)
+            dealer._check_at = dealer._worked_at = -inf
+            assert dealer.maintain()
+        proxy.accept()[0].close()
+        eventually(lambda: dealer.last_error() == ABORTED)
+
+
 def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
     """Another client could reuse the identity and receive the responses."""
     server = make(Server, LISTENING)
     dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
     dealer.socket.setsockopt(zmq.ROUTING_ID, b"mine!")
-    dealer.disconnect()
+    dealer._connect(server.endpoint)  # with that option
 
     def has_dropped_a_frame():
         assert exchange(server, dealer, 0.5) is None

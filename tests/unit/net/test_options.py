@@ -4,14 +4,17 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 import zmq
 
+from tests.patience import PATIENT_SECONDS
 from tests.sampling import sampled
 from zraft.net.dealer import Dealer
+from zraft.net.handshakes import open_monitor
 from zraft.net.options import set_options
 
 pytestmark = pytest.mark.slow
@@ -84,3 +87,24 @@ def test_an_idle_connection_gets_no_heartbeats(kind):
         other.settimeout(1.2)
         with pytest.raises(TimeoutError):
             other.recv(1)
+
+
+def test_unread_monitor_events_block_nothing(context):
+    """libzmq sends them with blocking calls, mostly from the thread that serves all connections."""
+    router = context.socket(zmq.ROUTER)
+    monitor = open_monitor(router, zmq.EVENT_BIND_FAILED)
+
+    def cause_events():
+        for _ in range(3_000):  # more than the default high-water marks of both ends
+            with suppress(zmq.ZMQError):
+                router.bind(f"tcp://127.0.0.1:{taken.getsockname()[1]}")
+
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        (thread := threading.Thread(target=cause_events)).start()
+        thread.join(PATIENT_SECONDS)
+        was_blocked = thread.is_alive()
+        for _ in range(3_000):
+            monitor.recv_multipart()
+        thread.join()
+    router.disable_monitor()
+    assert not was_blocked

@@ -11,6 +11,7 @@ from tests.unit.ports.port_bench import MIB, is_closed, is_disconnected, needs_c
 from zraft.flow.limits import MAX_UNREAD_BYTES
 from zraft.ports import guard, router, slots
 from zraft.ports.connection import BorrowedSocket, Counters
+from zraft.ports.guard import Guard
 from zraft.ports.input_limit import InputLimit
 from zraft.ports.send_queues import SendQueues
 
@@ -213,3 +214,12 @@ def test_heartbeats_never_add_up_to_a_backlog():
     limit, sender = InputLimit(), Sender()
     for _ in range(100):
         assert limit.find_excess([sender.deliver(36_000, 40)], 3600) == []
+
+
+@pytest.mark.parametrize(("what", "is_closed"), [("client", False), ("peer", True)])
+def test_only_clients_may_trickle_bytes_that_are_never_read(context, what, is_closed):
+    """Those of a client are ZeroMQ's heartbeats. Those of a peer are Raft's, which a stalled actor leaves unread."""
+    guard, sender = Guard(context.socket(zmq.ROUTER), what, False), Sender()
+    guard.set_limits(10, MIB)
+    assert any(guard._input.find_excess([sender.deliver(6_000, 50)], 600.0) for _ in range(10)) == is_closed
+    guard.close()

@@ -172,3 +172,12 @@ def test_messages_to_operators_are_in_the_code(message):
     fragments = [[part.strip(" ,:;") for part in parts if part.strip(" ,:;")] for parts in clauses]
     assert any(fragments)
     assert [each for each in fragments if each and not is_in_one_string(each)] == []
+
+
+def test_each_reliance_on_libzmq_names_a_test():
+    section = PAGES["docs/internals/architecture.md"].split("### What zraft relies on in libzmq")[1].split("\n#")[0]
+    rows = [line for line in section.splitlines() if line.startswith("|")][2:]
+    named = [re.findall(r"`([\w/]+\.py)::(\w+)`", row) for row in rows]
+    assert rows and all(named)
+    for path, name in (each for row in named for each in row):
+        assert f"def {name}(" in (ROOT / "tests/unit" / path).read_text("utf-8")

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.loopback import needs_ipv6
 from tests.unit.eventually import eventually
 from zraft.system import connections as module
 from zraft.system.connections import Progress, TcpConnection
@@ -67,6 +68,27 @@ def test_a_connection_to_another_address_is_left_alone(ends):
     assert (reused.progress(), client.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)) == (Progress(), 4_000)
 
 
+@needs_ipv6
+def test_an_address_may_be_spelled_in_any_way():
+    with socket.create_server(("::1", 0), family=socket.AF_INET6) as server:
+        port = server.getsockname()[1]
+        with socket.create_connection(("::1", port)) as client, server.accept()[0] as other:
+            other.sendall(b"x")
+            client.sendall(client.recv(1))
+            assert TcpConnection(client.fileno(), "0:0::0001%lo", port).progress() != Progress()
+
+
+def test_without_the_timeout_a_closed_connection_delivers_nothing_later(ends):
+    """Or a write of a client that has given up and exited could arrive minutes later."""
+    client, other, connection = ends
+    fill(client)
+    connection.take_over_timeout()
+    client.close()
+    with pytest.raises(ConnectionResetError):
+        while other.recv(1 << 20):
+            pass
+
+
 def test_sockets_of_other_libraries_stay_blocking(ends):
     """Python would make them non-blocking if the program has set a default socket timeout."""
     client, _, connection = ends
@@ -120,6 +142,12 @@ STATES = {
 def test_the_statistics_are_interpreted(ends, monkeypatch, fields, expected):
     report_tcp_info(monkeypatch, sent_bytes=1, received_bytes=1, **fields)
     assert ends[2].progress() == expected
+
+
+def test_only_a_closed_window_counts_as_blocked():
+    """On a long link, a retransmission may be on its way."""
+    assert Progress(5, 0.2, True).is_blocked(4)
+    assert not any(each.is_blocked(4) for each in (Progress(5, 0, True), Progress(5, 2, True), Progress(5, 0.2)))
 
 
 @pytest.mark.parametrize("counters", [("sent_bytes", "received_bytes"), ("sent_bytes",), ("received_bytes",), ()])

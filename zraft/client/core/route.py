@@ -383,7 +383,7 @@ class Route:
         del self.links[link.endpoint]
         self.dropped.add(link.endpoint)
         if link.endpoint in self.given:
-            self.links[link.endpoint] = Link(link.endpoint)  # opened again when it is needed
+            self.links[link.endpoint] = Link(link.endpoint, link.round_trip_seconds)  # opened again when it is needed
 
     def hang_up(self, link: Link) -> None:
         """Close the socket of `link`. The next send reopens it.
@@ -443,8 +443,7 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
         return f"timed out; {call.shortage}", Reason.OTHER
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.send_failed_at is None
-        why = "does not respond" if reachable else call.link.last_error or "cannot be reached"
-        return f"{call.link.endpoint} {why}", Reason.OTHER
+        return f"{call.link.endpoint} {call.link.describe_failure(reachable)}", Reason.OTHER
     if not any(link.connected for link in route.links.values()):
         for link in route.links.values():
             if link.last_error:
