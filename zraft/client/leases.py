@@ -43,7 +43,7 @@ class LeaseState(_LeaseFields):
     Attributes:
         id: The id of the lease.
         ttl: How many seconds the lease lasts after a renewal.
-        left: The seconds until it expires.
+        left: The seconds until it expires, or 0 if its time is up and the cluster has yet to remove it.
         revision: The store's revision at the time of the response.
         keys: The keys attached to the lease, or None if they were not requested.
         owner: From `show_lease` and `leases`: the name of the restricted client that granted the lease. It is "" if an

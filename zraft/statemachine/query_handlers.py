@@ -224,7 +224,7 @@ def _contenders(store: Store, name: bytes, limit: int, with_processes: bool = Fa
 
 def _lease(store: Store, step: int, lease_id: int, now_ms: int, permissions: Permissions | None) -> Work[bytes]:
     lease = store.leases.by_id.get(lease_id)
-    if lease is None or lease.expires_ms <= now_ms:
+    if lease is None:  # only the log ends a lease: the next leader's clock may be behind `now_ms`
         raise Rejected(ResultCode.LEASE_UNKNOWN, lease_id)
     if permissions is not None:  # whoever may read a lease's keys may also see when they expire
         leased = store.leases.keys_of(lease_id)
@@ -237,7 +237,8 @@ def _lease(store: Store, step: int, lease_id: int, now_ms: int, permissions: Per
     keys = yield from smallest(keys, len(keys), step)
     owner = Packer().pack(lease.owner if permissions is None or lease.owner == permissions.name else "")
     rows = yield from pack_rows(keys, step)
-    return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, rows, revision, owner, Packer().pack(lease.process))
+    left_ms = max(0, lease.expires_ms - now_ms)
+    return pack_array(_OK, lease.ttl_ms, left_ms, rows, revision, owner, Packer().pack(lease.process))
 
 
 def _leases(
@@ -256,13 +257,11 @@ def _leases(
     revision, leases, limit = store.revision, store.leases.by_id.copy(), min(limit, MAX_LEASES)
     yield len(leases) // 8  # for the copy
     ids = (
-        lease_id
-        if (after is None or lease_id > after) and lease.expires_ms > now_ms and owner in ("", lease.owner)
-        else None
+        lease_id if (after is None or lease_id > after) and owner in ("", lease.owner) else None
         for lease_id, lease in leases.items()
     )
     found = yield from smallest(ids, limit + 1, step)
-    rows = [(lease_id, leases[lease_id].ttl_ms, leases[lease_id].expires_ms - now_ms) for lease_id in found[:limit]]
+    rows = [(each, leases[each].ttl_ms, max(0, leases[each].expires_ms - now_ms)) for each in found[:limit]]
     # The owners are a field of their own, because released clients expect exactly three in a row.
     owners = yield from pack_rows([leases[lease_id].owner for lease_id in found[:limit]], step)
     return pack_array(_OK, (yield from pack_rows(rows, step)), len(found) > limit, revision, owners)

@@ -4,7 +4,7 @@ Safety rule: leases-last.
 """
 
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
-from zraft.protocol.codec import Op, Query, ResultCode, pack_batch
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_query, pack_batch
 from zraft.protocol.txn_schema import Delete, Put
 from zraft.statemachine import leases, write_set
 
@@ -22,6 +22,18 @@ def test_lease_expires_at_the_first_entry_past_its_ttl_and_deletes_its_keys(user
     gone = user.query(Query.CHANGES, 2, b"", None)[1][:2]
     assert gone == ((b"a", None, 3, 0, 0, 0, None), (b"b", None, 3, 0, 0, 0, None)), "in the order of keys"
     assert user.query(Query.LEASE, 7) == (ResultCode.LEASE_UNKNOWN, 7)
+
+
+def test_a_lease_is_shown_until_the_log_ends_it(user):
+    """The clock of a leader that appends nothing runs ahead of the log, and the next leader continues from the log."""
+
+    def query(*arguments):
+        return decode_result(user.machine.query(encode_query(*arguments), user.time_ms + 6_000))
+
+    user.do(Op.GRANT, 7, 5_000)
+    assert query(Query.LEASE, 7)[:3] == (0, 5_000, 0)
+    assert query(Query.LEASES, None, 10)[1] == ((7, 5_000, 0),)
+    assert user.do(Op.RENEW, (7,))[1] == (5_000,)
 
 
 def test_contenders_are_indexed_in_order_of_arrival(user):
