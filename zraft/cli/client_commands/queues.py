@@ -233,8 +233,8 @@ def _why_kept(client: Client, queue: bytes, job: bytes) -> str:
 def purge_command(session: CliSession, state: str | None, yes: bool, name: str) -> None:
     """Remove the waiting and delayed jobs of the queue NAME, after a confirmation.
 
-    Jobs that a worker holds are kept, as are those added after the command started. A large purge is not atomic, but
-    it is safe to interrupt.
+    Jobs that a worker holds are kept, as are those that were added, or failed for the first time, after the command
+    started. A large purge is not atomic, but it is safe to interrupt.
     """
     from zraft.client.waiting import finish
     from zraft.recipes.adapters import awaited

@@ -41,6 +41,7 @@ class Record(NamedTuple):
     failed_at: int = 0
     error: str = ""
     has_crashed: bool = False
+    create_revision: int = 0  # of its key, if it was read
 
     @property
     def error_bytes(self) -> int:
@@ -85,7 +86,8 @@ def parse(layout: Layout, entry: KeyValue) -> Record | None:
     if fields is None or not is_id(job_id) or layout.record_key(job_id) != entry.key:
         return None
     position, attempts, failed_at, kind, error = fields.groups()
-    return Record(job_id, position, int(attempts), int(failed_at), error.decode(errors="replace"), kind == b"crashed")
+    text = error.decode(errors="replace")
+    return Record(job_id, position, int(attempts), int(failed_at), text, kind == b"crashed", entry.create_revision)
 
 
 def parse_all(layout: Layout, entries: Iterable[KeyValue]) -> list[Record]:

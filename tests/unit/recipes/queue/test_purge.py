@@ -1,6 +1,7 @@
 """Purging a queue."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -70,3 +71,22 @@ async def test_the_largest_payloads_and_names_are_purged(node, level, name_bytes
         await queue.put(bytes(value_bytes))
     assert await purge(node.client, name) == jobs
     assert await queue.size() == 0
+
+
+@in_virtual_time
+async def test_a_job_that_is_retried_meanwhile_is_removed_but_a_new_one_is_not(node):
+    async def fail_next():
+        with suppress(ValueError):
+            async with await queue.take(0):
+                raise ValueError
+
+    queue = AsyncQueue(node.client, "jobs", retry_delay=0)
+    await queue.put("old")
+    await fail_next()
+    run = Purge(awaited(node.client), b"jobs", None, await node.client.revision())
+    await queue.put("new")
+    for _ in range(2):  # the second failure moves the old job behind the new one
+        await fail_next()
+    await queue.put("newest")
+    assert not await run.remove_page()
+    assert [entry.value for entry in await node.client.range("jobs/items/")] == [b"new", b"newest"]

@@ -43,10 +43,14 @@ class Purge:
         """Remove the next items, and return whether more follow."""
         items, following = await list_items(self._client, self._name, self._state, self._start, PAGE_ITEMS)
         jobs = [item for item in items if is_id(item.id)]
-        await self._cancel([job for job in jobs if job.entry.create_revision <= self._revision])
+        await self._cancel([job for job in jobs if self._has_existed(job)])
         self.foreign += len(items) - len(jobs)
         self._start = following
         return bool(following)
+
+    def _has_existed(self, job: ListedItem) -> bool:
+        """A retry renames the item, but keeps its record. A job that has only just got a record looks new."""
+        return any(each is not None and each.create_revision <= self._revision for each in (job.entry, job.record))
 
     async def sweep(self) -> None:
         """Delete the records of the jobs that older workers and tools have removed."""
