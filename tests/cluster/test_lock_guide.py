@@ -96,6 +96,15 @@ def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(clus
         assert "leading" not in standby.log() and "Traceback" not in first.log() + second.log() + standby.log()
 
 
+def test_a_candidate_campaigns_again_after_each_loss(cluster, start):
+    service = start("shop.standby")
+    with cluster.client() as client:
+        for turn in (1, 2, 3):
+            eventually(f"turn {turn} has begun", lambda turn=turn: service.log().count("leading") == turn, 60)
+            assert client.delete_prefix("locks/primary/") == 1
+    assert "still blocks" not in service.log() and "Traceback" not in service.log()
+
+
 def test_a_job_that_has_lost_its_lock_cannot_write_or_release_the_next_one(cluster, start, tmp_path):
     def next_holder():
         eventually("a job has started", lambda: len(list(tmp_path.glob("job-*"))) == 1 + len(lost), 60)

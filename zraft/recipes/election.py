@@ -152,7 +152,7 @@ class Election(_Election):
                 self.resign()
 
     def observe(self) -> Leaders:
-        """Return an endless iterator over the current leader and each later one.
+        """Return an endless iterator over the current leader and later ones. It skips those that came and went.
 
         It waits through outages, and while there is no leader. Between its steps it holds nothing that must be closed.
         """
@@ -236,7 +236,7 @@ class AsyncElection(_Election):
                 await self.resign()
 
     def observe(self) -> AsyncLeaders:
-        """Return an endless iterator over the current leader and each later one.
+        """Return an endless iterator over the current leader and later ones. It skips those that came and went.
 
         It waits through outages, and while there is no leader. Between its steps it holds nothing that must be closed.
         """

@@ -49,7 +49,7 @@ class _Party(LockBase):
             # A program that joins again when it sees `lost` must not fail because the background rejoin was faster.
             if not (ticket.acquisition.lost or ticket.acquisition is self._interrupted):
                 raise InvalidRequest(f"{self._title}: this object has already joined; use one object per member")
-            await self._end(ticket)
+            await self._end(ticket, 0)  # without a wait, during which `leave` would find nothing to end
         self._has_left = False
         if not await self._enter("join", value, timeout) and not self._has_left:
             raise Unavailable(f"{self._title}: could not join within the timeout")

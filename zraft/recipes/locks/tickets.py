@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import os
 import threading
 from collections.abc import Iterator
@@ -37,6 +38,8 @@ from zraft.client.waiting import TASKS
 from zraft.recipes.adapters import caller
 from zraft.recipes.locks.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
 from zraft.recipes.waiting import Deadline
+
+log = logging.getLogger("zraft.client")
 
 _in_context: ContextVar[tuple[ref[Ticket], ...]] = ContextVar("zraft_tickets", default=())
 """The tickets of this context, which child tasks and `asyncio.to_thread` inherit."""
@@ -74,6 +77,20 @@ class Ticket:
         self.admitted = acquisition._client.waiting.signal()
         self.is_withdrawn = False
         self.replaces_lost = False
+        self._until_warning: Deadline | None = None
+
+    def warn_if_forgotten(self) -> None:
+        """Note that this ticket keeps a caller waiting. If it is lost, and no block will release it, only the user can.
+
+        Admitting the caller would be wrong, because the old holder may still be working.
+        """
+        if self.block is None and self.acquisition.lost:
+            terms = self.acquisition._terms
+            self._until_warning = self._until_warning or Deadline(terms.ttl)
+            if self._until_warning.expired:
+                self._until_warning = Deadline()
+                advice = "call release() or resign() before you acquire it or campaign again"
+                log.warning("%r was lost, but still blocks its object: %s", terms.name.decode(errors="replace"), advice)
 
     @property
     def is_handed_over(self) -> bool:
@@ -174,7 +191,10 @@ class Tickets:
         self._owners.add(ticket.owner)
         self._queued.add(ticket)
         self._queue.append(ticket)
-        while ticket not in self.admitted():
+        while ticket not in (admitted := self.admitted()):
+            if ticket in self._queue[self._capacity : self._capacity + 1]:  # one caller is enough to check them all
+                for each in admitted:
+                    each.warn_if_forgotten()
             if deadline.expired or ticket.is_withdrawn:
                 return False
             await ticket.admitted.wait(min(POLL_SECONDS, deadline.remaining))

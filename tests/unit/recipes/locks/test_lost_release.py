@@ -94,14 +94,15 @@ async def test_a_responsive_cluster_has_deleted_the_key_before_the_client_can_cl
 
 
 @in_virtual_time
-async def test_acquiring_again_without_a_release_gives_the_deletion_a_second(node):
+async def test_acquiring_again_without_a_release_does_not_wait_for_the_deletion(node):
     lock = AsyncLock(node.client, "a", ttl=1)
     await lock.acquire()
     await lose_in_an_outage(node, lock)
     began = node.now
     with pytest.raises(OutcomeUnknown):
         await lock.acquire(blocking=False)
-    assert node.now - began == pytest.approx(2, abs=0.15)  # and another for the new attempt
+    assert node.now - began == pytest.approx(1, abs=0.15)  # for the new attempt
+    assert await keys_after_the_outage(node) == []
 
 
 @pytest.mark.parametrize("level", [5])
