@@ -251,8 +251,10 @@ def guard_soon(lease: AnyLease, key: bytes, create_revision: int) -> None:
         lease._keep()
 
 
-def unguard(lease: AnyLease) -> None:
-    lease._kept.guard = None
+def unguard(lease: AnyLease, create_revision: int) -> None:
+    """Undo `guard`, unless the lease guards a later key by now."""
+    if (guard := lease._kept.guard) is not None and guard.create_revision == create_revision:
+        lease._kept.guard = None
 
 
 def note_deleted(lease: AnyLease, create_revision: int) -> None:

@@ -48,7 +48,7 @@ def growing(weak_dict):
     def add(frame, event, result):
         if event == "return" and frame.f_code.co_name in ("keys", "items") and len(added) < 3:
             added.append(Mock())
-            weak_dict[added[-1]] = None
+            weak_dict[added[-1]] = added[-1]
 
     previous = sys.getprofile()
     sys.setprofile(add)
@@ -64,7 +64,7 @@ def test_a_queue_closes_while_another_thread_gets_a_lease(client):
     queue = Queue(client, "jobs")
     queue.put("a")
     job = queue.take()
-    with growing(queue._intake._claimer._leases):
+    with growing(queue._intake._claimer._uses):
         queue.close()
     assert job.lost
 

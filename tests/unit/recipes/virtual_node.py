@@ -53,6 +53,11 @@ class VirtualNode:
         """Let time pass within a callback."""
         self._scheduler.now_us += int(seconds * 1e6)
 
+    def pause(self, seconds):
+        """Run none of the program's callbacks for this time, while the node goes on."""
+        loop = self._program.loop
+        loop.paused_until_us = max(loop.paused_until_us, self._scheduler.now_us + int(seconds * 1e6))
+
     async def until_renewing(self, seconds):
         await self._program.until_renewing(seconds)
 

@@ -31,8 +31,8 @@ A job without a worker can also be canceled. Once a record says that a job has c
 of N, until the job fails in another way.
 
 Three words describe what can go wrong. A job has *crashed* if its claim has ended without an outcome, whatever the
-cause. A worker is *stuck* while its handler runs on after the job was withdrawn. A claim is *dropped* when its worker
-stops renewing it.
+cause. A worker is *stuck* while its handler runs on after the job was withdrawn. A claim is *given up* when its worker
+ends it without an outcome.
 """
 
 from zraft.recipes.queue.api import AsyncQueue, Queue

@@ -7,12 +7,24 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, NamedTuple, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakValueDictionary
 
 from zraft.client import leases as client_leases
 from zraft.client import txn
-from zraft.client.adapters import AnyLease, abandon_after, abandon_when_dropped, guard_soon, resume, revoke, unguard
+from zraft.client.adapters import (
+    AnyLease,
+    abandon,
+    abandon_after,
+    abandon_when_dropped,
+    clean_up,
+    guard_soon,
+    loss_of,
+    resume,
+    revoke,
+    unguard,
+)
 from zraft.client.cluster_level import shows_below
+from zraft.client.leases import Loss
 from zraft.client.long_poll import long_poll
 from zraft.client.namespace import full_request
 from zraft.client.operations import OPERATIONS
@@ -27,12 +39,24 @@ from zraft.recipes.queue.layout import Layout
 from zraft.recipes.waiting import Deadline, patient_timeout
 
 
+class Use(NamedTuple):
+    """What a lease is used for: the claim `key`, created at the revision `token`. Both are empty while not known."""
+
+    lease_id: int
+    key: bytes = b""
+    token: int = 0
+
+    @property
+    def exists(self) -> list[txn.Comparison]:
+        """Not `Item.held`: after an outage the claim may have survived although its lease counts as lost here."""
+        return [txn.key(self.key).create_revision == self.token, txn.key(self.key).lease == self.lease_id]
+
+
 class Claim(NamedTuple):
-    """A claim with this `key`, created at the revision `token`. `entry` is the job as it was before."""
+    """`entry` is the job as it was before the claim."""
 
     lease: AnyLease
-    key: bytes
-    token: int
+    use: Use
     entry: KeyValue
 
 
@@ -51,8 +75,12 @@ class Claimer:
     a claim has ended, its lease is a *spare* for the next one. A spare is renewed for only one more `ttl`, so an idle
     worker writes nothing.
 
-    A claim that is given up may have been applied, which uses up an attempt. So it waits for its response through an
-    outage or a slow transfer, until the caller's deadline or `close`.
+    Several threads or tasks can try to end one claim: its handler, its timeout and `close`. A late one must not touch
+    the lease, which may have the next job by then. So `_uses` has each claim from before its request until its end, and
+    only the caller that pops it decides on the lease: it becomes a spare after a release, and is given up otherwise.
+
+    A request for a claim may have been applied although it times out, which uses up an attempt. So it waits for its
+    response through an outage or a slow transfer, until the caller's deadline or `close`.
     """
 
     def __init__(self, client: RecipeClient, layout: Layout, ttl: float) -> None:
@@ -60,7 +88,7 @@ class Claimer:
         self._name = layout.name
         self._ttl = ttl
         self._scan = Scan(client, layout)
-        self._leases: WeakKeyDictionary[AnyLease, None] = WeakKeyDictionary()  # ordered, so that simulations repeat
+        self._uses: WeakValueDictionary[Use, AnyLease] = WeakValueDictionary()
         self._spares: list[AnyLease] = []
         self._until_closed = Deadline()
 
@@ -82,44 +110,47 @@ class Claimer:
         while True:
             deadline.raise_if_interrupted()  # an earlier `close` would not end the wait
             lease = self._spare_lease() or await self._new_lease()
+            self._uses[use := Use(lease.id)] = lease
             try:
-                request = full_request(client.prefix, cast(Request, next(OPERATIONS.txn(compare, writes(lease)))))
+                request = full_request(client.prefix, _request(compare, writes(lease)))
                 ends_at = client.waiting.now() + patient_timeout(client, deadline)
-                return self._outcome(lease, await long_poll(client.root, request, ends_at, interruptible))
+                return self._outcome(lease, use, await long_poll(client.root, request, ends_at, interruptible))
             except LeaseNotFound:
                 continue
             except BaseException as error:
                 if shows_below(error, LEVEL_5):
-                    self._add_spare(lease)
+                    self._add_spare(use)
                 else:
-                    await self.revoke([lease])  # the claim may have been applied, or may still be
+                    await self.give_up([use])  # the claim may have been applied, or may still be
                 raise
 
-    def _outcome(self, lease: AnyLease, result: txn.TxnResult) -> Claim | None:
+    def _outcome(self, lease: AnyLease, previous: Use, result: txn.TxnResult) -> Claim | None:
         entry = result.results[-1] if result.succeeded else None
         if entry is None:
-            self._add_spare(lease)
+            self._add_spare(previous)
             return None
-        claim_key = claim_of(self._name, entry.key)
-        guard_soon(lease, claim_key, result.revision)
-        return Claim(lease, claim_key, result.revision, entry)
+        use = Use(lease.id, claim_of(self._name, entry.key), result.revision)
+        self._uses[use] = lease  # first, so that `close` sees the lease at all times
+        self._uses.pop(previous, None)
+        guard_soon(lease, use.key, use.token)
+        return Claim(lease, use, entry)
 
     async def release(self, claim: Claim, operations: list[txn.Operation], timeout: float | None = None) -> Release:
         """End a claim together with these operations."""
         result = await self._end(claim, operations, timeout)
         if result.succeeded:
-            self._add_spare(claim.lease)
+            self._add_spare(claim.use)
         return Release(result.succeeded, result.results)
 
     async def release_and_claim(self, claim: Claim, operations: list[txn.Operation]) -> Release:
         """Like `release`, and claim the oldest job with the same lease if that takes no further request.
 
-        After an error, the caller must release `claim` or else revoke its lease, which may hold the next claim.
+        After an error, the caller must release `claim` or else give it up, because its lease may hold the next claim.
         """
 
         async def in_one_request() -> Release:
             result = await self._end(claim, operations, inf, txn.claim(self._name, claim.lease.id))
-            following = self._outcome(claim.lease, result) if result.succeeded else None
+            following = self._outcome(claim.lease, claim.use, result) if result.succeeded else None
             return Release(result.succeeded, result.results, following)
 
         return await self._client.level.choose(LEVEL_5, in_one_request, partial(self.release, claim, operations))
@@ -127,31 +158,53 @@ class Claimer:
     async def _end(
         self, claim: Claim, operations: list[txn.Operation], timeout: float | None, *last: txn.Operation
     ) -> txn.TxnResult:
-        unguard(claim.lease)  # deleting the claim must not cost the lease, which the next job reuses
-        return await self._client.txn(_exists(claim), [*operations, txn.delete(claim.key), *last], timeout=timeout)
+        use = claim.use
+        unguard(claim.lease, use.token)  # deleting the claim must not cost the lease, which the next job reuses
+        return await self._client.txn(use.exists, [*operations, txn.delete(use.key), *last], timeout=timeout)
 
     async def write(self, claim: Claim, operations: list[txn.Operation]) -> bool:
         """Execute these operations if the claim still exists, and return whether it does."""
-        return (await self._client.txn(_exists(claim), operations)).succeeded
+        return (await self._client.txn(claim.use.exists, operations)).succeeded
 
-    async def revoke(self, leases: Iterable[AnyLease], seconds: float = inf) -> None:
+    async def give_up(self, uses: Iterable[Use], seconds: float = inf) -> None:
+        """End these claims without an outcome, unless they have ended. After `seconds`, go on in the background."""
         deadline = Deadline(min(seconds, client_leases.REVOKE_SECONDS))
-        for lease in leases:
-            with suppress(ZraftError):  # it is no longer renewed, so it will expire
-                await revoke(lease, deadline.remaining)
+        pending: dict[AnyLease, Use] = {}
+        for use in uses:
+            lease = self._uses.pop(use, None)
+            # A claim can survive the timeout of its lease, but no other loss.
+            if lease is not None and (not lease.lost or (use.token and loss_of(lease) is Loss.TIMED_OUT)):
+                abandon(lease)  # before the first wait, which may be canceled
+                pending[lease] = use
+        try:
+            with suppress(ZraftError):
+                while pending and not deadline.expired:
+                    lease, use = next(iter(pending.items()))
+                    with suppress(LeaseNotFound):
+                        if loss_of(lease) is None:
+                            await revoke(lease, deadline.remaining)
+                        else:  # a restored cluster may have given this lease id to another client
+                            await self._client.txn(use.exists, [txn.delete(use.key)], timeout=deadline.remaining)
+                    del pending[lease]
+        finally:
+            for lease, use in pending.items():
+                deletion = _request(use.exists, [txn.delete(use.key)])
+                clean_up(lease, client_leases.revoke(lease.id) if loss_of(lease) is None else deletion)
 
     async def close(self, seconds: float) -> None:
         """End all claims, including those in flight. Later calls work as before."""
         until_closed, self._until_closed = self._until_closed, Deadline()
+        spares = {Use(lease.id): lease for lease in iter(self._spare_lease, None)}
+        self._uses.update(spares)
+        # `valuerefs` is atomic, whereas an iteration fails if another thread adds a lease.
+        uses = [each.key for each in self._uses.valuerefs()]
         until_closed.interrupt()
-        # `keyrefs` is atomic, whereas an iteration fails if another thread adds a lease.
-        leases = [lease for each in self._leases.keyrefs() if (lease := each()) is not None]
-        self._spares.clear()
-        await self.revoke(leases, seconds)
+        await self.give_up(uses, seconds)
 
-    def _add_spare(self, lease: AnyLease) -> None:
-        abandon_after(lease, self._ttl)
-        self._spares.append(lease)
+    def _add_spare(self, ended: Use) -> None:
+        if (lease := self._uses.pop(ended, None)) is not None:
+            abandon_after(lease, self._ttl)
+            self._spares.append(lease)
 
     def _spare_lease(self) -> AnyLease | None:
         while True:
@@ -165,11 +218,8 @@ class Claimer:
     async def _new_lease(self) -> AnyLease:
         lease = await self._client.lease(self._ttl)
         abandon_when_dropped(lease)  # a garbage-collected job returns to the queue
-        self._leases[lease] = None
         return lease
 
 
-def _exists(claim: Claim) -> list[txn.Comparison]:
-    """Not `Item.held`: after an outage the claim may have survived although its lease counts as lost here."""
-    stored = txn.key(claim.key)
-    return [stored.create_revision == claim.token, stored.lease == claim.lease.id]
+def _request(compare: list[txn.Comparison], writes: list[txn.Operation]) -> Request:
+    return cast(Request, next(OPERATIONS.txn(compare, writes)))

@@ -27,9 +27,10 @@ from contextlib import suppress
 from copy import copy
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
-from zraft.client.adapters import abandon, full_key, note_deleted
+from zraft.client.adapters import full_key, note_deleted
 from zraft.client.txn import Comparison, Held, Operation, delete
 from zraft.errors import OutcomeUnknown, PermissionDenied, QuotaExceeded, ZraftError
 from zraft.recipes.adapters import RecipeClient
@@ -74,7 +75,7 @@ class Delivery:
         self._claimer = claimer
         self._claim: Claim | None = claim
         self._ends: list[State] = []  # a list, because appending is atomic
-        self._fence = full_key(claim.lease, claim.key)
+        self._fence = full_key(claim.lease, claim.use.key)
         self._pid = os.getpid()
         self._unknown: str | None = None  # the error of a request that may have ended the claim
         self._stored: Record | None = None  # as far as this delivery has read or written it
@@ -85,7 +86,7 @@ class Delivery:
         # A job that no queue has written gets a valid position if it is renamed.
         self._position = position_of(self.name) if is_id(self.name) else source.layout.new_name()
         self.attempts = used_attempts(claim.entry) + 1
-        self.token = claim.token
+        self.token = claim.use.token
 
     def __str__(self) -> str:
         # A producer can write any key, so the id could forge a line of the log.
@@ -158,7 +159,9 @@ class Delivery:
         """Count this attempt of a crashed job, which its claim has not done. This is safe to repeat."""
         assert self._record is not None
         self._record = self._record._replace(attempts=self.attempts)
-        await self._store(self._record)
+        if not await self._store(self._record) and (stored := self._stored) is not None and stored.has_crashed:
+            # A full quota rejects even one more digit. Without the mark of a crash, the item counts the attempts.
+            await self._store(stored._replace(has_crashed=False))
 
     async def _store(self, wanted: Record) -> bool:
         """Write the record while the claim lasts, and return whether the cluster has accepted that."""
@@ -170,7 +173,7 @@ class Delivery:
             if await self._claimer.write(claim, [record.put(self._source.layout)]):
                 self._stored = record
             else:
-                self._drop()
+                await self.give_up(0)
             return True
 
         return is_id(self.name) and await with_room_for(wanted, self._stored, write)
@@ -241,7 +244,7 @@ class Delivery:
         return was_held
 
     async def put_back(self, delay: float = 0.0, timeout: float | None = None) -> bool:
-        """Undo this delivery, and return whether the job got the delay. If the request fails, the claim expires."""
+        """Undo this delivery, and return whether the job got the delay. The claim ends in any case."""
         count = self.attempts - 1
         stored = self._stored
         record = stored._replace(attempts=count) if stored is not None and stored.has_crashed else None
@@ -255,15 +258,16 @@ class Delivery:
                     return True
             await self._moves(timeout).in_place(count, record, mark)
         except ZraftError as error:
-            self._drop()
             log.warning("%s could not be put back, so this attempt may count: %s", self, error)
+        finally:
+            await self.give_up(0)
         return False
 
-    async def give_up(self) -> None:
+    async def give_up(self, seconds: float = inf) -> None:
         """Let other workers have the job if it still has its claim, because nobody is going to end that."""
         claim = self._claim
         if claim is not None:
-            await self._claimer.revoke([claim.lease])
+            await self._claimer.give_up([claim.use], seconds)
 
     def warn_of_loss(self) -> None:
         """Explain why a finished job was not acknowledged."""
@@ -295,11 +299,5 @@ class Delivery:
             self._ends.append(State.SETTLED)
             self._claim = None
         else:
-            self._drop()
+            await self.give_up(0)
         return result
-
-    def _drop(self) -> None:
-        """Stop renewing the claim."""
-        claim = self._claim
-        if claim is not None:  # otherwise another thread has ended it, and its lease may have a new claim
-            abandon(claim.lease)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -14,6 +15,8 @@ from zraft.recipes.queue.delivery import Delivery, Source
 from zraft.recipes.queue.layout import Mark, is_id, mark_of, seconds_until_due
 from zraft.recipes.queue.search import Search
 from zraft.recipes.waiting import Deadline, patient_timeout, pause, retrying
+
+log = logging.getLogger("zraft.recipes.queue")
 
 MAX_DELIVERIES_IN_PLACE = 3
 """A job that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
@@ -35,7 +38,8 @@ class Intake:
     async def take(self, deadline: Deadline) -> Delivery | None:
         """Wait for a job, through any outage. Return None at the deadline, or raise `Closed` if it is interrupted.
 
-        The caller must `start` the delivery or put it back.
+        The caller must `start` the delivery or put it back. After its last wait, it must check that it is not lost:
+        another worker may have finished the job, or moved its record, and with it the job's id.
         """
         delivery = await retrying(self.client, deadline, partial(self._take, deadline))
         if deadline.is_interrupted:
@@ -55,7 +59,7 @@ class Intake:
         return None
 
     async def accept(self, claim: Claim, deadline: Deadline) -> Delivery | None:
-        """Return the delivery of a claimed job, unless that is lost, not due, or has crashed too often to run now."""
+        """Return the delivery of a claimed job, unless that is not due, or has crashed too often to run now."""
         delivery = Delivery(self._source, self._claimer, claim)
         owed = self._owed_delay(claim)
         if owed:
@@ -63,9 +67,6 @@ class Intake:
             return None
         if claim.entry.version > 1 or records.may_have_record(self.layout, claim.entry):
             await self._prepare(delivery, deadline, delivery.load)
-        if delivery.is_lost:  # another worker may have finished the job, or moved its record, and with it the job's id
-            await delivery.put_back(timeout=patient_timeout(self.client, deadline))
-            return None
         if self._source.policy.is_exhausted(delivery.attempts - 1) or claim.entry.version > MAX_DELIVERIES_IN_PLACE:
             await self._prepare(
                 delivery, deadline, partial(delivery.fail_unstarted, patient_timeout(self.client, deadline))
@@ -77,9 +78,15 @@ class Intake:
         if delivery.has_crashed:
             await self._prepare(delivery, deadline, delivery.start)
 
+    async def put_back(self, delivery: Delivery, deadline: Deadline, delay: float = 0.0) -> bool:
+        """Undo a delivery that has not started, and return whether the job got the delay."""
+        if delivery.is_lost and not deadline.is_interrupted:
+            log.warning("%s lost its claim before it could start; if that repeats, raise the queue's ttl", delivery)
+        return await delivery.put_back(delay, patient_timeout(self.client, deadline))
+
     async def postpone(self, delivery: Delivery, seconds: float, deadline: Deadline) -> None:
         """Put a job back with a delay, without using up an attempt."""
-        if not await delivery.put_back(seconds, patient_timeout(self.client, deadline)):
+        if not await self.put_back(delivery, deadline, seconds):
             await pause(self.client, min(seconds, UNDELAYED_SECONDS), deadline)
 
     async def _prepare(self, delivery: Delivery, deadline: Deadline, step: Callable[[], Awaitable[object]]) -> None:

@@ -90,7 +90,7 @@ async def test_a_rejected_fence_of_an_earlier_key_does_not_cost_the_lease(node):
     lease = await node.client.lease(TTL)
     adapters.guard(lease, b"later", 1013)
     adapters.note_deleted(lease, 1007)
-    adapters.unguard(lease)
+    adapters.unguard(lease, 1013)
     adapters.note_deleted(lease, 1013)
     assert not lease.lost
 

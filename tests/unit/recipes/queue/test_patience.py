@@ -34,7 +34,7 @@ def delay_first_claim(node, seconds):
 
     def late(request_id, body, *status):
         if PAYLOAD in body:
-            node.block(seconds)
+            node.pause(seconds)
             node._respond = respond
         respond(request_id, body, *status)
 
@@ -173,13 +173,20 @@ async def test_a_stop_puts_back_a_claim_that_arrives_within_the_grace_period(nod
 
 
 @at_both_levels
+@pytest.mark.parametrize("claims_expire", [False, True])
 @in_virtual_time
-async def test_take_ends_at_its_timeout_if_every_claim_arrives_too_late(node, level):
-    queue = AsyncQueue(node.client, "jobs", ttl=1)
+async def test_take_ends_at_its_timeout_if_every_claim_arrives_too_late(node, level, claims_expire):
+    def late(request_id, body, *status):
+        if PAYLOAD in body:
+            node.pause(1.1)
+            node.store.time_ms += 1100 * claims_expire
+            node.store.machine.skip(node.store.machine.last_applied + 1, node.store.time_ms)
+        respond(request_id, body, *status)
+
+    queue = AsyncQueue(node.client, "jobs", ttl=1, retry_delay=0)
     await queue.put(PAYLOAD)
-    respond = node._respond
-    node._respond = lambda *response: (node.block(1.1 * (PAYLOAD in response[1])), respond(*response))
-    assert await queue.take(3) is None
-    assert node.now < 5
+    respond, node._respond = node._respond, late
+    assert await queue.take(6) is None
+    assert node.now < 8
     node._respond = respond
-    assert (await queue.take()).attempts == 1
+    assert ((await queue.take()).attempts > 1) == claims_expire

@@ -357,3 +357,17 @@ def test_a_name_keeps_its_count_and_mark_in_the_released_pattern(count, mark):
     for name in (first, second):
         assert (layout.is_id(name), layout.mark_of(name), int(name.partition(b"+")[2])) == (True, mark, count)
         assert layout.deliveries(zraft.KeyValue(name, b"", 1, 1, 1)) == count
+
+
+@at_level_5
+@in_virtual_time
+async def test_crashes_are_counted_although_a_full_quota_rejects_another_digit(node, level):
+    queue = AsyncQueue(node.client, "a/jobs", max_attempts=12, retry_delay=0)
+    await queue.put("crashes")
+    attempts = []
+    while len(attempts) < 20 and (job := await queue.take(0)):
+        attempts.append(job.attempts)
+        await queue.close()
+        if len(attempts) == 3:
+            limit_to_usage(node)
+    assert attempts == list(range(1, 13))

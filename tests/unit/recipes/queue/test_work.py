@@ -8,7 +8,7 @@ import pytest
 import zraft
 from tests.unit.recipes.queue.working import Handler, at_both_levels, at_level_5, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.client.adapters import abandon
+from zraft.client.leases import Loss
 from zraft.recipes import AsyncQueue
 from zraft.recipes.queue.claimer import Claimer
 from zraft.recipes.queue.work import QUOTA_RETRY_SECONDS
@@ -139,14 +139,16 @@ async def test_an_outage_does_not_prevent_a_stop(node, level):
 @pytest.mark.parametrize("error", [zraft.OutcomeUnknown, zraft.Unavailable, zraft.QuotaExceeded])
 @in_virtual_time
 async def test_a_failed_combined_request_neither_repeats_nor_strands_a_job(node, level, error, monkeypatch, caplog):
-    send = Claimer.release_and_claim
+    send = Claimer._end
 
-    async def fail(*arguments):
+    async def fail(self, claim, operations, timeout, *next_claim):
+        if not next_claim:
+            return await send(self, claim, operations, timeout)
         if error is zraft.OutcomeUnknown:
-            await send(*arguments)
+            await send(self, claim, operations, timeout, *next_claim)
         raise error("injected")
 
-    monkeypatch.setattr(Claimer, "release_and_claim", fail)
+    monkeypatch.setattr(Claimer, "_end", fail)
     handler = Handler()
     await (await filled(node, 3)).work(handler, until_empty=True)
     assert handler.values == [0, 1, 2]
@@ -164,7 +166,7 @@ async def test_a_job_that_lost_its_claim_is_reported_and_repeated(node, level, i
     async def handle(item):
         ids.append(item.id)
         if item.attempts == 1 and claim_survives:
-            abandon(item._delivery._claim.lease)
+            item._delivery._claim.lease._kept.lose(Loss.TIMED_OUT)
         elif item.attempts == 1:
             await node.client.delete(f"jobs/claims/{item.id}")
 

@@ -17,7 +17,7 @@ from zraft.recipes.queue.isolation.child import Failed, Job, Request, Response
 from zraft.recipes.queue.isolation.loading import describe_script, pickle_handler
 from zraft.recipes.queue.isolation.process import Child, Ended
 from zraft.recipes.queue.isolation.replacement import Budget
-from zraft.recipes.queue.runners import Caller, Failure, Handler, Result, Threads, format_handler
+from zraft.recipes.queue.runners import Caller, Failure, Handler, Result, Skipped, Threads, format_handler
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger("zraft.recipes.queue")
@@ -127,7 +127,7 @@ class _ChildCaller(Caller):
         try:
             self._child.send(job)
             while grace is None or not grace.expired:
-                message: Request | Failed | bool | None = self._child.receive()
+                message: Request | Failed | Skipped | bool | None = self._child.receive()
                 if isinstance(message, Request):
                     response = _respond(delivery, message)
                     self._spares_processes |= message.method == "acknowledge" and response.result is True
