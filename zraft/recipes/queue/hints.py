@@ -46,6 +46,7 @@ async def wait_for_items(client: RecipeClient, queue: bytes, deadline: Deadline)
         return checked_query(_WAIT, Query.AVAILABLE, name, wait_ms, False)
 
     async def send(request: Request) -> int:
+        # A slow link loses only this hint, because the caller's retry counts the jobs first.
         expires_at = ends_at + waiting.MIN_REQUEST_SECONDS
         count: int = await long_poll(client.root, request, expires_at, deadline.interruptible)
         return count

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+import zraft
 from tests.unit.recipes.replicated.priced_shop import load, saved, shop, total
 from tests.unit.recipes.replicated.scene import (
     before_writes_to,
@@ -133,3 +134,19 @@ async def test_a_command_that_was_rejected_is_not_sent_after_the_recovery(node):
         await seconds_until(node, lambda: not old.error)
         await old.call.visit()
         assert await old.call.total() == 0
+
+
+@in_virtual_time
+async def test_a_diverged_replica_resumes_at_a_round_trip_of_more_than_a_second(node, monkeypatch):
+    old = await diverge(node)
+    await asyncio.sleep(3)
+    send = node.client.txn
+
+    async def txn(*arguments, timeout=None, **options):
+        if timeout is not None and timeout < 1.2:
+            raise zraft.Unavailable("timed out")
+        return await send(*arguments, timeout=timeout, **options)
+
+    monkeypatch.setattr(node.client, "txn", txn)
+    await recover(node)
+    assert await seconds_until(node, lambda: not old.error) < 1.1

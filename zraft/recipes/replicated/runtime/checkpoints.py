@@ -21,6 +21,7 @@ from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import Reserve
 from zraft.recipes.replicated.store.layout import NO, YES, Layout
 from zraft.recipes.replicated.store.loading import read_status, request_checkpoint
+from zraft.recipes.waiting import transfer_timeout
 
 log = one_line_logger("zraft.recipes.replicated.checkpoints")  # not guaranteed, but kept for existing log filters
 
@@ -160,10 +161,13 @@ class Checkpointer:
         self._claim = claim
         await self._fenced([], also=[in_history])
 
-    async def _fenced(self, operations: list[Operation], claimed: bytes = YES, also: Sequence[Comparison] = ()) -> None:
+    async def _fenced(
+        self, operations: list[Operation], claimed: bytes = YES, also: Sequence[Comparison] = (), size_bytes: int = 0
+    ) -> None:
         self._reader.check()
         conditions = [*self._keys.writable(), key(self._keys.claim).mod_revision == self._claim, *also]
-        result = await self._client.txn(conditions, [*operations, put(self._keys.claim, claimed)])
+        timeout = transfer_timeout(self._client, size_bytes)
+        result = await self._client.txn(conditions, [*operations, put(self._keys.claim, claimed)], timeout=timeout)
         if not result.succeeded:
             raise ClaimLost
         self._claim = result.revision
@@ -175,14 +179,17 @@ class Checkpointer:
             raise _too_large(manifest)
         allocated = manifest.chunks - missing
         for group in manifest.groups(0, allocated):
-            await self._fenced(self._keys.chunk_puts(manifest, group, data))
+            await self._fenced(
+                self._keys.chunk_puts(manifest, group, data), size_bytes=len(group) * manifest.chunk_bytes
+            )
         return self._keys.chunk_puts(manifest, range(allocated, manifest.chunks), data)
 
     async def _publish(self, manifest: Manifest, chunks: list[Operation]) -> None:
         keys = self._keys
         writes = [*chunks, put(keys.manifest, manifest.encode())]
+        size_bytes = len(chunks) * manifest.chunk_bytes
         try:
-            await self._fenced(writes)
+            await self._fenced(writes, size_bytes=size_bytes)
         except QuotaExceeded:
             # The state has grown by more than its commands. As a last resort, use what this transaction makes obsolete.
             covered = await self._client.range(keys.log, where=[entry.mod_revision < manifest.revision + 1])
@@ -191,7 +198,9 @@ class Checkpointer:
             largest = [txn([], deletes[at : at + DELETE_KEYS]) for at in range(0, len(deletes), DELETE_KEYS)]
             trim = txn([key(keys.head).mod_revision == manifest.revision], [delete(prefix(keys.log))], largest)
             try:
-                await self._fenced([*writes, trim, delete(prefix(keys.slot(manifest.spare.slot)))])
+                await self._fenced(
+                    [*writes, trim, delete(prefix(keys.slot(manifest.spare.slot)))], size_bytes=size_bytes
+                )
             except QuotaExceeded:
                 raise _too_large(manifest) from None
 

@@ -28,7 +28,10 @@ from zraft.recipes.replicated.store.loading import request_checkpoint
 log = one_line_logger("zraft.recipes.replicated.engine")  # not guaranteed, but kept for existing log filters
 
 CHECKSUM_SECONDS = 2.0
-"""How long closing waits for the commands in flight, and then for the cluster to take a checksum."""
+"""How long closing waits for the commands in flight, and then for the cluster to take a checksum.
+
+If a slow link needs longer, the next replica to start asks for a checkpoint instead.
+"""
 
 
 class Progress(NamedTuple):

@@ -24,6 +24,8 @@ log = one_line_logger("zraft.recipes.replicated.lifecycle")  # not guaranteed, b
 
 RETRY_SECONDS = 0.5
 RECOVERY_POLL_SECONDS = 1.0
+RECOVERY_READ_SECONDS = 2.0
+"""Short, because closing waits for this small read, but longer than the round trip of a slow link."""
 
 
 class Lifecycle:
@@ -65,7 +67,7 @@ class Lifecycle:
                     await self._resume_if_recovered()
                 elif reader.rejection:
                     await self._resume_if_accepted()
-                elif not await self._advance(SILENCE_SECONDS):
+                elif not await self._advance(SILENCE_SECONDS):  # the watch stays open, so a slow change still arrives
                     raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
                 reader.outage = None
             except Diverged as error:
@@ -110,7 +112,7 @@ class Lifecycle:
         except Compacted as error:
             return await self._drop_watch(error)
         read = txn.range(txn.key(self._keys.recovered))
-        result = await self._client.txn([], [read], timeout=RECOVERY_POLL_SECONDS)  # closing waits for it
+        result = await self._client.txn([], [read], timeout=RECOVERY_READ_SECONDS)
         if (found := result.results[0]) and found[0].mod_revision != reader.recovered:
             reader.recovered = found[0].mod_revision
             await self._start_over("it was recovered")

@@ -19,6 +19,7 @@ from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.machine.records import WRITE_CHUNKS, Manifest
 from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.store.layout import Layout
+from zraft.recipes.waiting import transfer_timeout
 
 KEY_OVERHEAD_BYTES = 256  # what the quota charges for a key
 EXCHANGE_KEYS = 100  # with the chunks, below the limit on the operations of a transaction
@@ -99,6 +100,7 @@ class Reserve:
         result = await self._client.txn(
             [*self._keys.writable(), *conditions, *(key(name).version == 0 for name in chunks)],
             [*writes, *(put(name, blank) for name in chunks)],
+            timeout=transfer_timeout(self._client, len(chunks) * len(blank)),
         )
         if not result.succeeded:
             raise _Conflict
