@@ -1,12 +1,20 @@
 """Stand-ins for the servers that a mistyped address may lead to."""
 
 import socket
+import struct
 import threading
 from contextlib import suppress
 
+GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0")  # of version 3.0, which has no heartbeats
 PAGE = b"<p>Your request could not be understood.</p>\n" * 3000
 SETTINGS_AND_GOAWAY = bytes.fromhex("000006040000000000 000300000064 000008070000000000 0000000000000001")
 TLS_ALERT = bytes.fromhex("15 0303 0002 0246")
+
+
+def ready(kind):
+    """Return the command that ends a ZMTP handshake without authentication."""
+    command = b"\x05READY\x0bSocket-Type" + struct.pack(">I", len(kind)) + kind
+    return bytes([4, len(command)]) + command
 
 
 def _drain(connection):

@@ -13,8 +13,8 @@ from collections.abc import Container
 from contextlib import suppress
 from typing import NamedTuple
 
+from zraft.net.connections import TcpConnection
 from zraft.net.options import TCP_TIMEOUT_SECONDS
-from zraft.system.connections import TcpConnection
 
 _TCP_INFO = struct.Struct("=128xQ64xQQ")  # bytes received, sent and retransmitted, since Linux 4.19
 

@@ -10,12 +10,15 @@ from typing import NamedTuple
 from tests.unit.client.batches import singles
 from tests.unit.client.scripted_cluster import CLUSTER, A, B, C, Outcome, ok
 from zraft.client.core.core import ClientCore
+from zraft.flow.tcp_progress import Progress
+from zraft.net.connections import SMALL_BYTES
 from zraft.protocol.codec import Op, decode_command, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
     LEADER_ONLY,
     WATCH_MS,
     WHAT_IS_PENDING,
+    WHY_NO_LEADER,
     ResponseStatus,
     TermReport,
     cluster_text,
@@ -25,7 +28,6 @@ from zraft.protocol.wire.clients import (
     pack_term_report,
     unpack_requests,
 )
-from zraft.system.connections import SMALL_BYTES, Progress
 
 NODES = (A, B, C)
 HANDSHAKE_ROUND_TRIPS = 3
@@ -81,6 +83,7 @@ class SlowLink:
         self.up, self.down = Direction(shape), Direction(shape)
         self.cluster, self.revision, self.value = CLUSTER, 1, b""
         self.advertised = NODES
+        self.cause = b""  # why there is no leader, if there is none
         self.opened = []
         self.reachable, self._has_statistics = endpoints, has_statistics
         self._has_proxy = has_proxy
@@ -213,6 +216,10 @@ class SlowLink:
                 is_forwarded = connection.endpoint != A
             elif not is_ours:
                 self._respond(connection, wire_id, cluster_text(self.cluster).encode(), ResponseStatus.OTHER_CLUSTER)
+            elif self.cause and is_for_leader:
+                self._respond(connection, wire_id, b"", ResponseStatus.NOT_LEADER)
+            elif body == WHY_NO_LEADER:
+                self._respond(connection, wire_id, self.cause)
             elif not is_for_leader or kind == RequestKind.READ_HERE or connection.endpoint == A:
                 self._serve(connection, *request)
             elif is_forwarded:

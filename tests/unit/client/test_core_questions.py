@@ -6,9 +6,9 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, ok
 from zraft.client import requests
 from zraft.client.core.question import MAX_HELD_SECONDS, SCAN_EVERY_SECONDS
+from zraft.flow.tcp_progress import Progress
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import LEADER_ONLY, pack_ids
-from zraft.system.connections import Progress
 
 STEP = 0.05
 

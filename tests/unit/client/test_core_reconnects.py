@@ -6,12 +6,11 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.core.link import TRANSFER_SECONDS
-from zraft.client.core.question import REPEATED_BYTES_A_SECOND
+from zraft.client.core.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS, Link
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
 from zraft.errors import OutcomeUnknown
+from zraft.flow.tcp_progress import Progress
 from zraft.protocol.kinds import RequestKind
-from zraft.system.connections import Progress
 
 DETECTION_SECONDS = 0.4  # until a ping has timed out
 
@@ -204,3 +203,40 @@ def test_a_transfer_does_not_stop_the_pings():
     script.get(timeout=60)
     script.sent(after=10)
     assert 10 <= script.pings <= 12
+
+
+def test_a_new_connection_begins_with_a_ping():
+    """Its response tells the descriptor, without which a large first response would look like silence."""
+    script = Script(A).with_session()
+    script.down = {A}
+    script.get()
+    script.sent()
+    script.down, script.pings = set(), 0
+    script.core.on_writable(A, script.now)
+    assert script.next_attempt().endpoint == A and script.pings == 1
+
+
+def test_a_malformed_frame_moves_the_calls_of_its_connection_at_once(script):
+    script.get()
+    script.next_attempt()
+    script.core.on_frame(A, b"HTTP/1.1 400", script.now)
+    assert [attempt.endpoint for attempt in script.sent()] == [B] and script.dropped == [A]
+
+
+def test_a_link_that_was_only_slow_gets_the_next_call(script):
+    script.get()
+    attempt = script.next_attempt()
+    assert [each.endpoint for each in script.sent(after=DETECTION_SECONDS + 0.01)] == [B]
+    script.response(attempt, body=ok(None, 1))
+    script.get()
+    assert [each.endpoint for each in script.sent()] == [A]
+
+
+def test_a_silent_link_that_moves_bytes_again_may_be_transferring():
+    """Meanwhile no other node is asked to forward the same calls."""
+    link = Link(A)
+    link.on_silent(0.0, 100.0)
+    link.on_lost(True, 100.0)
+    assert not link.may_be_transferring(110.0)
+    link.progress = lambda: Progress(0.0, 0.2)
+    assert link.may_be_transferring(110.0)

@@ -232,3 +232,26 @@ def test_opening_a_session_does_not_outlast_an_abandoned_write_for_long():
     script.core.cancel(write.call)
     script.sent(after=MAX_OPEN_SECONDS)
     assert not [call for call in script.core._calls.live if call.deadline == inf and not call.pinned]
+
+
+def test_a_late_first_response_leaves_the_other_endpoints_time_for_theirs():
+    """Or a client on a long link would overlook an endpoint that belongs to another cluster."""
+    script = Script(A, B)
+    script.cluster_at = {A: None, B: None}
+    script.get()
+    script.sent(after=1.2)
+    script.cluster_at = {}
+    for endpoint in (A, B):
+        assert not script.core.cluster_id
+        script._answer_cluster(endpoint, next(iter(script.core._route.links[endpoint].pending)) << 10)
+        script.sent(after=0.1)
+    assert script.core.cluster_id
+
+
+@every_link
+def test_a_timeout_says_why_there_is_no_leader(shape):
+    link = started(shape, (A,))
+    link.cause = b"it has no quorum"
+    outcome = link.submit(GET, timeout=1 + 2.5 * shape.round_trip_seconds)
+    link.run_until(lambda: outcome.times)
+    assert "it has no quorum" in str(outcome.error)

@@ -229,6 +229,16 @@ def test_a_node_that_is_down_gets_no_trial(scene):
     assert scene.tried == [(A, "new")]
 
 
+def test_a_trial_outlasts_two_handshakes_on_a_long_link(scene):
+    scene.write("new")
+    scene.silent.add(A)
+    scene.rotation.on_handshake_failed(A, scene, scene.now)
+    scene.wait(0.1)
+    (trial,) = (each for each in scene.sockets if each.label == "new")
+    scene.wait(4 + 5.4)  # the first is cut short, and the second takes 4.5 round trips of 1.2 s
+    assert trial in scene.sockets
+
+
 @pytest.mark.parametrize("end", ["timeout", "dropped", "reopened", "closed"])
 def test_an_unfinished_trial_is_closed(scene, end):
     scene.write("new")

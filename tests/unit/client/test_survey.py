@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.unit.client.scripted_cluster import A, B, Script
+from zraft.client.core.link import CHECK_ADDRESS
 from zraft.client.survey import STATUS_ROUND_TRIPS, STATUS_SECONDS, StatusSurvey
 
 
@@ -44,7 +45,7 @@ def test_a_survey_ends_at_its_timeout(responds):
     if responds:
         respond(script, attempt)
     script.sent(after=0.52)
-    assert reports[-1]["error"].endswith("does not respond")
+    assert reports[-1]["error"].endswith("does not respond" if responds else f"does not respond: {CHECK_ADDRESS}")
 
 
 def test_a_survey_can_wait_for_all_nodes():

@@ -15,6 +15,7 @@ from tests.patience import PATIENT_SECONDS
 from tests.unit.eventually import eventually
 from tests.unit.ports.port_bench import client_port, peer_port
 from zraft.net import dealer as module
+from zraft.net import options
 from zraft.net.curve import ClientSecurity, ServerSecurity, new_pair
 from zraft.net.dealer import Dealer
 from zraft.net.handshakes import REPEATED, Greeting
@@ -222,6 +223,7 @@ def test_aborted_handshakes_add_up_across_reconnections(make, monkeypatch):
     """On a long link, the client reconnects after one or two. It would never try the keys of a rotated cluster."""
     monkeypatch.setattr(module, "Greeting", Mock(return_value=Mock(error="")))
     monkeypatch.setattr(module, "CLIENT_RECONNECT_MS", 600_000)
+    monkeypatch.setitem(options._OPTIONS, zmq.HANDSHAKE_IVL, 0)
     with socket.create_server(("127.0.0.1", 0)) as proxy:
         dealer = make(Dealer, f"tcp://127.0.0.1:{proxy.getsockname()[1]}", 10, True, KNOWN)
         for aborted in range(1, REPEATED):

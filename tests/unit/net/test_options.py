@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 import zmq
 
+from tests.other_servers import GREETING, ready
 from tests.patience import PATIENT_SECONDS
 from tests.sampling import sampled
 from zraft.net.dealer import Dealer
@@ -19,15 +20,9 @@ from zraft.net.options import set_options
 
 pytestmark = pytest.mark.slow
 
-GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0")  # of version 3.0, which has no heartbeats
 PING = b"\x04\x07\x04PING\0\0"
 MANY_FRAMES = (b"\0\x05hello" * 9 + PING) * 300  # more than the default high-water mark
 READ_LATE = "import sys; from tests.unit.net.test_options import read_late; read_late(sys.argv[1])"
-
-
-def ready(kind):
-    command = b"\x05READY\x0bSocket-Type" + struct.pack(">I", len(kind)) + kind
-    return bytes([4, len(command)]) + command
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from zraft.web.api import ConsoleClient
 
 async def test_every_read_is_claimed_once_however_it_was_sent(monkeypatch):
     client, endpoint = ConsoleClient(["tcp://127.0.0.1:7101"], 1.0), "tcp://127.0.0.1:7101"
-    runner = AsyncMock(**{"ask.return_value": {}, "loop.time": lambda: 0.0})
+    runner = AsyncMock(**{"ask.return_value": {}, "loop.time": lambda: 0.0, "_core.handshake_seconds": 0.0})
     monkeypatch.setattr(client, "_running", lambda loop: runner)
     await AsyncAdapter(client).send(At(endpoint, get_value("k")._replace(kind=RequestKind.READ_HERE)))
     await AsyncAdapter(client).send([get_value("a"), get_value("b")])

@@ -327,6 +327,10 @@ class Route:
         """The configured endpoints, followed by the discovered ones."""
         return list(dict.fromkeys((*self.given, *self._known)))
 
+    @property
+    def has_heard_any(self) -> bool:
+        return any(link.heard_at > -inf for link in self.links.values())
+
     def add_known(self, endpoints: Sequence[str]) -> None:
         """Add member endpoints, ignoring malformed ones."""
         self._advertised.update(endpoint for endpoint in endpoints if endpoint in self.given)
@@ -443,7 +447,7 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
         return f"timed out; {call.shortage}", Reason.OTHER
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.send_failed_at is None
-        return f"{call.link.endpoint} {call.link.describe_failure(reachable)}", Reason.OTHER
+        return f"{call.link.endpoint} {call.link.describe_failure(reachable, route.has_heard_any)}", Reason.OTHER
     if not any(link.connected for link in route.links.values()):
         for link in route.links.values():
             if link.last_error:

@@ -13,6 +13,8 @@ from contextlib import contextmanager, suppress
 from math import inf
 from typing import NamedTuple
 
+from zraft.flow.tcp_progress import Progress
+
 # A connection is black-holed after this many unanswered retransmissions, whose intervals Linux adapts to the latency.
 UNANSWERED = 3
 SILENT_MS = 2_000
@@ -38,27 +40,6 @@ class _Info(NamedTuple):
     unsent_bytes: int
     sent_bytes: int
     resent_bytes: int
-
-
-class Progress(NamedTuple):
-    """How a connection is doing. The defaults stand for one that is closed, or that the kernel says nothing about.
-
-    Attributes:
-        idle_seconds: The time since bytes last moved. Sent bytes count only while more wait behind them, because the
-            kernel of a frozen node acknowledges small requests too.
-        timeout_seconds: How long TCP waits for an acknowledgment, or 0 if it has already missed one.
-        is_backlogged: Whether more than a small request is waiting to be sent.
-        is_black_holed: Whether the network drops all packets, as after a suspend or a firewall's timeout.
-    """
-
-    idle_seconds: float = inf
-    timeout_seconds: float = 0.0
-    is_backlogged: bool = False
-    is_black_holed: bool = False
-
-    def is_blocked(self, seconds: float) -> bool:
-        """Return whether the other end has taken none of the waiting bytes for this long, and has sent nothing."""
-        return self.is_backlogged and self.timeout_seconds > 0 and self.idle_seconds > seconds + self.timeout_seconds
 
 
 class TcpConnection:

@@ -10,8 +10,9 @@ import pytest
 
 from tests.loopback import needs_ipv6
 from tests.unit.eventually import eventually
-from zraft.system import connections as module
-from zraft.system.connections import Progress, TcpConnection
+from zraft.flow.tcp_progress import Progress
+from zraft.net import connections as module
+from zraft.net.connections import TcpConnection
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")]
 
