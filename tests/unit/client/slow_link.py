@@ -216,7 +216,7 @@ class SlowLink:
                 is_forwarded = connection.endpoint != A
             elif not is_ours:
                 self._respond(connection, wire_id, cluster_text(self.cluster).encode(), ResponseStatus.OTHER_CLUSTER)
-            elif self.cause and is_for_leader:
+            elif self.cause and is_for_leader and kind != RequestKind.READ_HERE:
                 self._respond(connection, wire_id, b"", ResponseStatus.NOT_LEADER)
             elif body == WHY_NO_LEADER:
                 self._respond(connection, wire_id, self.cause)

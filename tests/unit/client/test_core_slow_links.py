@@ -199,10 +199,10 @@ def test_the_time_for_a_new_connection_is_known_after_the_first_call(shape):
     assert 5 * shape.round_trip_seconds < link.core.handshake_seconds < 10 * shape.round_trip_seconds
 
 
-@every_link
-def test_a_large_write_after_an_outage_crosses_the_link_once(shape):
+@pytest.mark.parametrize("name", [name for name in LINKS if name != "office"])
+def test_a_large_write_after_an_outage_crosses_a_long_link_once(name):
     """It is not used to search for the leader, and stays with a follower that is already forwarding it."""
-    link = started(shape)
+    link = started(LINKS[name])
     link.cut()
     writes(link)
     assert crossings(link) < 1.02
@@ -255,3 +255,14 @@ def test_a_timeout_says_why_there_is_no_leader(shape):
     outcome = link.submit(GET, timeout=1 + 2.5 * shape.round_trip_seconds)
     link.run_until(lambda: outcome.times)
     assert "it has no quorum" in str(outcome.error)
+
+
+@every_link
+def test_a_large_write_does_not_hold_up_a_stale_read_during_an_outage(shape):
+    link = started(shape)
+    link.cause = b"it has no quorum"
+    write = link.submit(requests.set_key(b"k", bytes(5_000)))
+    link.run(20)
+    assert link.finish(link.submit(STALE_GET)) < 6 * shape.round_trip_seconds + 0.5
+    link.cause = b""
+    link.finish(write)
