@@ -165,7 +165,7 @@ def check(trial, kind, name):
     seconds = time.monotonic() - began
     for (cpu_before, files_before), (cpu, files) in zip(before, map(usage, trial.processes), strict=True):
         assert cpu - cpu_before < 0.25 * seconds and files < files_before + 12, name
-    assert trial.other.accepted - accepted < 120 * seconds, name
+    assert trial.other.accepted - accepted < 60 * seconds, name
     eventually(f"the connections to {name} are closed", lambda: len(trial.other.open) <= 3)
 
 

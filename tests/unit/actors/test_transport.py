@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.actors.transport_harness import ADDRESSES, CLUSTER, PEERS, STORE, TransportHarness, frame
 from tests.wording import mentions
-from zraft.actors.transport import MAX_TEMPORARY_LINKS
+from zraft.actors.transport import MAX_TEMPORARY_LINKS, TEMPORARY_MS
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
@@ -225,6 +225,17 @@ def test_a_member_link_replaces_the_temporary_link_and_closes_on_removal(scene):
     assert scene.port.peers == {**ADDRESSES, "n4": "tcp://four", "n7": "tcp://elsewhere"}
     scene.say(Identity(CLUSTER, STORE, False, PEERS))
     assert scene.port.peers == ADDRESSES
+
+
+def test_temporary_links_are_closed_once_none_is_needed(scene):
+    began_ms = scene.context.now_ms()
+    scene.say(FindNode("tcp://web-server"))
+    assert scene.actor.wakeup_ms == began_ms + TEMPORARY_MS
+    scene.actor.on_wakeup(began_ms + TEMPORARY_MS - 1)
+    assert "tcp://web-server" in scene.port.peers
+    scene.actor.on_wakeup(began_ms + TEMPORARY_MS)
+    scene.actor.end_batch()
+    assert (scene.port.peers, scene.actor.wakeup_ms) == (ADDRESSES, None)
 
 
 def test_temporary_links_are_bounded(scene):

@@ -107,7 +107,7 @@ class PipePort:
         self.socket.bind("inproc://port")
 
     def watch(self, listen):
-        listen(self.socket)
+        self.stop_listening = listen(self.socket)
 
     def drain(self, limit):
         frames = []
@@ -135,7 +135,8 @@ class Bench(HostBench):
 
     def __init__(self, context):
         others = [ActorSpec("other", OtherEcho, {})]
-        super().__init__(context, [ActorSpec("echo", Echo, {"in": PipePort(context)}), *others])
+        self.pipe = PipePort(context)
+        super().__init__(context, [ActorSpec("echo", Echo, {"in": self.pipe}), *others])
         self.port = context.socket(zmq.PUSH)
         self.port.connect("inproc://port")
         self.run()
@@ -276,6 +277,16 @@ def test_a_kill_between_two_messages(bench):
     bench.control(KillActor("echo", 0))
     assert bench.told() == ActorDied("echo", 1, "killed on request", killed=True, fatal=False)
     bench.control(KillActor("echo", 0))  # there is no actor to kill
+    bench.start(incarnation=2)
+
+
+def test_an_actor_restarts_after_its_port_has_given_up_a_socket(bench, monkeypatch):
+    monkeypatch.setattr(Echo, "receive_frames", lambda echo, *_: bench.pipe.stop_listening() or echo.batch.append(7))
+    bench.start()
+    bench.port.send(b"1")
+    assert bench.answer() == [7]
+    bench.control(KillActor("echo", 0))
+    assert bench.told() == ActorDied("echo", 1, "killed on request", killed=True, fatal=False)
     bench.start(incarnation=2)
 
 

@@ -453,7 +453,9 @@ def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Re
             if link.last_error:
                 return f"timed out; {link.endpoint} {link.last_error}", Reason.NO_CONNECTION
         is_default = tuple(route.given) == DEFAULT_ENDPOINTS
-        advice = ": start a local cluster with `zraft-cluster`, or set ZRAFT_ENDPOINTS" if is_default else ""
+        advice = ": start a local cluster with `zraft-cluster`, or set ZRAFT_ENDPOINTS"
+        if not is_default:
+            advice = ": check that the nodes are running, and that these are their `client` addresses"
         return f"timed out; no node can be reached at {', '.join(route.links)}{advice}", Reason.NO_CONNECTION
     if route.is_revoked():
         return f"timed out; {REVOKED}", Reason.CREDENTIALS_REVOKED
