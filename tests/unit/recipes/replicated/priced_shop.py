@@ -9,7 +9,6 @@ from tests.unit.recipes.replicated.scene import (
     raising,
 )
 from zraft.recipes import command, query
-from zraft.recipes.adapters import awaited
 from zraft.recipes.replicated.machine.records import Checksum
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
@@ -73,7 +72,7 @@ async def marked(node):
 
 
 async def saved(node):
-    return Dump.of(await loading.load(awaited(node.client), await locate(node.client, b"j")))
+    return Dump.of(await loading.load(node.client, await locate(node.client, b"j")))
 
 
 async def load(node, dump):

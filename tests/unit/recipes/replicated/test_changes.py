@@ -10,7 +10,6 @@ from tests.unit.recipes.replicated.scene import opened
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import StorageError
 from zraft.recipes import Diverged, VersionMismatch
-from zraft.recipes.adapters import awaited
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, locate
 from zraft.testing import check
@@ -74,7 +73,7 @@ def with_field(definition):
 
 
 async def save(node, path):
-    path.write_bytes(Dump.of(await loading.load(awaited(node.client), await locate(node.client, b"j"))).encode())
+    path.write_bytes(Dump.of(await loading.load(node.client, await locate(node.client, b"j"))).encode())
     return path
 
 

@@ -23,7 +23,6 @@ from tests.unit.recipes.replicated.application import edited
 from tests.unit.recipes.replicated.scene import busy, crash, raising
 from zraft import Closed
 from zraft.recipes import AsyncReplicated, ReplicaFailed, VersionMismatch
-from zraft.recipes.adapters import awaited
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, Loader, locate
 
@@ -376,7 +375,7 @@ class Lifetime:
             await Loader(client, b"j").load(self.saved[1], True, lambda done, total: None)
             self.expected = deepcopy(self.saved[2])
         else:
-            dump = Dump.of(await loading.load(awaited(client), await locate(client, b"j")))
+            dump = Dump.of(await loading.load(client, await locate(client, b"j")))
             self.saved = self.release, dump, deepcopy(self.expected)
 
 

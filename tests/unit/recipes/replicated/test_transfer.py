@@ -24,7 +24,6 @@ from tests.unit.recipes.replicated.scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import StorageError
 from zraft.recipes import AsyncReplicated, Diverged, ReplicaFailed, command
-from zraft.recipes.adapters import awaited
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.store import loading
@@ -41,7 +40,7 @@ async def fill(node, count, checkpoint_every=1000):
 
 
 async def dumped(node, name=b"j"):
-    found = await loading.load(awaited(node.client), await locate(node.client, name), accept_diverged=True)
+    found = await loading.load(node.client, await locate(node.client, name), accept_diverged=True)
     return Dump.decode(Dump.of(found).encode())
 
 

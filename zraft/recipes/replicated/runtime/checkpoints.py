@@ -21,7 +21,6 @@ from zraft.recipes.replicated.runtime.phases import Phase
 from zraft.recipes.replicated.runtime.reserve import Reserve
 from zraft.recipes.replicated.store.layout import NO, YES, Layout
 from zraft.recipes.replicated.store.loading import read_status, request_checkpoint
-from zraft.recipes.waiting import transfer_timeout
 
 log = one_line_logger("zraft.recipes.replicated.checkpoints")  # not guaranteed, but kept for existing log filters
 
@@ -72,7 +71,7 @@ class Checkpointer:
         reader, replica = self._reader, self._reader.replica
         try:
             await self._step()
-            replica.publish_error = None
+            replica.publish_error, self._reserve.uploads.timeout_factor = None, 1
         except ClaimLost:
             await reader.sleep(POLL_SECONDS)
         except (Closed, ReplicaFailed):
@@ -161,13 +160,10 @@ class Checkpointer:
         self._claim = claim
         await self._fenced([], also=[in_history])
 
-    async def _fenced(
-        self, operations: list[Operation], claimed: bytes = YES, also: Sequence[Comparison] = (), size_bytes: int = 0
-    ) -> None:
+    async def _fenced(self, operations: list[Operation], claimed: bytes = YES, also: Sequence[Comparison] = ()) -> None:
         self._reader.check()
         conditions = [*self._keys.writable(), key(self._keys.claim).mod_revision == self._claim, *also]
-        timeout = transfer_timeout(self._client, size_bytes)
-        result = await self._client.txn(conditions, [*operations, put(self._keys.claim, claimed)], timeout=timeout)
+        result = await self._reserve.uploads.txn(conditions, [*operations, put(self._keys.claim, claimed)])
         if not result.succeeded:
             raise ClaimLost
         self._claim = result.revision
@@ -179,17 +175,14 @@ class Checkpointer:
             raise _too_large(manifest)
         allocated = manifest.chunks - missing
         for group in manifest.groups(0, allocated):
-            await self._fenced(
-                self._keys.chunk_puts(manifest, group, data), size_bytes=len(group) * manifest.chunk_bytes
-            )
+            await self._fenced(self._keys.chunk_puts(manifest, group, data))
         return self._keys.chunk_puts(manifest, range(allocated, manifest.chunks), data)
 
     async def _publish(self, manifest: Manifest, chunks: list[Operation]) -> None:
         keys = self._keys
         writes = [*chunks, put(keys.manifest, manifest.encode())]
-        size_bytes = len(chunks) * manifest.chunk_bytes
         try:
-            await self._fenced(writes, size_bytes=size_bytes)
+            await self._fenced(writes)
         except QuotaExceeded:
             # The state has grown by more than its commands. As a last resort, use what this transaction makes obsolete.
             covered = await self._client.range(keys.log, where=[entry.mod_revision < manifest.revision + 1])
@@ -198,9 +191,7 @@ class Checkpointer:
             largest = [txn([], deletes[at : at + DELETE_KEYS]) for at in range(0, len(deletes), DELETE_KEYS)]
             trim = txn([key(keys.head).mod_revision == manifest.revision], [delete(prefix(keys.log))], largest)
             try:
-                await self._fenced(
-                    [*writes, trim, delete(prefix(keys.slot(manifest.spare.slot)))], size_bytes=size_bytes
-                )
+                await self._fenced([*writes, trim, delete(prefix(keys.slot(manifest.spare.slot)))])
             except QuotaExceeded:
                 raise _too_large(manifest) from None
 

@@ -12,18 +12,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.client.txn import Comparison, Operation, delete, entry, key, put
+from zraft.client.txn import Comparison, Operation, TxnResult, delete, entry, key, put
 from zraft.client.values import KeyValue
-from zraft.errors import QuotaExceeded
+from zraft.errors import OutcomeUnknown, QuotaExceeded, Unavailable
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.machine.records import WRITE_CHUNKS, Manifest
 from zraft.recipes.replicated.runtime.log_reader import LogReader
 from zraft.recipes.replicated.store.layout import Layout
-from zraft.recipes.waiting import transfer_timeout
 
 KEY_OVERHEAD_BYTES = 256  # what the quota charges for a key
 EXCHANGE_KEYS = 100  # with the chunks, below the limit on the operations of a transaction
 CONFLICT_SECONDS = 0.05
+MAX_TIMEOUT_FACTOR = 32  # enough for the largest request on a link of 256 kbit/s
 
 
 class _Conflict(Exception):
@@ -35,8 +35,26 @@ def placeholder(log_entry: bytes) -> bytes:
     return bytes(len(log_entry) * 33 // 32)
 
 
+class Uploads:
+    """Doubles the timeout after each failure, or a slow link would fail every retry. Closing waits for that timeout."""
+
+    def __init__(self, client: RecipeClient) -> None:
+        self._client = client
+        self.timeout_factor = 1
+
+    async def txn(self, conditions: list[Comparison], writes: list[Operation]) -> TxnResult:
+        try:
+            if self.timeout_factor == 1:
+                return await self._client.txn(conditions, writes)
+            return await self._client.txn(conditions, writes, timeout=self.timeout_factor * self._client.timeout)
+        except (Unavailable, OutcomeUnknown):
+            self.timeout_factor = min(2 * self.timeout_factor, MAX_TIMEOUT_FACTOR)
+            raise
+
+
 class Reserve:
     def __init__(self, client: RecipeClient, keys: Layout, reader: LogReader) -> None:
+        self.uploads = Uploads(client)
         self._client = client
         self._keys = keys
         self._reader = reader
@@ -97,10 +115,9 @@ class Reserve:
         self, chunks: list[bytes], blank: bytes, conditions: list[Comparison], writes: list[Operation]
     ) -> int:
         self._reader.check()
-        result = await self._client.txn(
+        result = await self.uploads.txn(
             [*self._keys.writable(), *conditions, *(key(name).version == 0 for name in chunks)],
             [*writes, *(put(name, blank) for name in chunks)],
-            timeout=transfer_timeout(self._client, len(chunks) * len(blank)),
         )
         if not result.succeeded:
             raise _Conflict

@@ -18,7 +18,6 @@ from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, Schema, digest
 from zraft.recipes.replicated.machine.replica import Place, skipped_by
 from zraft.recipes.replicated.store.layout import LOADING, NO, YES, Layout, head_value
-from zraft.recipes.waiting import transfer_timeout
 
 READ_BYTES = 1024 * 1024
 DELETED = "it was deleted or replaced: open it again"
@@ -187,8 +186,7 @@ async def _read_chunks(client: RecipeClient, keys: Layout, manifest: Manifest) -
     step = READ_BYTES // manifest.chunk_bytes  # each request has its own timeout, so any size can be loaded
     for first in range(0, manifest.chunks, step):
         end = min(first + step, manifest.chunks)
-        span = txn.between(keys.chunk(manifest.slot, first), keys.chunk(manifest.slot, end))
-        chunks += await client.range(span, timeout=transfer_timeout(client, (end - first) * manifest.chunk_bytes))
+        chunks += await client.range(txn.between(keys.chunk(manifest.slot, first), keys.chunk(manifest.slot, end)))
     return b"".join(chunk.value for chunk in chunks)[: manifest.size]
 
 
