@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from zraft.client.aio import AsyncClient
+from zraft.client.core.core import ClientCore
 from zraft.client.core.requests import Request, failure
 from zraft.client.io.event_loop import Response
 from zraft.client.io.thread import GRACE_SECONDS, PendingResponse
@@ -31,9 +32,14 @@ async def long_poll(root: Client | AsyncClient, request: Request, deadline: floa
 def _in_thread(client: Client, request: Request, deadline: float, interruptible: Interruptible) -> Any:
     thread, response = client._serving(), PendingResponse()
     withdraw = partial(thread.act, response.withdraw)
-    thread.act(partial(response.submit, request, deadline, None))
+
+    def submit(core: ClientCore) -> None:
+        if not response.is_done:  # another thread may have withdrawn it first
+            response.submit(request, deadline, None, core)
+
     try:
         with interruptible(withdraw):
+            thread.act(submit)
             if not (response.wait(deadline - time.monotonic()) or response.wait(GRACE_SECONDS)):
                 raise failure(request, "timed out; the client's background thread is not responding", False)
         return response.take()
@@ -55,13 +61,13 @@ async def _in_task(client: AsyncClient, request: Request, deadline: float, inter
         with suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(on_done, None, None)
 
-    call = runner._core.submit(request, deadline, on_done)
-    runner._pump_soon()
-    try:
-        with interruptible(wake):
+    with interruptible(wake):
+        call = runner._core.submit(request, deadline, on_done)
+        runner._pump_soon()
+        try:
             value, error = await response
-    finally:
-        runner._core.cancel(call)
+        finally:
+            runner._core.cancel(call)
     if error is not None:
         raise copy(error)  # the original would be in a reference cycle with this frame, and keep the client alive
     return value

@@ -26,8 +26,8 @@ from zraft.client.adapters import (
 from zraft.client.cluster_level import shows_below
 from zraft.client.leases import Loss
 from zraft.client.long_poll import long_poll
-from zraft.client.namespace import full_request
-from zraft.client.operations import OPERATIONS
+from zraft.client.namespace import in_namespace
+from zraft.client.operations import OPERATIONS, Operations
 from zraft.client.requests import Request
 from zraft.client.values import KeyValue
 from zraft.errors import LeaseNotFound, ZraftError
@@ -80,7 +80,8 @@ class Claimer:
     only the caller that pops it decides on the lease: it becomes a spare after a release, and is given up otherwise.
 
     A request for a claim may have been applied although it times out, which uses up an attempt. So it waits for its
-    response through an outage or a slow transfer, until the caller's deadline or `close`.
+    response through an outage or a slow transfer, until the caller's deadline or `close`. So does a release with a
+    `timeout`.
     """
 
     def __init__(self, client: RecipeClient, layout: Layout, ttl: float) -> None:
@@ -106,15 +107,15 @@ class Claimer:
         self, deadline: Deadline, compare: list[txn.Comparison], writes: Callable[[AnyLease], list[txn.Operation]]
     ) -> Claim | None:
         """Send a transaction whose last operation returns the job that it has claimed."""
-        client, interruptible = self._client, self._until_closed.interruptible
+        until_closed = self._until_closed
         while True:
-            deadline.raise_if_interrupted()  # an earlier `close` would not end the wait
+            deadline.raise_if_interrupted()
             lease = self._spare_lease() or await self._new_lease()
             self._uses[use := Use(lease.id)] = lease
             try:
-                request = full_request(client.prefix, _request(compare, writes(lease)))
-                ends_at = client.waiting.now() + patient_timeout(client, deadline)
-                return self._outcome(lease, use, await long_poll(client.root, request, ends_at, interruptible))
+                deadline.raise_if_interrupted()  # from here on, `close` sees the lease
+                timeout = patient_timeout(self._client, deadline)
+                return self._outcome(lease, use, await self._send(compare, writes(lease), timeout, until_closed))
             except LeaseNotFound:
                 continue
             except BaseException as error:
@@ -123,6 +124,24 @@ class Claimer:
                 else:
                     await self.give_up([use])  # the claim may have been applied, or may still be
                 raise
+
+    async def _send(
+        self, compare: list[txn.Comparison], writes: list[txn.Operation], timeout: float, until_closed: Deadline
+    ) -> txn.TxnResult:
+        """Like `txn`, but `close` ends the wait. A delay's `ttl` can take further requests, one at a time."""
+        client, ends_at = self._client, self._client.waiting.now() + timeout
+        steps = in_namespace(client.prefix, Operations(client.level).txn(compare, writes))
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    response = await long_poll(client.root, cast(Request, step), ends_at, until_closed.interruptible)
+                except ZraftError as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(response)
+        except StopIteration as end:
+            return cast(txn.TxnResult, end.value)
 
     def _outcome(self, lease: AnyLease, previous: Use, result: txn.TxnResult) -> Claim | None:
         entry = result.results[-1] if result.succeeded else None
@@ -158,9 +177,12 @@ class Claimer:
     async def _end(
         self, claim: Claim, operations: list[txn.Operation], timeout: float | None, *last: txn.Operation
     ) -> txn.TxnResult:
-        use = claim.use
+        use, until_closed = claim.use, self._until_closed
         unguard(claim.lease, use.token)  # deleting the claim must not cost the lease, which the next job reuses
-        return await self._client.txn(use.exists, [*operations, txn.delete(use.key), *last], timeout=timeout)
+        writes = [*operations, txn.delete(use.key), *last]
+        if timeout is None or use not in self._uses:  # an earlier `close` would not end the wait
+            return await self._client.txn(use.exists, writes)
+        return await self._send(use.exists, writes, timeout, until_closed)
 
     async def write(self, claim: Claim, operations: list[txn.Operation]) -> bool:
         """Execute these operations if the claim still exists, and return whether it does."""
@@ -168,7 +190,9 @@ class Claimer:
 
     async def give_up(self, uses: Iterable[Use], seconds: float = inf) -> None:
         """End these claims without an outcome, unless they have ended. After `seconds`, go on in the background."""
-        deadline = Deadline(min(seconds, client_leases.REVOKE_SECONDS))
+        await self._revoke(self._take_over(uses), seconds)
+
+    def _take_over(self, uses: Iterable[Use]) -> dict[AnyLease, Use]:
         pending: dict[AnyLease, Use] = {}
         for use in uses:
             lease = self._uses.pop(use, None)
@@ -176,6 +200,10 @@ class Claimer:
             if lease is not None and (not lease.lost or (use.token and loss_of(lease) is Loss.TIMED_OUT)):
                 abandon(lease)  # before the first wait, which may be canceled
                 pending[lease] = use
+        return pending
+
+    async def _revoke(self, pending: dict[AnyLease, Use], seconds: float) -> None:
+        deadline = Deadline(min(seconds, client_leases.REVOKE_SECONDS))
         try:
             with suppress(ZraftError):
                 while pending and not deadline.expired:
@@ -193,13 +221,14 @@ class Claimer:
 
     async def close(self, seconds: float) -> None:
         """End all claims, including those in flight. Later calls work as before."""
-        until_closed, self._until_closed = self._until_closed, Deadline()
         spares = {Use(lease.id): lease for lease in iter(self._spare_lease, None)}
         self._uses.update(spares)
         # `valuerefs` is atomic, whereas an iteration fails if another thread adds a lease.
-        uses = [each.key for each in self._uses.valuerefs()]
+        pending = self._take_over([each.key for each in self._uses.valuerefs()])
+        # Only now, or a thread that wakes up would take its lease, and revoke it after this call has returned.
+        until_closed, self._until_closed = self._until_closed, Deadline()
         until_closed.interrupt()
-        await self.give_up(uses, seconds)
+        await self._revoke(pending, seconds)
 
     def _add_spare(self, ended: Use) -> None:
         if (lease := self._uses.pop(ended, None)) is not None:

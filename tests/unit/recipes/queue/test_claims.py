@@ -229,8 +229,9 @@ async def test_work_that_is_canceled_twice_ends_every_claim(node, level):
 
 @at_both_levels
 @pytest.mark.parametrize("has_job", [False, True])
+@pytest.mark.parametrize("in_background", [False, True])
 @in_virtual_time
-async def test_a_lease_that_has_run_out_is_not_revoked(node, level, has_job):
+async def test_a_lease_that_has_run_out_is_not_revoked(node, level, has_job, in_background):
     """A restored cluster may have given its id to another client."""
     queue = await filled(node, 1, ttl=1)
     job = await queue.take()
@@ -241,7 +242,7 @@ async def test_a_lease_that_has_run_out_is_not_revoked(node, level, has_job):
     await asyncio.sleep(0)
     await node.client.revoke_lease(lease.id)
     await node.client.grant_lease(60, lease.id)
-    await queue.close()
+    await (queue._intake.close(0) if in_background else queue.close())
     await asyncio.sleep(1)
     assert [each.id for each in await node.client.leases()] == [lease.id]
 

@@ -7,6 +7,7 @@ import pytest
 
 import zraft
 from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.client.io.thread import PendingResponse
 from zraft.client.waiting import finish
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes.adapters import awaited
@@ -112,15 +113,16 @@ def test_another_thread_ends_a_blocking_wait(node, client, how):
     assert node.polls.waiters._polls or node.polls.waiters._new, "it has not waited for the poll's timeout"
 
 
-def test_a_keyboard_interrupt_withdraws_a_blocking_poll(node, client):
-    def interrupted(wake):
+def test_a_keyboard_interrupt_withdraws_a_blocking_poll(node, client, monkeypatch):
+    def interrupted(response, seconds):
+        monkeypatch.setattr(PendingResponse, "wait", wait)
         node.wait_for(RequestKind.WATCH, 1)
         raise KeyboardInterrupt
 
-    deadline = Deadline()
-    deadline.interruptible = interrupted
+    wait = PendingResponse.wait
+    monkeypatch.setattr(PendingResponse, "wait", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        finish(wait_for_items(awaited(client), b"jobs", deadline))
+        finish(wait_for_items(awaited(client), b"jobs", Deadline()))
     client.ping()
     assert "wait for jobs" not in [call.request.name for call in list(client._serving()._core._calls.live)]
 

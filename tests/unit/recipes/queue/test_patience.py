@@ -41,21 +41,25 @@ def delay_first_claim(node, seconds):
     node._respond = late
 
 
-def record_moves(monkeypatch, node):
-    """Return a list that receives the timeout of each request that sends a job back, which it then delays."""
-    timeouts, send = [], node.client.txn
+def slow_down_moves(monkeypatch, node):
+    """Return a list that receives the time limit of each request that sends a job back, which it then delays."""
+    limits, core = [], node.client._runner._core
+    submit, send = core.submit, node.send_client
 
-    async def txn(compare, then=(), *arguments, timeout=None, **options):
-        if repr(PAYLOAD) in repr(then):
-            timeouts.append(timeout)
-            if timeout is None or timeout < TRANSFER_SECONDS:
-                await asyncio.sleep(2)
-                raise zraft.OutcomeUnknown("timed out")
-            await asyncio.sleep(TRANSFER_SECONDS)
-        return await send(compare, then, *arguments, timeout=timeout, **options)
+    def recording(request, deadline, *arguments, **options):
+        if repr(PAYLOAD) in repr(request.arguments):
+            limits.append(deadline)
+        return submit(request, deadline, *arguments, **options)
 
-    monkeypatch.setattr(node.client, "txn", txn)
-    return timeouts
+    def slowly(name, to, frame, is_response):
+        if PAYLOAD not in frame:
+            return send(name, to, frame, is_response)
+        node._scheduler.at(int((node.now + TRANSFER_SECONDS) * 1e6), node._serve, frame)
+        return True
+
+    monkeypatch.setattr(core, "submit", recording)
+    monkeypatch.setattr(node, "send_client", slowly)
+    return limits
 
 
 async def with_large_jobs(node, count, **options):
@@ -133,7 +137,7 @@ async def test_work_sends_a_job_back_only_once(node, level, reason, monkeypatch)
         await node.client.set(b"jobs/items/" + name_at(queue._layout.new_name(1000), 1, Mark.OWES_DELAY), PAYLOAD)
     elif reason == "lost":
         delay_first_claim(node, 61)
-    moves = record_moves(monkeypatch, node)
+    moves = slow_down_moves(monkeypatch, node)
     work = asyncio.create_task(queue.work(fail))
     await asyncio.sleep(100)
     queue.stop()
