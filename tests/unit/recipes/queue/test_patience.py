@@ -8,6 +8,7 @@ import pytest
 import zraft
 from tests.unit.recipes.queue.working import Handler, at_both_levels, at_level_5, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.client.leases import REVOKE_SECONDS
 from zraft.recipes import AsyncQueue
 from zraft.recipes.queue.layout import Mark, name_at
 
@@ -146,7 +147,7 @@ async def test_work_sends_a_job_back_only_once(node, level, reason, monkeypatch)
 
 
 @at_level_5
-@pytest.mark.parametrize("job_seconds", [1.5, 1000], ids=["claiming", "running"])
+@pytest.mark.parametrize("job_seconds", [1.5, 1000], ids=["acknowledging", "running"])
 @in_virtual_time
 async def test_a_stop_in_an_outage_takes_the_grace_period_and_one_timeout(node, level, job_seconds):
     queue = await filled(node, 2, ttl=60)
@@ -163,11 +164,29 @@ async def test_a_stop_in_an_outage_takes_the_grace_period_and_one_timeout(node, 
 
 @at_level_5
 @in_virtual_time
-async def test_a_stop_puts_back_a_claim_that_arrives_within_the_grace_period(node, level):
+async def test_a_stop_in_an_outage_gives_a_worker_without_a_job_no_grace_period(node, level):
+    queue = await with_large_jobs(node, 1)
+    hold_responses_with_payload(node, 1000)
+    work = asyncio.create_task(queue.work(Handler(), grace=20))
+    await asyncio.sleep(1)
+    node.is_down = True
+    queue.stop()
+    await work
+    assert node.now == pytest.approx(1 + 2 + REVOKE_SECONDS, abs=0.1)
+
+
+@at_level_5
+@in_virtual_time
+async def test_a_stop_puts_back_a_claim_that_arrives_within_the_timeout(node, level):
     queue = await filled(node, 0, ttl=60)
     await queue.put(b"0")
     send, handler = node._respond, Handler()
-    node._respond = lambda *response: None if b"jobs/items/" in response[1] and node.now < 5 else send(*response)
+
+    def late(request_id, body, *status):
+        at_us = 2_800_000 if b"jobs/items/" in body else 0
+        node._scheduler.at(max(at_us, node._scheduler.now_us), send, request_id, body, *status)
+
+    node._respond = late
     work = asyncio.create_task(queue.work(handler, grace=10))
     await asyncio.sleep(1)
     queue.stop()
