@@ -96,13 +96,21 @@ def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(clus
         assert "leading" not in standby.log() and "Traceback" not in first.log() + second.log() + standby.log()
 
 
-def test_a_candidate_campaigns_again_after_each_loss(cluster, start):
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_candidate_campaigns_again_after_each_loss_and_stops_cleanly(cluster, start, number):
     service = start("shop.standby")
     with cluster.client() as client:
         for turn in (1, 2, 3):
             eventually(f"turn {turn} has begun", lambda turn=turn: service.log().count("leading") == turn, 60)
             assert client.delete_prefix("locks/primary/") == 1
-    assert "still blocks" not in service.log() and "Traceback" not in service.log()
+        eventually("it leads again", lambda: service.log().count("leading") == 4, 60)
+        standby = start("shop.standby")
+        eventually("both copies campaign", lambda: len(client.range("locks/primary/")) == 2, 60)
+        for process, keys_left in (standby, 1), (service, 0):
+            process.send_signal(number)
+            assert process.wait(60) == 0 and len(client.range("locks/primary/")) == keys_left
+    assert "still blocks" not in service.log() and "Traceback" not in service.log() + standby.log()
+    assert "leading" not in standby.log()
 
 
 def test_a_job_that_has_lost_its_lock_cannot_write_or_release_the_next_one(cluster, start, tmp_path):
