@@ -143,7 +143,11 @@ class Fleet:
     def run_job(self):
         """Put a job, and return the milliseconds until it has started."""
         began_ms, before = self.scene.now_ms, len(self.jobs)
-        self.start(f"producer{before}", lambda program: AsyncQueue(program.client, "q").put(""))
+
+        async def produce(program):
+            await AsyncQueue(program.client, "q").put("")
+
+        self.start(f"producer{before}", produce)
         self.scene.run_until(lambda: len(self.jobs) > before)
         return self.scene.now_ms - began_ms
 
