@@ -240,3 +240,14 @@ def test_a_silent_link_that_moves_bytes_again_may_be_transferring():
     assert not link.may_be_transferring(110.0)
     link.progress = lambda: Progress(0.0, 0.2)
     assert link.may_be_transferring(110.0)
+
+
+def test_a_connection_that_was_leaderless_is_kept_while_a_change_arrives_on_it():
+    script = Script(A).with_session()
+    script.submit(requests.watch(0, b"k", None), inf)
+    script.next_attempt()
+    script.get(timeout=0.5)
+    script.response(script.next_attempt(), NOT_LEADER)
+    script.core.on_opened(A, lambda: Progress(0.0, 0.2))
+    script.held, script.cluster_at = [], {A: None}
+    assert seconds_until_reconnected(script, within=20) == inf
