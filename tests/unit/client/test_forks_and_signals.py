@@ -18,6 +18,7 @@ import pytest
 import zraft
 from tests.patience import PATIENT_SECONDS
 from tests.unit.client.forking import in_forked_child
+from tests.unit.eventually import eventually
 from tests.wording import facts
 from zraft.client.io.thread import GRACE_SECONDS, Wakeup
 from zraft.client.values import Change, ChangeBatch
@@ -107,7 +108,7 @@ def test_repeated_starts_leave_a_single_background_thread(client):
     for _ in range(5):
         client._thread._start()
     assert client.set("k", "v") == 2
-    assert threading.active_count() == threads + 1
+    eventually(lambda: threading.active_count() == threads + 1)  # the others exit as soon as they get a CPU
 
 
 def test_a_forked_process_does_not_close_reused_descriptors():
