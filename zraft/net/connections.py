@@ -46,7 +46,7 @@ class TcpConnection:
     """A connection of libzmq to an IP address and port. Its descriptor may be closed or reused at any time."""
 
     def __init__(self, descriptor: int, host: str, port: str | int) -> None:
-        self._descriptor = descriptor
+        self.descriptor = descriptor
         if ":" in host:  # as `getpeername` spells it
             host = _socket.inet_ntop(_socket.AF_INET6, _socket.inet_pton(_socket.AF_INET6, host.partition("%")[0]))
         self._address = (host, int(port))
@@ -74,14 +74,14 @@ class TcpConnection:
         side is slow. Without it, a closed socket could keep sending for minutes, so closing now resets the connection.
         """
         if self._info() is not None:
-            with suppress(OSError), _borrow(self._descriptor) as connection:
+            with suppress(OSError), _borrow(self.descriptor) as connection:
                 connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_USER_TIMEOUT, 0)
                 connection.setsockopt(_socket.SOL_SOCKET, _socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def _info(self) -> _Info | None:
         """Return None if the descriptor was closed or reused, or the kernel counts less than Linux 4.19."""
         if _IS_SUPPORTED:
-            with suppress(OSError, struct.error), _borrow(self._descriptor) as connection:
+            with suppress(OSError, struct.error), _borrow(self.descriptor) as connection:
                 info = _Info(*_INFO.unpack(connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _INFO.size)))
                 if info.sent_bytes and info.received_bytes and connection.getpeername()[:2] == self._address:
                     return info

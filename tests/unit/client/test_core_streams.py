@@ -35,7 +35,7 @@ def changes(*revisions, value=b"v"):
 
 
 def partial(script, attempt, since, *revisions):
-    script.response(attempt, ResponseStatus.PARTIAL, pack_partial(since, changes(*revisions)))
+    return script.response(attempt, ResponseStatus.PARTIAL, pack_partial(since, changes(*revisions)))
 
 
 def asked(attempt):
@@ -66,6 +66,35 @@ def test_one_request_yields_many_responses_and_the_next_continues_after_them(scr
     assert (read(reader), reader.revision, script.sent()) == ([11, 13, 14], 14, [])
     script.response(attempt, body=ok([], 10))
     assert (asked(script.next_attempt()), read(reader), reader.revision) == ((STREAM, 14), [], 14)
+
+
+def test_a_mere_batch_needs_no_turn_of_the_core(script):
+    reader, attempt = streaming(script)
+    wakeup = script.core.next_wakeup(script.now)
+    script.now += 0.01
+    assert not partial(script, attempt, 10, 11)
+    assert (read(reader), script.sent()) == ([11], []) and script.core.next_wakeup(script.now) >= wakeup
+
+
+@pytest.mark.parametrize("case", ["gap", "restart", "end", "more responses", "pending call", "ping", "search"])
+def test_other_frames_of_a_stream_do(script, case):
+    _, attempt = streaming(script)
+    frame = [(attempt, ResponseStatus.PARTIAL, pack_partial(11 if case == "gap" else 10, changes(12)))]
+    if case == "restart":
+        script.frontend_id[attempt.endpoint] += 10
+    elif case == "end":
+        script.core.cancel(next(iter(script.core._route.target.watches.values())))
+        frame = [(attempt, ResponseStatus.OK, changes(12))]
+    elif case == "more responses":
+        frame.append((attempt._replace(id=0), ResponseStatus.REFUSED, b""))
+    elif case == "pending call":
+        script.get()
+        script.sent()
+    elif case == "ping":
+        script.sent(after=1.01)
+    elif case == "search":
+        script.core._route.is_searching = True
+    assert script.reply_all(frame)
 
 
 def test_an_idle_watch_keeps_polling(script):

@@ -75,6 +75,29 @@ async def test_a_timer_can_move(delays):
     assert alarm.runner.works()
 
 
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_only_an_idle_client_moves_its_timer_to_a_later_time(is_busy):
+    """Otherwise the response to each renewal would leave a timer that wakes the process for nothing."""
+    alarm = Alarm()
+    await alarm.set(0.0)
+    await asyncio.wait_for(alarm.rang.wait(), 10)
+    if is_busy:
+        await alarm.set(1000)
+    for delay in (1000, 2000):
+        alarm._delay = delay
+        alarm.runner._pump()  # as after a frame
+    assert (alarm.runner._timer_at == alarm._due_at) is not is_busy
+
+
+@pytest.mark.parametrize(("is_sent", "ticks"), [(True, 1), (False, 2)])
+async def test_only_a_failed_send_causes_a_second_turn(monkeypatch, is_sent, ticks):
+    alarm, frames = Alarm(), iter(["frame"])
+    monkeypatch.setattr(alarm, "frames_to_send", lambda now: frames)
+    monkeypatch.setattr(Sockets, "send", lambda *_: is_sent)
+    await alarm.set(3600)
+    assert alarm.ticks == ticks
+
+
 async def test_a_response_that_arrives_during_its_send_is_not_missed(node, monkeypatch):
     """Any operation on a socket may consume the edge of its descriptor, so no later event would announce it."""
     send = Dealer.send

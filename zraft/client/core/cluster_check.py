@@ -32,6 +32,8 @@ from zraft.errors import Compacted
 from zraft.protocol.wire.clients import cluster_text
 
 ASK_ONE_EVERY_SECONDS = 10.0
+ASK_SERVED_EVERY_SECONDS = 60.0
+"""While a leader serves the client, the check can only reveal a dispute, and it usually has to open a connection."""
 
 # The minimum interval between rounds, and the retry interval while no node knows its cluster id.
 ASK_AGAIN_SECONDS = 0.03
@@ -71,7 +73,7 @@ class ClusterCheck:
         self._is_doubted = True
         self._asks_all = True
         self.ask_at = 0.0
-        self._may_ask_at = 0.0
+        self._may_ask_at = self._asked_at = 0.0
         self._turn = 0
         self._disputed_since = inf
         self._awaited: set[str] = set()  # the next full round must not overlook these endpoints for being slow
@@ -114,12 +116,15 @@ class ClusterCheck:
             # The search reveals another cluster anyway, because its nodes reject the frames. But stale reads do not
             # search, so a cluster that has never been seen working is still checked.
             return
+        elif now < min(route.served_at + ASK_ONE_EVERY_SECONDS, self._asked_at + ASK_SERVED_EVERY_SECONDS):
+            return
         else:
             self._turn += 1
             endpoints = [route.given[self._turn % len(route.given)]]
         links = [route.link(endpoint) for endpoint in dict.fromkeys(endpoints)]
         self.round = Round(links, self._awaited.union(leader), self._calls, now)
         self._awaited.clear()
+        self._asked_at = now
 
     def settle(self, now: float) -> bool:
         """Evaluate the round if it is over. Return whether a check of all endpoints has just concluded."""

@@ -89,6 +89,8 @@ class Route:
         """The configured endpoints, which are never forgotten."""
         self.is_searching = True
         """True until the target proves that it is the leader or can reach it."""
+        self.served_at = -inf
+        """When the target last proved that."""
         self.is_forwarding = False
         """Whether a follower is asked to forward requests instead of redirecting them. It applies in both states."""
         self.discovers = True
@@ -125,7 +127,7 @@ class Route:
         """Record a response that proves that `link` leads or reaches the leader. Return whether this ends a search."""
         if link is not self.target:
             return False
-        self._proof = True
+        self._proof, self.served_at = True, link.heard_at
         self._busy_since = inf
         if not self.is_searching:
             return False

@@ -104,15 +104,17 @@ class SimSockets:
         self._network = network
         self._name = name
 
-    def send(self, core: ClientCore, outgoing: Outgoing, now: float) -> None:
+    def send(self, core: ClientCore, outgoing: Outgoing, now: float) -> bool:
         """Send a frame, or tell the core that there is no connection."""
         if not self._network.send_client(
             self._name, self._node_at[outgoing.endpoint], outgoing.frame, is_response=False
         ):
             core.on_send_failed(outgoing, now)
-        elif any(call.request.op == Op.RENEW for call in outgoing.calls):
+            return False
+        if any(call.request.op == Op.RENEW for call in outgoing.calls):
             while self.awaiting_renewal:
                 self.awaiting_renewal.pop().set()
+        return True
 
     def close(self) -> None:
         pass
