@@ -117,6 +117,12 @@ def test_no_second_founding__a_member_that_is_restored_again_waits(scene, caplog
     assert "restore the same backup" not in caplog.text
 
 
+def test_a_restored_node_reports_no_blocker_while_it_may_be_about_to_be_admitted(scene):
+    restore_a_founder_again(scene)
+    scene.advance(1_000_000)
+    assert scene.actor("n3", "consensus").status()["restore_blocked_by"] == []
+
+
 @pytest.mark.thorough
 def test_no_second_founding__while_the_last_copy_is_being_recovered(scene):
     restore_a_founder_again(scene)

@@ -62,7 +62,9 @@ class RestoreGuard:
             self._decide(raft)
 
     def report(self, raft: Raft) -> ConsensusStatus:
-        return {"restore_blocked_by": self.blockers if _is_waiting(raft) else None}
+        """Name the blockers only after the same wait as the warning, or `health` would advise a needless replacement."""
+        blockers = self.blockers if self.blocked_rounds >= _patience(raft) else []
+        return {"restore_blocked_by": blockers if _is_waiting(raft) else None}
 
     def _decide(self, raft: Raft) -> None:
         has_looked = self.rounds >= _patience(raft) or all(peer in self.clusters for peer in raft.peers)
