@@ -3,13 +3,14 @@
 import asyncio
 from math import inf
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from zraft import AsyncClient
 from zraft.client.core.core import ClientCore
 from zraft.client.io.event_loop import EventLoopRunner
-from zraft.client.io.sockets import Sockets
+from zraft.client.io.sockets import POLLIN, Sockets
 from zraft.net.dealer import Dealer
 
 
@@ -96,6 +97,18 @@ async def test_only_a_failed_send_causes_a_second_turn(monkeypatch, is_sent, tic
     monkeypatch.setattr(Sockets, "send", lambda *_: is_sent)
     await alarm.set(3600)
     assert alarm.ticks == ticks
+
+
+@pytest.mark.parametrize("needs", [[False], [False, False], [True, False], [False, True]], ids=str)
+async def test_frames_cause_a_turn_if_any_of_them_needs_one(monkeypatch, needs):
+    alarm, frames = Alarm(), list(needs)
+    sockets = alarm.runner._sockets
+    sockets.by_endpoint["node"] = SimpleNamespace(getsockopt=lambda _: POLLIN if frames else 0)
+    sockets.dealers["node"] = SimpleNamespace(receive=lambda: frames.pop(0))
+    monkeypatch.setattr(alarm.runner, "_watch", lambda: None)
+    monkeypatch.setattr(alarm, "on_frame", lambda endpoint, frame, now: frame)
+    alarm.runner._pump("node")
+    assert (frames, alarm.ticks) == ([], any(needs))
 
 
 async def test_a_response_that_arrives_during_its_send_is_not_missed(node, monkeypatch):
