@@ -72,6 +72,14 @@ def test_a_keepalive_is_no_response(script, has_read):
     assert B in {attempt.endpoint for attempt in attempts}
 
 
+def test_a_keepalive_does_not_draw_the_client_back_to_a_node_that_ignores_pings(script):
+    watch(script)
+    (read,) = script.sent(after=PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
+    script.core.on_frame(A, pack_responses(script.frontend_id[A], ()), script.now)
+    script.response(read, body=ok(None, 1))
+    assert [(attempt.endpoint, attempt.kind) for attempt in script.sent()] == [(B, RequestKind.WATCH)]
+
+
 def test_the_keepalives_for_one_watch_do_not_hide_the_loss_of_another(script):
     watch(script)
     keep_alive(script, 4)
