@@ -10,7 +10,7 @@ from tests.unit.actors.frontend_harness import OK, PARTIAL, PING, READ, STREAM, 
 from zraft.actors.frontend.keepalives import GROUP_MS
 from zraft.client import requests
 from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS
-from zraft.messages import Responses
+from zraft.messages import CancelReads, Responses
 from zraft.protocol.wire.clients import KEEPALIVE_MS, WATCHING, pack_responses
 
 
@@ -74,6 +74,15 @@ def test_the_subscription_outlasts_a_watch_request_that_is_followed_by_another()
     frontend.ask((3, WATCH, b"query"))
     assert frontend.answers() == [(1, OK, b"")]
     assert [client for _, client in wait(frontend, KEEPALIVE_MS)] == [A]
+
+
+def test_the_watch_of_a_closed_connection_is_canceled_although_nobody_pings():
+    """Otherwise the poll of a worker that has gone would get the hint for the next job."""
+    frontend = FrontendHarness()
+    token = subscribe(frontend)
+    frontend.port.is_connected = lambda connection: False
+    wait(frontend, KEEPALIVE_MS)
+    assert frontend.context.taken() == [("applier", CancelReads((token,)))]
 
 
 @pytest.mark.parametrize(("kind", "body"), [(WATCH, b""), (READ, WATCHING)], ids=["an older client", "no watch"])

@@ -10,6 +10,7 @@ from zraft.client import requests
 from zraft.client.core.link import PING_AFTER_SECONDS, PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.client.core.requests import READ_ANYTHING
 from zraft.errors import Unavailable
+from zraft.flow.tcp_progress import Progress
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import KEEPALIVE_MS, WATCHING, pack_responses, unpack_requests
 
@@ -41,8 +42,13 @@ def script():
 # ---- keepalives ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("begin", "body"), [(watch, WATCHING), (Script.get, b"")])
-def test_only_a_client_with_a_watch_asks_for_keepalives(script, begin, body):
+def watch_through_a_follower(script):
+    script.core._route.is_forwarding = True
+    watch(script)
+
+
+@pytest.mark.parametrize(("begin", "body"), [(watch, WATCHING), (Script.get, b""), (watch_through_a_follower, b"")])
+def test_a_client_asks_for_keepalives_only_where_its_watch_is_held(script, begin, body):
     begin(script)
     script.sent()
     script.now += PING_WATCHED_AFTER_SECONDS
@@ -70,6 +76,17 @@ def test_a_keepalive_is_no_response(script, has_read):
         script.core.on_frame(A, pack_responses(script.frontend_id[A], ()), script.now)
         attempts += script.sent(after=0.05)
     assert B in {attempt.endpoint for attempt in attempts}
+
+
+@pytest.mark.parametrize("is_uploading", [False, True])
+def test_the_bytes_of_a_keepalive_neither_feign_nor_hide_a_transfer(script, is_uploading):
+    watch(script)
+    script.get()
+    script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS - 0.05)
+    received_at = script.now
+    script.core.on_opened(A, lambda: Progress(0.0 if is_uploading else script.now - received_at, 0.2, is_uploading))
+    script.core.on_frame(A, pack_responses(script.frontend_id[A], ()), script.now)
+    assert [attempt.endpoint for attempt in script.sent(after=0.1)] == ([] if is_uploading else [B])
 
 
 def test_a_keepalive_does_not_draw_the_client_back_to_a_node_that_ignores_pings(script):
