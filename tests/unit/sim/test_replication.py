@@ -26,8 +26,12 @@ def run_or_fail(seed: int, profile: str = "", faults_ms: int = 5_000) -> SimResu
     ],
 )
 def test_no_invariant_is_violated(seeds: range) -> None:
+    """Any change to the client changes which seeds have the rare events, so further seeds run until each occurs."""
     counts: Counter[str] = sum((run_or_fail(seed).counts for seed in seeds), Counter())
+    further = list(range(seeds.stop, seeds.stop + 25))
     for event in ("commands", "queries", "killed", "paused", "compacted", "upgraded", "outdated", "QuotaExceeded"):
+        while further and not counts[f"replica-{event}"]:
+            counts += run_or_fail(further.pop(0)).counts
         assert counts[f"replica-{event}"], event
 
 
