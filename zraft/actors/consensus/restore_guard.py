@@ -62,7 +62,7 @@ class RestoreGuard:
             self._decide(raft)
 
     def report(self, raft: Raft) -> ConsensusStatus:
-        """Name the blockers only after the same wait as the warning, or `health` would advise a needless replacement."""
+        """Name the blockers no sooner than the warning does, or `health` would advise a needless replacement."""
         blockers = self.blockers if self.blocked_rounds >= _patience(raft) else []
         return {"restore_blocked_by": blockers if _is_waiting(raft) else None}
 
