@@ -122,6 +122,11 @@ def test_a_failed_or_interrupted_build_cannot_be_selected_and_can_be_repeated(sh
     assert not list(shell.environment("a").glob("zraft*")), "the link was created inside the old environment"
 
 
+def test_a_build_that_was_interrupted_after_its_first_directory_can_be_repeated(shell):
+    shell.environment("a").mkdir()
+    assert "built" in shell.build("a")
+
+
 def test_the_current_environment_is_neither_built_over_nor_removed(shell):
     shell.build("a")
     shell.run("zraft-env switch a")
