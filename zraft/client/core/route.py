@@ -90,7 +90,7 @@ class Route:
         self.is_searching = True
         """True until the target proves that it is the leader or can reach it."""
         self.served_at = -inf
-        """When the target last proved that."""
+        """When a response last proved that the target is the leader or can reach it."""
         self.is_forwarding = False
         """Whether a follower is asked to forward requests instead of redirecting them. It applies in both states."""
         self.discovers = True
