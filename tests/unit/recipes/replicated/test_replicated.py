@@ -28,7 +28,7 @@ from zraft.recipes import (
     command,
 )
 from zraft.recipes.replicated import api
-from zraft.recipes.replicated.runtime import appender, checkpoints
+from zraft.recipes.replicated.runtime import appender, checkpoints, checksums
 from zraft.recipes.replicated.store import loading
 
 pytestmark = pytest.mark.slow
@@ -155,16 +155,24 @@ def test_recovery_applies_only_to_the_first_start(node):
 
 
 @pytest.mark.parametrize("in_result", [True, False])
-def test_writers_that_disagree_stop_every_replica_until_recovery(client, in_result):
+def test_writers_that_disagree_stop_every_replica_until_recovery(client, in_result, monkeypatch):
     class Different(Journal):
         @command
         def add(self, item):
             return super().add(item.upper()) + (in_result and item.islower())
 
+    async def after_the_calls(self, has_commands):
+        """In a pause between the calls, `second` would record its only result, and could then stop alone."""
+        while not (has_commands() or have_called.is_set()):
+            await wait_until_quiet(self, has_commands)
+
+    wait_until_quiet, have_called = checksums.Checksums.wait_until_quiet, threading.Event()
+    monkeypatch.setattr(checksums.Checksums, "wait_until_quiet", after_the_calls)
     with Replicated(client, "j", Journal) as first, Replicated(client, "j", Different) as second:
         first.call.add("A")
         second.call.add("B")
         first.call.add("c")
+        have_called.set()
         eventually(lambda: isinstance(first.error, Diverged) and isinstance(second.error, Diverged))
     with pytest.raises(Diverged):
         Replicated(client, "j", Journal)
