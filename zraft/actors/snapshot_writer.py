@@ -115,7 +115,8 @@ class SnapshotWriter(Actor):
             del self.errors[kind]
 
     def report_volume(self) -> None:
-        if size_bytes := self.store.volume_bytes:
+        size_bytes = self.store.volume_bytes
+        if size_bytes or "local" in self.errors:  # an idle applier repeats a failed snapshot only on this message
             measured = VolumeMeasured(size_bytes, self.store.free_bytes)
             for name in ("consensus", "applier"):
                 self.context.send(name, measured)

@@ -144,6 +144,18 @@ def test_low_space_and_a_failed_snapshot_are_reported_until_there_is_room(monkey
     assert not scene.problems() and scene.status(follower)["snapshot_failures"] == 1
 
 
+def test_an_idle_node_repeats_a_failed_snapshot_if_its_file_system_reports_no_size(monkeypatch):
+    scene = Volumes(monkeypatch, nodes=1, size_bytes=0)
+    machine = scene.pick("leader")
+    machine.disk.full_until_us = NEVER_MS * 1_000
+    assert scene.ask(requests.snapshot(0))
+    scene.run_for(1_000)
+    assert {*scene.problems()} == {("snapshot_failed", machine.name)}
+    machine.disk.full_until_us = 0
+    scene.run_for(1_000)
+    assert not scene.problems() and scene.status(machine)["snapshot_bytes"]
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("slice_pause_ms", [snapshot_taker.SLICE_PAUSE_MS, 15], ids=["usual", "slow snapshots"])
 def test_continuous_overwrites_never_fill_the_disk(monkeypatch, slice_pause_ms):

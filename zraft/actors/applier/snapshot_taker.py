@@ -115,8 +115,8 @@ class SnapshotTaker:
         """Fit the policy to the volume, and retry a failed snapshot once there is room, even if nothing is written."""
         volume = self.volume = Volume(message.size_bytes)
         self.policy = self.configured_policy.on(volume)
-        has_room = message.free_bytes >= volume.needed_bytes(machine.store_bytes)
-        self.is_retry_due = self.has_failed and has_room
+        may_have_room = not volume.size_bytes or message.free_bytes >= volume.needed_bytes(machine.store_bytes)
+        self.is_retry_due = self.has_failed and may_have_room
 
     def on_loaded(self, machine: StateMachine, size: int, began_ms: int, free_bytes: int) -> None:
         """Reset the counters after loading a snapshot. The cooldown keeps a new snapshot from slowing log replay."""
