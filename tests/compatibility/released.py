@@ -37,6 +37,7 @@ RELEASES = {
     "0.11.0": "f5fd775f6d1a",
     "0.12.0": "bad17f4a253e",
     "0.13.0": "4d0c0b37765c",
+    "0.14.0": "99c4e7f5b8a9",
 }
 """The commit of each release. Its programs, data and nodes must work with every later version.
 
@@ -44,7 +45,7 @@ RELEASES = {
 and reports 0.8.0.dev0.
 """
 NUMBERED = {version: commit for version, commit in RELEASES.items() if version != commit}
-WITHOUT_ARCHIVES = {"0.8.1", "0.9.0", "0.10.0", "0.11.0", "0.12.0", "0.13.0"}
+WITHOUT_ARCHIVES = {"0.8.1", "0.9.0", "0.10.0", "0.11.0", "0.12.0", "0.13.0", "0.14.0"}
 """The releases that store nothing new, so that the data archives of their predecessors cover them."""
 
 CURRENT_CODE = Path(__file__).parents[2]
