@@ -8,7 +8,6 @@ from zraft.actors.applier.watches import Watches
 from zraft.client import txn
 from zraft.flow.fair_queue import next_token
 from zraft.protocol.codec import Query, decode_result, encode_query
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.statemachine.history import MAX_WATCH_BYTES
 
 VALUE = bytes(100_000)
@@ -16,7 +15,7 @@ VALUE = bytes(100_000)
 
 class Leader:
     def __init__(self, are_streams=False):
-        self.session, self.watches, self.are_streams = MachineSession(HIGHEST_LEVEL), Watches(), are_streams
+        self.session, self.watches, self.are_streams = MachineSession(), Watches(), are_streams
         self.now_ms = self.token = 0
         self.first = self.session.machine.revision
 

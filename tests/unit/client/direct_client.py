@@ -4,20 +4,17 @@ from tests.unit.client.machine_session import MachineSession
 from zraft import Client
 from zraft.client.core.requests import rejection
 from zraft.errors import OutcomeUnknown
-from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
 
 
 class DirectClient(Client):
-    """Applies requests to its own state machine. The responses to commands in `lost` never arrive.
-    `after_grant`: functions that run once each, in order, when a lease has been granted."""
+    """Applies requests to its own state machine. The responses to commands in `lost` never arrive."""
 
-    def __init__(self, level):
+    def __init__(self):
         super().__init__(["tcp://127.0.0.1:1"])
-        self.session = MachineSession(level)
+        self.session = MachineSession()
         self.machine = self.session.machine
         self.lost = ()
-        self.after_grant = []
 
     def advance(self, seconds):
         self.machine.skip(self.machine.last_applied + 1, self.machine.log_time_ms + seconds * 1000)
@@ -33,6 +30,4 @@ class DirectClient(Client):
             raise OutcomeUnknown(step.name)
         if result[0] not in (0, step.accepted_code):
             raise rejection(step, *result[:2])
-        if step.op == Op.GRANT and self.after_grant:
-            self.after_grant.pop(0)()
         return step.convert(result)

@@ -73,7 +73,7 @@ def key_space(request):
         if hasattr(request, "param"):
             for value in request.node.callspec.params.values():
                 if isinstance(value, Store):  # both runs get the same object
-                    value.__init__(value.level, value.cluster_id)
+                    value.__init__(value.cluster_id)
         yield
     assert escaped == [], "these keys are outside the namespace"
 

@@ -1,15 +1,16 @@
 """A state machine with one open session, for the fake clients that bypass the network."""
 
 from zraft.protocol.codec import Op, decode_result, encode_command
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.statemachine.machine import StateMachine
 
 
 class MachineSession:
-    """Executes requests at the feature level `level`, and at the log time that `now_ms()` returns."""
+    """Executes requests at the log time that `now_ms()` returns."""
 
-    def __init__(self, level, now_ms=lambda: 0):
+    def __init__(self, now_ms=lambda: 0):
         self.machine = StateMachine()
-        self.machine.skip(1, 0, level)
+        self.machine.skip(1, 0, HIGHEST_LEVEL)
         self._now_ms = now_ms
         self._number = 0
         self._id = decode_result(self.apply(encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]

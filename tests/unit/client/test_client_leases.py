@@ -176,16 +176,16 @@ def test_a_key_expires_after_its_ttl(client, store):
 
 
 def test_leases_can_be_granted_renewed_listed_and_revoked(client, store):
-    assert client.grant_lease(5, 77)[:4] == (77, 5.0, 5.0, 1)
+    assert client.grant_lease(5, 77)[:4] == (77, 5.0, 5.0, 0)
     chosen = client.grant_lease(60)
     with pytest.raises(zraft.LeaseExists, match="lease 77"):
         client.grant_lease(5, 77)
     store.time_ms += 2_000
-    assert client.show_lease(77) == (77, 5.0, 3.0, 1, [])
-    assert client.renew_lease(77) == (77, 5.0, 5.0, 1, None)
+    assert client.show_lease(77) == (77, 5.0, 3.0, 0, [])
+    assert client.renew_lease(77) == (77, 5.0, 5.0, 0, None)
     assert [(lease.id, lease.left) for lease in client.leases()] == [(77, 5.0), (chosen.id, 58.0)]
     client.set("a", "1", lease=77)
-    assert client.revoke_lease(77) == 3
+    assert client.revoke_lease(77) == 2
     for gone in (client.renew_lease, client.revoke_lease, client.show_lease):
         with pytest.raises(zraft.LeaseNotFound, match="lease 77"):
             gone(77)

@@ -217,7 +217,7 @@ def test_the_blocking_client_follows_membership_and_closes_unused_sockets(monkey
             client.set("k", "1")
             eventually(lambda: second.endpoint in client._thread._core.endpoints)
             first.stop()
-            assert client.set("k", "2") == 3
+            assert client.set("k", "2") == 2
             eventually(lambda: set(made[0].by_endpoint) == {second.endpoint})
             assert client.get("k") == b"2"
 
@@ -234,7 +234,7 @@ async def test_the_async_client_follows_membership_and_closes_unused_sockets():
             while second.endpoint not in runner._core.endpoints:
                 await asyncio.sleep(0.01)
             first.stop()
-            assert await client.set("k", "2") == 3
+            assert await client.set("k", "2") == 2
             while set(runner._sockets.by_endpoint) != {second.endpoint}:
                 await asyncio.sleep(0.01)
             assert set(runner._readers) == {second.endpoint}

@@ -50,7 +50,7 @@ def test_a_forked_process_has_a_session_of_its_own(store, client):
 
     def use_it():
         assert client.get("k") == b"parent"
-        assert client.set("k", "child") == 3
+        assert client.set("k", "child") == 2
         in_forked_child(lambda: client.set("k", "grandchild"))
         client.close()
         with pytest.raises(zraft.Closed):
@@ -58,7 +58,7 @@ def test_a_forked_process_has_a_session_of_its_own(store, client):
 
     in_forked_child(use_it)
     assert client.get("k") == b"grandchild"
-    assert client.set("k", "parent again") == 5
+    assert client.set("k", "parent again") == 4
     assert store.sessions_opened == 3
 
 
@@ -100,14 +100,14 @@ def test_concurrent_first_calls_after_a_fork_share_one_session(store, client):
 
     for _ in range(5):
         in_forked_child(work)
-    assert (store.machine.revision, store.sessions_opened) == (2 + 5 * 16, 1 + 5)
+    assert (store.machine.revision, store.sessions_opened) == (1 + 5 * 16, 1 + 5)
 
 
 def test_repeated_starts_leave_a_single_background_thread(client):
     threads = threading.active_count()
     for _ in range(5):
         client._thread._start()
-    assert client.set("k", "v") == 2
+    assert client.set("k", "v") == 1
     eventually(lambda: threading.active_count() == threads + 1)  # the others exit as soon as they get a CPU
 
 
@@ -180,7 +180,7 @@ def test_a_finalizer_on_the_background_thread_can_use_the_client(client):
     deadline = time.monotonic() + 10.0
     while not idents and time.monotonic() < deadline:
         time.sleep(0.01)
-    assert outcomes == [3, 4]
+    assert outcomes == [2, 3]
     assert idents == [client._thread._ident]
     assert client.get("k") == b"w"
 
@@ -287,7 +287,7 @@ def test_a_watch_interrupted_by_a_signal_loses_no_change(store, client):
                     seen.append(change.revision)
             except TimeLimit:
                 interrupted += 1
-    assert seen == list(range(2, 5002))
+    assert seen == list(range(1, 5001))
     assert interrupted > 10
 
 
@@ -325,7 +325,7 @@ def test_a_write_interrupted_before_sending_is_never_applied(client):
             client.set("k", "w", timeout=60.0)
         go_on.set()
         assert client.get("k") == b"v"
-        assert client.set("k", "x") == 3
+        assert client.set("k", "x") == 2
 
 
 # ---- gevent, eventlet, the end of the interpreter ----------------------------------------------------------------
@@ -365,7 +365,7 @@ with zraft.Client(sys.argv[1], timeout=5) as client:
 
 
 def test_the_client_works_when_threads_are_patched_into_greenlets(node):
-    assert run_program(PATCHED, node.endpoint) == "2 b'v' ['meanwhile']\n"
+    assert run_program(PATCHED, node.endpoint) == "1 b'v' ['meanwhile']\n"
 
 
 HANGING_LOG = """

@@ -174,7 +174,7 @@ async def test_an_async_client_works_in_the_event_loop_of_a_forked_process(node)
     _, status = await asyncio.to_thread(os.waitpid, child, 0)
     assert status == 0
     assert (await watch.next(10.0)).value == b"child"
-    assert await client.set("k", "parent again") == 4
+    assert await client.set("k", "parent again") == 3
     assert node.store.sessions_opened == 2
     await client.close()
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 import zraft
-from tests.unit.client.fake_node import FakeNode, Store
+from tests.unit.client.fake_node import FakeNode
 from tests.wording import facts, mentions
 from zraft.protocol.kinds import RequestKind
 from zraft.txn import key
@@ -77,15 +77,15 @@ def test_reads_see_a_snapshot_and_their_own_writes(client):
 
 
 @pytest.mark.parametrize(
-    ("store", "read", "results"),
+    ("read", "results"),
     [
-        (Store(level=5), lambda t: t.get("b"), [None, b"new"]),
-        (Store(level=5), lambda t: t.range("b"), [[], [(b"b", b"new")]]),
+        (lambda t: t.get("b"), [None, b"new"]),
+        (lambda t: t.range("b"), [[], [(b"b", b"new")]]),
     ],
     ids=["get", "range"],
 )
 def test_the_snapshot_of_a_store_that_was_never_written_stays_empty(client, read, results):
-    """Its revision is 0, except at level 2."""
+    """Its revision is 0."""
     seen = []
 
     def function(t):

@@ -20,7 +20,6 @@ from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.maintenance import MemberDirectory
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.protocol.wire.clients import TermReport, pack_term_report
 
@@ -38,7 +37,7 @@ def now_ms():
 class MemoryClient(AsyncClient):
     def __init__(self):
         super().__init__(["tcp://127.0.0.1:1"])
-        self.session = MachineSession(HIGHEST_LEVEL, now_ms)
+        self.session = MachineSession(now_ms)
         self.machine = self.session.machine
         self.report = {}  # overrides fields of the node's status
         self.responders = Responders()

@@ -156,8 +156,8 @@ def compact(client):
 def between_pages(monkeypatch):
     """Read one key per page, and call the next of the given functions before each second page."""
 
-    def install(actions, *, old_node=False):
-        actions, page = iter(actions), pages._old_page if old_node else pages.page_request
+    def install(actions):
+        actions, page = iter(actions), pages.page_request
 
         def interrupted(read, revision, max_bytes, found, stale):
             if found == 1 and revision:
@@ -170,16 +170,14 @@ def between_pages(monkeypatch):
     return install
 
 
-@pytest.mark.parametrize("old_node", [False, True])
 @pytest.mark.parametrize("deletes", [False, True])
-def test_a_load_never_mixes_revisions(client, other, between_pages, monkeypatch, old_node, deletes):
+def test_a_load_never_mixes_revisions(client, other, between_pages, monkeypatch, deletes):
     def write(value):
         other.txn([], [delete(key) if deletes else put(key, str(value)) for key in ("c/a", "c/b")])
-        if not old_node:
-            compact(other)
+        compact(other)
 
     client.set_many({"c/a": "", "c/b": ""})
-    between_pages((partial(write, value) for value in range(4)), old_node=old_node)
+    between_pages(partial(write, value) for value in range(4))
     monkeypatch.setattr(Mirror, "_apply_next", AsyncMock(side_effect=zraft.Closed("keep the result of the load")))
     with Mirror(client, "c/") as config:
         assert config.get("c/a") == config.get("c/b") == other.get("c/a", revision=config.revision)

@@ -17,7 +17,7 @@ def few_polls(monkeypatch):
 
 
 def run_in_virtual_time(main):
-    VirtualNode(Store(level=5)).run(main)
+    VirtualNode(Store()).run(main)
 
 
 @pytest.mark.parametrize("run", [lambda main: asyncio.run(main()), run_in_virtual_time], ids=["real", "virtual"])

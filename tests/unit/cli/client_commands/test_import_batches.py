@@ -9,7 +9,6 @@ from tests.unit.cli.programs import run_cli
 from tests.unit.client.direct_client import DirectClient
 from tests.wording import mentions
 from zraft.errors import Unavailable
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_LARGE_VALUE_BYTES
 
 KEYS = [f"k{number}" for number in range(8)]
@@ -20,7 +19,7 @@ TEXT = json.dumps(dict.fromkeys(KEYS, "new"))
 def store(monkeypatch):
     """A client whose keys are so large that a transaction can replace only two. The first has a lease."""
     assert 2 * MAX_LARGE_VALUE_BYTES < MAX_CHANGED_BYTES < 3 * MAX_LARGE_VALUE_BYTES
-    with DirectClient(HIGHEST_LEVEL) as client:
+    with DirectClient() as client:
         for key in KEYS:
             client.set(key, bytes(MAX_LARGE_VALUE_BYTES), ttl=60 if key == KEYS[0] else None)
         monkeypatch.setattr("zraft.cli.shared.session.CliSession.connect", lambda session: nullcontext(client))

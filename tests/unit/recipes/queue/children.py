@@ -16,7 +16,7 @@ from zraft.recipes import Queue
 
 @pytest.fixture
 def store():
-    return Store(level=5)
+    return Store()
 
 
 @pytest.fixture

@@ -5,9 +5,8 @@ import asyncio
 import pytest
 
 import zraft
-from tests.unit.client.fake_node import Store
 from tests.unit.recipes.queue import children
-from tests.unit.recipes.queue.working import Handler, at_both_levels, at_level_5, filled, remaining
+from tests.unit.recipes.queue.working import Handler, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.leases import Loss
 from zraft.client.waiting import finish
@@ -19,11 +18,6 @@ from zraft.recipes.queue.runners import _TaskCaller, _ThreadCaller
 
 pytestmark = pytest.mark.slow
 jobs = children.jobs
-
-
-@pytest.fixture
-def store():
-    return Store(level=5)
 
 
 def lose_once(monkeypatch, owner, name, after=False):
@@ -46,10 +40,9 @@ async def claims(node):
 # ---- the start
 
 
-@at_both_levels
 @pytest.mark.parametrize("step", ["load", "start"])
 @in_virtual_time
-async def test_take_tries_again_if_a_crashed_job_is_lost_while_it_is_prepared(node, level, step, monkeypatch, caplog):
+async def test_take_tries_again_if_a_crashed_job_is_lost_while_it_is_prepared(node, step, monkeypatch, caplog):
     queue = await filled(node, 1)
     await node.client.delete(f"jobs/claims/{(await queue.take()).id}")
     lose_once(monkeypatch, Delivery, step, after=True)
@@ -58,9 +51,8 @@ async def test_take_tries_again_if_a_crashed_job_is_lost_while_it_is_prepared(no
     assert caplog.text.count("lost its claim before it could start") == 1
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_crashed_job_does_not_start_if_its_record_shows_that_the_claim_is_gone(node, level, monkeypatch):
+async def test_a_crashed_job_does_not_start_if_its_record_shows_that_the_claim_is_gone(node, monkeypatch):
     async def start(self, original=Delivery.start):
         monkeypatch.setattr(Delivery, "start", original)
         await node.client.delete_prefix("jobs/claims/")
@@ -73,10 +65,9 @@ async def test_a_crashed_job_does_not_start_if_its_record_shows_that_the_claim_i
     assert await (await queue.take()).done()
 
 
-@at_level_5
 @pytest.mark.parametrize("ending", ["timeout", "close"])
 @in_virtual_time
-async def test_take_ends_in_time_although_it_keeps_losing_a_crashed_job(node, level, ending, monkeypatch, caplog):
+async def test_take_ends_in_time_although_it_keeps_losing_a_crashed_job(node, ending, monkeypatch, caplog):
     async def start(self, delivery, deadline):
         await (queue.close() if ending == "close" else asyncio.sleep(1))
         delivery._claim.lease._kept.lose(Loss.TIMED_OUT)
@@ -91,9 +82,8 @@ async def test_take_ends_in_time_although_it_keeps_losing_a_crashed_job(node, le
         assert "before it could start" not in caplog.text
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_task_does_not_start_a_job_that_is_lost_at_the_last_moment(node, level, monkeypatch):
+async def test_a_task_does_not_start_a_job_that_is_lost_at_the_last_moment(node, monkeypatch):
     queue, states = await filled(node, 1, max_attempts=1), []
 
     async def call(self, delivery, original=_TaskCaller.call):
@@ -126,10 +116,9 @@ def test_a_child_does_not_start_a_job_that_is_lost_at_the_last_moment(client, jo
 # ---- the end
 
 
-@at_both_levels
 @pytest.mark.parametrize("late_end", ["acknowledge", "put_back", "give_up"])
 @in_virtual_time
-async def test_a_timeout_that_crosses_done_leaves_the_next_job_alone(node, level, late_end):
+async def test_a_timeout_that_crosses_done_leaves_the_next_job_alone(node, late_end):
     queue = await filled(node, 2)
     first = await queue.take()
     lease = first._delivery._claim.lease
@@ -168,9 +157,8 @@ def test_a_thread_that_is_timed_out_during_done_costs_no_other_job_its_claim(cli
     assert queue.size() == 0
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_claim_that_turns_out_to_be_gone_leaves_no_lease(node, level):
+async def test_a_claim_that_turns_out_to_be_gone_leaves_no_lease(node):
     job = await (await filled(node, 1)).take()
     node.holds_watches = True
     await node.client.delete_prefix("jobs/claims/")
@@ -179,10 +167,9 @@ async def test_a_claim_that_turns_out_to_be_gone_leaves_no_lease(node, level):
     assert job.lost and await node.client.leases() == []
 
 
-@at_both_levels
 @pytest.mark.parametrize("interruption", ["cancel", "outage"])
 @in_virtual_time
-async def test_an_interrupted_close_still_ends_every_claim(node, level, interruption):
+async def test_an_interrupted_close_still_ends_every_claim(node, interruption):
     queue = await filled(node, 3, ttl=3600)
     taken = [await queue.take() for _ in range(3)]
     node.is_down = interruption == "outage"
@@ -194,9 +181,8 @@ async def test_an_interrupted_close_still_ends_every_claim(node, level, interrup
     assert all(job.lost for job in taken) and await claims(node) == []
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_take_that_is_canceled_while_it_puts_a_job_back_ends_the_claim(node, level, monkeypatch):
+async def test_a_take_that_is_canceled_while_it_puts_a_job_back_ends_the_claim(node, monkeypatch):
     async def never(*_):
         taking.cancel()
         await asyncio.sleep(1000)
@@ -209,9 +195,8 @@ async def test_a_take_that_is_canceled_while_it_puts_a_job_back_ends_the_claim(n
     assert taking.cancelled() and await claims(node) == []
 
 
-@at_level_5
 @in_virtual_time
-async def test_work_that_is_canceled_twice_ends_every_claim(node, level):
+async def test_work_that_is_canceled_twice_ends_every_claim(node):
     queue = await filled(node, 2, ttl=3600, max_attempts=2)
     first, crashed = await queue.take(), await queue.take()
     await first.give_back()
@@ -227,11 +212,10 @@ async def test_work_that_is_canceled_twice_ends_every_claim(node, level):
     assert handler.values == [0] and await claims(node) == []
 
 
-@at_both_levels
 @pytest.mark.parametrize("has_job", [False, True])
 @pytest.mark.parametrize("in_background", [False, True])
 @in_virtual_time
-async def test_a_lease_that_has_run_out_is_not_revoked(node, level, has_job, in_background):
+async def test_a_lease_that_has_run_out_is_not_revoked(node, has_job, in_background):
     """A restored cluster may have given its id to another client."""
     queue = await filled(node, 1, ttl=1)
     job = await queue.take()
@@ -247,9 +231,8 @@ async def test_a_lease_that_has_run_out_is_not_revoked(node, level, has_job, in_
     assert [each.id for each in await node.client.leases()] == [lease.id]
 
 
-@at_both_levels
 @in_virtual_time
-async def test_a_claim_that_survives_a_long_outage_is_deleted_after_it(node, level):
+async def test_a_claim_that_survives_a_long_outage_is_deleted_after_it(node):
     queue = await filled(node, 1, ttl=1)
     async with await queue.take() as job:
         node.is_down = True

@@ -10,8 +10,7 @@ from unittest import mock
 import pytest
 
 import zraft
-from tests.unit.client.fake_node import Store
-from tests.unit.recipes.queue.working import Handler, at_both_levels, at_level_5, filled, remaining
+from tests.unit.recipes.queue.working import Handler, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.long_poll import long_poll
 from zraft.client.operations import OPERATIONS
@@ -23,14 +22,8 @@ from zraft.recipes.queue.layout import Mark, name_at
 from zraft.recipes.waiting import Deadline, patient_timeout
 
 
-@pytest.fixture
-def store():
-    return Store(level=5)
-
-
-@at_both_levels
 @in_virtual_time
-async def test_a_close_during_the_grant_of_the_lease_uses_up_no_attempt(node, level, monkeypatch):
+async def test_a_close_during_the_grant_of_the_lease_uses_up_no_attempt(node, monkeypatch):
     async def grant_and_close(*arguments, grant=node.client.lease):
         monkeypatch.setattr(node.client, "lease", grant)
         lease = await grant(*arguments)
@@ -66,11 +59,10 @@ def test_an_interrupted_thread_does_not_submit_its_request(client, is_noticed, m
     assert submitted == []
 
 
-@at_level_5
 @pytest.mark.parametrize("reason", ["crashed", "not due"])
 @pytest.mark.parametrize("closes_first", [False, True], ids=["during", "before"])
 @in_virtual_time
-async def test_close_ends_a_take_that_moves_a_job_in_an_outage(node, level, reason, closes_first, monkeypatch):
+async def test_close_ends_a_take_that_moves_a_job_in_an_outage(node, reason, closes_first, monkeypatch):
     async def end_in_an_outage(self, *arguments, end=Delivery._end):
         monkeypatch.setattr(Delivery, "_end", end)
         node.is_down = True
@@ -130,9 +122,8 @@ def test_close_itself_revokes_a_claim_in_flight(client, other, monkeypatch):
     assert claims == [] and isinstance(take.exception(), zraft.Closed)
 
 
-@at_both_levels
 @in_virtual_time
-async def test_a_client_whose_txn_takes_no_timeout_ends_its_jobs(node, level, monkeypatch):
+async def test_a_client_whose_txn_takes_no_timeout_ends_its_jobs(node, monkeypatch):
     async def fail_once(job):
         await handler(job)
         if job.attempts == 1:

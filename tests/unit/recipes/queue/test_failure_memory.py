@@ -64,10 +64,9 @@ def test_after_an_exception_that_ends_the_work(client):
     eventually(lambda: not documents)
 
 
-@pytest.mark.parametrize("level", [5])
 @pytest.mark.parametrize("case", ["plain", "wrapped", "group", "timeout", "canceled"])
 @in_virtual_time
-async def test_in_a_task(node, level, case):
+async def test_in_a_task(node, case):
     async def handle_async(job):
         _document = Document()
         await asyncio.sleep(10 if case == "timeout" else 0)

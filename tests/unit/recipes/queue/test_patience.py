@@ -6,7 +6,7 @@ from math import inf
 import pytest
 
 import zraft
-from tests.unit.recipes.queue.working import Handler, at_both_levels, at_level_5, filled, remaining
+from tests.unit.recipes.queue.working import Handler, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.leases import REVOKE_SECONDS
 from zraft.recipes import AsyncQueue
@@ -70,9 +70,8 @@ async def with_large_jobs(node, count, **options):
     return queue
 
 
-@at_both_levels
 @in_virtual_time
-async def test_work_waits_for_a_claim_and_for_the_one_that_an_acknowledgment_makes(node, level):
+async def test_work_waits_for_a_claim_and_for_the_one_that_an_acknowledgment_makes(node):
     queue = await with_large_jobs(node, 2, max_attempts=1)
     hold_responses_with_payload(node)
     handler = Handler()
@@ -80,18 +79,16 @@ async def test_work_waits_for_a_claim_and_for_the_one_that_an_acknowledgment_mak
     assert [item.attempts for item in handler.items] == [1, 1]
 
 
-@at_both_levels
 @pytest.mark.parametrize("timeout", [None, 30])
 @in_virtual_time
-async def test_take_waits_for_a_claim(node, level, timeout):
+async def test_take_waits_for_a_claim(node, timeout):
     queue = await with_large_jobs(node, 1, max_attempts=1)
     hold_responses_with_payload(node)
     assert (await queue.take(timeout)).attempts == 1
 
 
-@at_level_5
 @in_virtual_time
-async def test_take_gives_up_a_claim_at_its_own_timeout(node, level):
+async def test_take_gives_up_a_claim_at_its_own_timeout(node):
     queue = await with_large_jobs(node, 1)
     hold_responses_with_payload(node)
     with pytest.raises(zraft.OutcomeUnknown):
@@ -99,9 +96,8 @@ async def test_take_gives_up_a_claim_at_its_own_timeout(node, level):
     assert node.now == pytest.approx(4, abs=0.1)
 
 
-@at_both_levels
 @in_virtual_time
-async def test_close_ends_the_wait_for_a_claim(node, level):
+async def test_close_ends_the_wait_for_a_claim(node):
     queue = await with_large_jobs(node, 1)
     hold_responses_with_payload(node, 1000)
     take = asyncio.create_task(queue.take())
@@ -111,9 +107,8 @@ async def test_close_ends_the_wait_for_a_claim(node, level):
         await asyncio.wait_for(take, 0.1)
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_take_that_is_closed_before_its_claim_sends_none(node, level):
+async def test_a_take_that_is_closed_before_its_claim_sends_none(node):
     queue = await filled(node, 1)
     take = asyncio.create_task(queue.take())
     await asyncio.sleep(0)
@@ -124,10 +119,9 @@ async def test_a_take_that_is_closed_before_its_claim_sends_none(node, level):
     assert await node.client.leases() == []
 
 
-@at_level_5
 @pytest.mark.parametrize("reason", ["failed", "crashed", "not due", "lost"])
 @in_virtual_time
-async def test_work_sends_a_job_back_only_once(node, level, reason, monkeypatch):
+async def test_work_sends_a_job_back_only_once(node, reason, monkeypatch):
     async def fail(item):
         raise ValueError
 
@@ -146,10 +140,9 @@ async def test_work_sends_a_job_back_only_once(node, level, reason, monkeypatch)
     assert moves == [inf] * (2 if reason == "lost" else 1)  # a lost job returns, and then fails
 
 
-@at_level_5
 @pytest.mark.parametrize("job_seconds", [1.5, 1000], ids=["acknowledging", "running"])
 @in_virtual_time
-async def test_a_stop_in_an_outage_takes_the_grace_period_and_one_timeout(node, level, job_seconds):
+async def test_a_stop_in_an_outage_takes_the_grace_period_and_one_timeout(node, job_seconds):
     queue = await filled(node, 2, ttl=60)
     work = asyncio.create_task(queue.work(Handler(job_seconds), grace=6))
     await asyncio.sleep(1)
@@ -162,9 +155,8 @@ async def test_a_stop_in_an_outage_takes_the_grace_period_and_one_timeout(node, 
     await asyncio.sleep(1.1)  # the canceled worker revokes its lease
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_stop_in_an_outage_gives_a_worker_without_a_job_no_grace_period(node, level):
+async def test_a_stop_in_an_outage_gives_a_worker_without_a_job_no_grace_period(node):
     queue = await with_large_jobs(node, 1)
     hold_responses_with_payload(node, 1000)
     work = asyncio.create_task(queue.work(Handler(), grace=20))
@@ -175,9 +167,8 @@ async def test_a_stop_in_an_outage_gives_a_worker_without_a_job_no_grace_period(
     assert node.now == pytest.approx(1 + 2 + REVOKE_SECONDS, abs=0.1)
 
 
-@at_level_5
 @in_virtual_time
-async def test_a_stop_puts_back_a_claim_that_arrives_within_the_timeout(node, level):
+async def test_a_stop_puts_back_a_claim_that_arrives_within_the_timeout(node):
     queue = await filled(node, 0, ttl=60)
     await queue.put(b"0")
     send, handler = node._respond, Handler()
@@ -195,10 +186,9 @@ async def test_a_stop_puts_back_a_claim_that_arrives_within_the_timeout(node, le
     assert await remaining(queue) == [(0, 1)]
 
 
-@at_both_levels
 @pytest.mark.parametrize("claims_expire", [False, True])
 @in_virtual_time
-async def test_take_ends_at_its_timeout_if_every_claim_arrives_too_late(node, level, claims_expire):
+async def test_take_ends_at_its_timeout_if_every_claim_arrives_too_late(node, claims_expire):
     def late(request_id, body, *status):
         if PAYLOAD in body:
             node.pause(1.1)

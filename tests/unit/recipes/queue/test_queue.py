@@ -12,7 +12,7 @@ import zraft
 from tests.patience import impatient
 from tests.sampling import sampled
 from tests.unit.client.batches import count_commands
-from tests.unit.client.fake_node import FakeNode, Store
+from tests.unit.client.fake_node import FakeNode
 from tests.unit.eventually import eventually
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue, Counter, Queue
@@ -20,11 +20,6 @@ from zraft.recipes.queue import exponential_backoff
 from zraft.txn import txn
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(params=[pytest.param(4, marks=pytest.mark.thorough), 5])
-def store(request):
-    return Store(level=request.param)
 
 
 @pytest.fixture
