@@ -61,6 +61,6 @@ def test_invalid_auth_settings_are_rejected(tmp_path, settings, error):
 def test_keys_is_a_silent_alias_of_auth_dir(tmp_path):
     config = load(tmp_path, keys="auth")
     assert config == load(tmp_path, auth_dir="auth")
-    assert (config.keys, config.warnings) == (tmp_path / "auth", ())
+    assert (config.auth_dir, config.warnings) == (tmp_path / "auth", ())
     with pytest.raises(ConfigError, match=facts("keys: ... alias ... `auth_dir`")):
         load(tmp_path, keys="one", auth_dir="other")
