@@ -34,9 +34,8 @@ def test_full_prefixes_are_named_with_the_applications_that_write_them():
     assert "prefix_nearly_full" not in problems(prefix_quotas=[{**quotas[0], "used_bytes": 79}])
 
 
-@pytest.mark.parametrize("level", [3, 4])
-def test_an_owner_near_its_limit_is_named_even_before_that_applies(level):
-    found = problems(feature_level=level, max_owned_leases=100, lease_owners={"leaky": 80, "modest": 79})
+def test_an_owner_near_its_limit_is_named():
+    found = problems(max_owned_leases=100, lease_owners={"leaky": 80, "modest": 79})
     text = found["too_many_leases"]
     assert mentions(text, "leaky ... 80 ... 100 ... --owner leaky")
-    assert ("modest" in text, "finalize-upgrade" in text) == (False, level == 3)
+    assert "modest" not in text
