@@ -17,12 +17,10 @@ from zraft.messages import (
     AppendEntries,
     AppendResponse,
     CpuSample,
-    EntryKind,
     HandedOver,
     HandOver,
     Heartbeat,
     HeartbeatResponse,
-    Inbound,
     Read,
     ReadAt,
     ReadInTerm,
@@ -95,23 +93,6 @@ def test_a_read_waits_for_a_quorum_to_confirm_the_leader(scene):
     [read_round] = rounds
     scene.peers_say(("n2", HeartbeatResponse(1, read_round)))
     assert scene.context.taken_for("applier") == [ReadAt(1, ((5, b"query"), (6, b"other")))]
-
-
-def test_a_raised_feature_level_is_included_in_the_log_write(scene):
-    scene.tick()
-    scene.peers_say(("n2", HeartbeatResponse(1, 1)), ("n3", HeartbeatResponse(1, 1)))
-    later = propose(1)._replace(level=2)
-    scene.say("frontend", later)
-    [(token, status, text)] = scene.responses()
-    assert (token, status) == (1, REFUSED) and text.startswith(b"n2 runs an older version or is not responding")
-    assert scene.writes() == []
-    scene.say("transport", Inbound((), (("n2", 2), ("n3", 2))))
-    scene.say("frontend", propose(2), later)
-    [write] = scene.writes()
-    [(_, count, _, blob, marked)] = write.runs
-    assert (write.level, count, marked) == (2, 3, True)
-    kinds = [entry.kind for entry in unpack_entries(blob)]
-    assert kinds == [EntryKind.COMMAND, EntryKind.CONFIG, EntryKind.COMMAND]
 
 
 # --- leadership transfer and shutdown

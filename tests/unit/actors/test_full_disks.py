@@ -19,6 +19,7 @@ from zraft.messages import (
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
+    SpeedNotice,
 )
 from zraft.storage.log.wal import WriteAheadLog
 
@@ -158,7 +159,7 @@ def test_nothing_queues_up_behind_a_full_disk():
     for term in range(6, 50):
         scene.peers_say(("n3", Heartbeat(term, 5, 0)))
         scene.peers_say(("n3", AppendEntries(term, 5, 3, 5, (Entry(term, 0, EntryKind.NOOP, b""),))))
-    assert (scene.writes(), scene.to_peers()) == ([], [])
+    assert (scene.writes(), {type(message) for _, message in scene.to_peers()}) == ([], {SpeedNotice})
     scene.say("log_writer", Appended(blocked.sequence), DiskFullChanged(False))
     [write] = scene.writes()
     assert (write.hard_state, [run[:3] for run in write.runs], write.responses) == ((49, None), [(6, 1, 49)], ())

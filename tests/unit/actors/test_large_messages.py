@@ -122,10 +122,10 @@ def test_the_sender_probes_and_resumes_after_losing_a_whole_window():
 class Node:
     """A transport actor with a fake port."""
 
-    def __init__(self, name, peer, level=2):
+    def __init__(self, name, peer):
         self.port = FakePort()
         self.context = FakeContext("transport", ports={"peers": self.port})
-        self.transport = Transport(self.context, name, Address(f"tcp://{name}-client", f"tcp://{name}"), level)
+        self.transport = Transport(self.context, name, Address(f"tcp://{name}-client", f"tcp://{name}"))
         self.say(Identity(7, 1, False, {peer: Peer(f"tcp://{peer}", 1)}))
 
     def say(self, message):
@@ -140,9 +140,8 @@ class Node:
         return {len(unpack_peer_frame(frame).part) for frame in frames}
 
 
-@pytest.mark.parametrize("level", [1, 2])
-def test_messages_are_split_only_if_both_nodes_support_it(level):
-    leader, follower = Node("n1", "n2"), Node("n2", "n1", level)
+def test_messages_are_split_and_arrive_in_order():
+    leader, follower = Node("n1", "n2"), Node("n2", "n1")
     follower.say(Outbound((("n1", 0, HEARTBEAT),)))
     leader.frames_of(follower)
     leader.say(Outbound((("n2", 0, ENTRIES), ("n2", 0, HEARTBEAT))))
@@ -150,7 +149,7 @@ def test_messages_are_split_only_if_both_nodes_support_it(level):
     seen = set()
     while leader.port.sent:
         seen |= follower.frames_of(leader) | leader.frames_of(follower)
-    assert seen == ({0} if level == 1 else {0, 1, 3})
+    assert seen == {0, 1, 3}
     bodies = [
         body
         for _, message in follower.context.taken()
@@ -179,17 +178,11 @@ def leader():
     return leader
 
 
-@pytest.mark.parametrize("follower", ["has another data directory", "goes back to an earlier version"])
-def test_queued_parts_are_dropped_when_the_follower_is_replaced_or_downgraded(leader, follower):
+def test_queued_parts_are_dropped_when_the_follower_is_replaced(leader):
     leader.say(Outbound((("n2", 0, ENTRIES),)))
     assert leader.port.sent
     leader.port.sent.clear()
-    if follower == "has another data directory":
-        leader.say(Identity(7, 1, False, {"n2": Peer("tcp://n2", 2)}))
-    else:
-        earlier = Node("n2", "n1", 1)
-        earlier.say(Outbound((("n1", 0, HEARTBEAT),)))
-        leader.frames_of(earlier)
+    leader.say(Identity(7, 1, False, {"n2": Peer("tcp://n2", 2)}))
     leader.context.clock.now_ms += PROBE_AFTER_MS
     leader.transport.end_batch()
     assert not leader.port.sent
