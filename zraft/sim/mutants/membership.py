@@ -8,7 +8,8 @@ from typing import Any
 from zraft.actors.consensus.join_check import JoinCheck
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.transport import Transport
-from zraft.messages import AppendResponse, NodeFound
+from zraft.messages import AppendResponse, EntryKind, NodeFound
+from zraft.protocol.levels import LOWEST_LEVEL
 from zraft.raft import election, reconfiguration
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
@@ -46,6 +47,22 @@ def _change_before_noop(patch: Any) -> None:
 
     patch(reconfiguration, "why_no_change", why_no_change)
     patch(MemberChanges, "request", request)
+
+
+@mutant("keeps-the-stored-level", "first-entry-raises-level")
+def _keeps_the_stored_level(patch: Any) -> None:
+    """Begins a term with a no-op although the feature level is too low."""
+    patch(reconfiguration, "raise_stored_level", lambda leader: leader.append(EntryKind.NOOP, [b""]))
+
+
+@mutant("raises-the-committed-members", "first-entry-raises-level")
+def _raises_the_committed_members(patch: Any) -> None:
+    """Raises the level of the last committed configuration instead of the active one, which undoes a change."""
+
+    def raise_stored_level(leader: Leader) -> None:
+        reconfiguration.append_config(leader, leader.node.configs_in_doubt()[0]._replace(level=LOWEST_LEVEL))
+
+    patch(reconfiguration, "raise_stored_level", raise_stored_level)
 
 
 @mutant("two-changes-at-once", "one-change-at-a-time")
