@@ -1,9 +1,18 @@
 """The disk model: which writes are durable or in doubt, and which states recovery may find."""
 
+from collections import Counter
+from contextlib import nullcontext
+
+import pytest
+
+from zraft.raft import Membership
 from zraft.sim.checks.durable import DiskModel
+from zraft.sim.checks.invariants import Invariants
+from zraft.sim.violation import Violation
 from zraft.storage.log.format import Batch, HardState
 
 VOTE = HardState(1, "n1")
+NEXT_VOTE = HardState(2, "n2")
 
 
 def disk_model():
@@ -56,3 +65,14 @@ def test_a_failed_append_is_in_doubt_until_the_next_succeeds():
     model.complete(400)
     model.settle(400)
     assert model.possible() == [([1, 2], VOTE)]
+
+
+@pytest.mark.parametrize(("found", "is_possible"), [(VOTE, True), (NEXT_VOTE, True), (HardState(2, "n3"), False)])
+def test_a_damaged_log_without_usable_entries_may_have_a_vote_that_was_in_doubt(found, is_possible):
+    invariants = Invariants(Membership(0, {}), Counter())
+    invariants.disk_models["n1"] = model = disk_model()
+    model.begin(200, [NEXT_VOTE])
+    model.crash(250)
+    model.is_damaged = True
+    with nullcontext() if is_possible else pytest.raises(Violation, match="durable data is recovered"):
+        invariants.on_found("n1", [], found, 400, 300)
