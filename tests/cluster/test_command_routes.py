@@ -17,7 +17,6 @@ from zraft.testing import Cluster
 OFFLINE = {"completion", "inspect", "recover", "restore", "salvage", "set-aside"}
 OFFLINE |= {f"auth {name}" for name in ("add", "init", "list", "new", "remove", "renew", "retire", "rotate")}
 OFFLINE |= {"auth set-password", "auth remove-password"}
-ALIASES = ("compact", "keys")
 
 ONE, DEAD, TUNNEL, TUNNEL_TO_LEADER = "one address", "dead address", "tunnel", "tunnel to the leader"
 TUNNELS = (TUNNEL, TUNNEL_TO_LEADER)
@@ -172,7 +171,7 @@ def commands_in(group, path=()):
 
 @pytest.mark.essential
 def test_the_tables_have_every_online_command():
-    commands = {command for command in commands_in(main.cli) if command.split()[0] not in ALIASES}
+    commands = set(commands_in(main.cli))
     assert {row[0] for row in (*COMMANDS, *MEMBERSHIP)} == commands - OFFLINE
 
 
