@@ -49,7 +49,7 @@ class RecordedLoad:
     def __init__(self, endpoints, clients=6, seed=1):
         self._start = time.monotonic()
         self._recorder = Recorder(self._clock, io.StringIO())
-        self._keys = keys = WorkloadKeys(f"load {next(_numbers)}/", 6, transfers=False)
+        self._keys = keys = WorkloadKeys(f"load {next(_numbers)}/", 6)
         self._workers = [SteadyWorker(number, endpoints, keys, self._recorder, seed) for number in range(clients)]
         self._errors = []
         self._thread = threading.Thread(target=self._main, name="recorded load", daemon=True)
