@@ -12,7 +12,6 @@ from tests.wording import facts
 from zraft.errors import ImpossibleState, StorageError, ZraftError
 from zraft.storage.disk import RealDisk
 from zraft.storage.errors import DirectoryInUse, SyncFailed, WrongCluster, WrongNode
-from zraft.storage.log import format as layout
 from zraft.storage.log.format import DATA_START, MAX_PAYLOAD_BYTES, Batch, HardState
 from zraft.storage.log.wal import WriteAheadLog
 
@@ -88,8 +87,7 @@ def test_append_is_one_write_one_sync_and_the_end_marker(disk):
     assert [operation.split()[0] for operation in disk.operations if "wal" in operation] == ["write", "sync", "write"]
 
 
-def test_segment_always_has_room_for_the_end_marker_of_older_versions():
-    """Otherwise the end marker would make the file longer, or would be missing."""
+def test_segment_can_be_filled_to_its_last_byte():
     room = set()
     for length in range(3800, 4200, 8):
         disk = MemoryDisk()
@@ -98,8 +96,12 @@ def test_segment_always_has_room_for_the_end_marker_of_older_versions():
         tail = log._tail
         assert len(disk.names[tail.path].view) == tail.capacity
         room.add((tail.number, tail.capacity - tail.end))
-    assert {(1, layout.RECORD_HEADER_BYTES), (2, layout.RECORD_HEADER_BYTES)} <= room
-    assert min(left for _, left in room) == layout.RECORD_HEADER_BYTES
+        log.close()
+        log = open_log(disk)
+        log.append([Batch(2, 1, 1, b"next")], None)
+        log.close()
+        assert open_log(disk).last_index == 2
+    assert {(1, 0), (2, 0)} <= room
 
 
 def test_oversized_append_gets_its_own_segment(tmp_path):
