@@ -1,7 +1,7 @@
 """A script that kills a node once the process that started them both has exited: `guard.py PARENT NODE`.
 
-A thread in the node would not do, because the node may be paused, or run an older release. It polls, because a fork of
-the parent would keep a pipe open, and PDEATHSIG fires when the starting thread ends.
+A thread in the node would not do, because the node may be paused. It polls, because a fork of the parent would keep
+a pipe open, and PDEATHSIG fires when the starting thread ends.
 """
 
 import os

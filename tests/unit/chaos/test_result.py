@@ -24,12 +24,10 @@ def result_of(*kinds, deaths=None, complaints=None, accounts=()):
     return make_result(ChaosPlan(1.0, 1, kinds, 1, 1), ["applier"], seen, check([], lambda: 0.0, 1.0), complaints)
 
 
-@pytest.mark.parametrize("accounts", [[], ["account1"]])
-def test_checks_without_observations_are_not_checked(accounts):
-    rows = {row.title: row for row in result_of("damage", accounts=accounts).rows}
+def test_checks_without_observations_are_not_checked():
+    rows = {row.title: row for row in result_of("damage", accounts=["a1", "a2"]).rows}
     checked = [title for title, row in rows.items() if row.holds is not Holds.NOT_CHECKED]
     assert checked == ["recovery", "faults took effect"]
-    assert ("feature level" in rows["transfers"].text) == (not accounts)
 
 
 def test_a_passing_run_shows_what_was_not_checked_in_every_format(capsys):

@@ -59,7 +59,7 @@ def test_a_damaged_store_is_locked_and_keeps_its_new_id(scene):
 
 
 def test_a_safety_stop_keeps_its_new_id_only_in_memory(scene):
-    """With a stored id, a rollback to 0.4.0 would repair the node, and so discard what may be the only good copy."""
+    """With a stored id, the node could be repaired, which would discard what may be the only good copy."""
     reason = str(SafetyStop("the reason"))
     for _ in ("at first", "after a restart of the log writer"):
         assert scene.repairs.begin(reason, True, lambda: None).marker.new_store_id == NEW_ID

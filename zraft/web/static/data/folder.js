@@ -12,8 +12,7 @@ const OUTCOME_UNKNOWN = "The outcome of the last batch is unknown. Delete the fo
 export async function deleteFolder(prefix) {
   try {
     const { keys, revision } = await get("/api/folder", { prefix });
-    // On nodes of 0.2.0, listing locks takes a scan, which may time out in a large folder.
-    const locks = await get("/api/locks", { prefix }).catch(() => ({ rows: [] }));
+    const locks = await get("/api/locks", { prefix });
     if (document.querySelector("dialog")) return; // a double click
     if (!keys) return toast("This folder is already empty.");
     const message = [h("strong", keyCount(keys)), " in ", nameOf(prefix), " and its subfolders will be deleted."];
