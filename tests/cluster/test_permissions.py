@@ -27,6 +27,7 @@ from tests.permitted_requests import (
     WRITE,
     RawSession,
 )
+from tests.waited_queues import waited_queues
 from zraft import AsyncClient, Client, PermissionDenied, txn
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
@@ -38,7 +39,7 @@ from zraft.protocol.kinds import Role
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 from zraft.recipes.adapters import awaited
-from zraft.recipes.queue.hints import wait_for_items, waited_queues
+from zraft.recipes.queue.hints import wait_for_items
 from zraft.recipes.waiting import Deadline
 from zraft.testing import Cluster
 

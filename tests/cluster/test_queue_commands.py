@@ -9,7 +9,7 @@ import time
 import pytest
 from click.testing import CliRunner
 
-from zraft import Client, Unavailable
+from zraft import Client, PermissionDenied, Unavailable
 from zraft.auth import directory
 from zraft.cli import main
 from zraft.cli.client_commands import queues
@@ -26,6 +26,9 @@ def cluster():
     with Cluster(1, auth=True) as cluster:
         directory.add(cluster.folder / "keys", "app", Role.WRITE, [b"app/"])
         directory.add(cluster.folder / "keys", "reader", Role.READ)
+        directory.add(
+            cluster.folder / "keys", "folders", Role.WRITE, [b"app/jobs/items/", b"app/jobs/claims/"], [b"app/"]
+        )
         cluster.start()
         yield cluster
 
@@ -49,6 +52,17 @@ def run(cluster):
         return result.output
 
     return run
+
+
+@pytest.mark.parametrize("method", ["take", "work"])
+def test_a_worker_without_the_whole_prefix_is_denied_before_it_claims_a_job(cluster, client, method):
+    Queue(client, "app/jobs").put("job")
+    before = client.range("app/")
+    with Client(cluster.endpoints, 30, cluster.folder / "keys/folders.key") as restricted:
+        queue = Queue(restricted, "app/jobs")
+        with pytest.raises(PermissionDenied, match="needs write permission for the prefix 'app/jobs/'"):
+            queue.take(0) if method == "take" else queue.work(print, until_empty=True)
+    assert [(each.key, each.version) for each in client.range("app/")] == [(before[0].key, 1)]
 
 
 def test_the_states_are_those_of_the_recipe():
