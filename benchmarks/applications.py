@@ -17,11 +17,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -92,16 +91,9 @@ def installed(names: list[str]) -> Iterator[Store]:
             log(f"skipping {name}: {error}")
 
 
-@cache
-def has_work(python: str) -> bool:
-    program = "from zraft.recipes import Queue; print(hasattr(Queue, 'work'))"
-    # In the root of a checkout, any interpreter would import that checkout's zraft.
-    return subprocess.check_output([python, "-c", program], cwd=HERE, text=True).strip() == "True"
-
-
 def supports(store: Store, load: Load) -> bool:
     if isinstance(store, Zraft):
-        return load.operation != "work" or has_work(store.python)
+        return True
     return load.operation == "take" if isinstance(store, Nats) else not load.uses_queue
 
 
