@@ -1,4 +1,4 @@
-"""Inspects queues, and handles jobs that no worker holds. `QueueCounts` is here because pickles name this module."""
+"""Inspects queues, and handles jobs that no worker holds."""
 
 from dataclasses import dataclass
 

@@ -114,7 +114,7 @@ function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients, failing
   const facts = [
     failing > 0 && `${count(failing)} failing`,
     oldest !== null && `Oldest job due ${seconds(oldest)} ago`,
-    clients !== null && `${count(clients)} waiting ${clients === 1 ? "client" : "clients"}`,
+    `${count(clients)} waiting ${clients === 1 ? "client" : "clients"}`,
   ];
   return h("span.muted.queue-waits", facts.filter(Boolean).join(" · "));
 }
