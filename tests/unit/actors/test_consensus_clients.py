@@ -17,6 +17,7 @@ from zraft.messages import (
     AppendEntries,
     AppendResponse,
     CpuSample,
+    EntryKind,
     HandedOver,
     HandOver,
     Heartbeat,
@@ -28,8 +29,11 @@ from zraft.messages import (
     SpeedNotice,
     TimeoutNow,
     TransferLeadership,
+    VoteResponse,
 )
+from zraft.protocol.levels import LOWEST_LEVEL
 from zraft.protocol.wire.peers import unpack_entries
+from zraft.raft import RaftRole
 
 # ---- clients -------------------------------------------------------------------------------------------------------
 
@@ -174,3 +178,19 @@ def test_a_follower_or_single_node_shuts_down_without_a_transfer():
         scene.taken()
         scene.say("supervisor", HandOver())
         assert scene.context.taken_for("supervisor") == [HandedOver()]
+
+
+def test_the_entry_that_raises_a_stored_level_is_flagged_in_the_log_and_precedes_every_request():
+    """The flag keeps a version without that level from replaying the log."""
+    scene = ConsensusHarness(recovered=stored(5, level=2))
+    scene.raft.on_levels([("n2", LOWEST_LEVEL), ("n3", LOWEST_LEVEL)])
+    while scene.raft.role is RaftRole.FOLLOWER:
+        scene.tick()
+    scene.peers_say(("n2", VoteResponse(5, True, True)))
+    scene.sync()
+    scene.peers_say(("n2", VoteResponse(5, True, False)))
+    scene.say("frontend", propose(1))
+    written = [(write.level, run) for write in scene.writes() for run in write.runs]
+    kinds = [(level, entry.kind) for level, run in written for entry in unpack_entries(run[3])]
+    assert kinds[0] == (LOWEST_LEVEL, EntryKind.CONFIG)
+    assert scene.raft.log.last_index == 7 and scene.raft.config_index == 6

@@ -43,7 +43,8 @@ def test_members_list(client):
     )
     assert outcome(run("members", "list")) == (0, expected, "")
     members = json.loads(run("-o", "json", "members", "list").stdout)
-    assert members[1] == {"id": "n2", "role": "voter", "peer": "tcp://127.0.0.1:7202", "client": "tcp://127.0.0.1:7102"}
+    addresses = {"peer": "tcp://127.0.0.1:7202", "client": "tcp://127.0.0.1:7102"}
+    assert members[1] == {"id": "n2", "role": "voter", "feature_level": 5, **addresses}
 
 
 def test_members_list_fails_while_all_nodes_recover(client):
