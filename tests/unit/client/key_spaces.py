@@ -29,7 +29,6 @@ MODULES = (
     "client/test_reads.py",
     "client/test_scan.py",
     "client/test_transact.py",
-    "client/test_unused_leases.py",
     "client/test_write_options.py",
     "client/test_*sync_client.py",
     "recipes/*",

@@ -141,10 +141,16 @@ def test_a_lease_is_not_renewed_in_a_replacement_cluster(scene):
     ] == []
 
 
-def test_closing_the_client_stops_renewals_without_calling_on_lost(scene):
+def test_closing_the_client_stops_renewals_and_calls_on_lost(scene):
     scene.script.core.close(scene.script.now + 0.2, lambda: None)
     assert [attempt.kind for attempt in scene.wait(20.0)] == [RequestKind.WRITE]  # the end of the session
-    assert scene.lost_at == []
+    assert scene.lost_at == [0.0]
+
+
+def test_a_lease_that_was_granted_just_before_the_client_closed_is_lost_too(scene):
+    scene.script.core.close(scene.script.now + 0.2, lambda: None)
+    scene.script.core.leases.add(KeptLease(8, 10.0, scene.begin + 10.0, scene.on_lost))
+    assert scene.lost_at == [0.0, 0.0]
 
 
 def test_revoking_a_lease_deletes_its_keys(client):

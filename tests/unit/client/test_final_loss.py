@@ -124,14 +124,14 @@ def test_any_way_to_see_a_loss_stops_the_renewals_and_is_reported_at_once(read):
 def test_a_loss_keeps_its_first_reason():
     scene = Scene()
     assert scene.held.lost_reason == Loss.TIMED_OUT.value
-    scene.leases.close(are_lost=True)
+    scene.leases.lose_all(Loss.DISCONNECTED)
     scene.kept.is_abandoned = True
     assert scene.held.lost_reason == Loss.TIMED_OUT.value
 
 
 def test_a_loss_before_the_renewals_begin_is_reported_once():
     scene = Scene()
-    scene.leases.close(are_lost=False)
+    scene.leases = KeptLeases(scene.leases._submit)
     assert scene.held.lost
     for _ in range(2):
         scene.leases.add(scene.kept)
