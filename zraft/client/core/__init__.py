@@ -3,12 +3,12 @@
 `outbox` packs calls into frames, and `route` chooses their destination. `link` holds the state of calls and
 connections, `calls` completes calls, and `session` numbers writes. `renumbering` frees one that cached results block.
 `carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are rotated.
-`streams` and `position` run the watches, `leases` renews leases, and `validity` decides when one is lost. `requests`,
-`values` and `endpoints` define what the core shares with its callers, and `connection_log` logs failed, lost and
-regained connections. `responders` remembers which nodes have served the calls.
+`streams` and `position` run the watches, `leases` renews leases, and `validity` decides when one is lost. `removals`
+deletes the keys of released locks after an outage. `requests`, `values` and `endpoints` define what the core shares
+with its callers, and `connection_log` logs failed, lost and regained connections. `responders` remembers which nodes
+have served the calls.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits
-for a new or a directly reachable leader, `question` finds lost requests, and `cleanup` revokes the leases of abandoned
-calls.
+for a new or a directly reachable leader, and `question` finds lost requests.
 """

@@ -28,6 +28,7 @@ def names(client: Client, lock: recipes.Lock) -> None:
 def arguments(client: Client) -> None:
     Client(timeout="5s")  # mistake: not a duration
     client.set("k")  # mistake: no value
+    client.delete("k", expected=client.get("k"))  # mistake: it may be None
     client.set("k", 5)  # mistake: not text or bytes
     client.set("k", "v", 5)  # mistake: options are keyword-only
     client.set("k", "v", expire=5)  # mistake: it is ttl
@@ -36,7 +37,7 @@ def arguments(client: Client) -> None:
     client.cas("k", "v")  # mistake: no new value
     client.increment("n", 1.5)  # mistake: not an integer
     client.add_member("n4")  # mistake: no endpoints
-    client.forget("5")  # mistake: not a revision
+    client.compact_history("5")  # mistake: not a revision
     client.namespace("app/").set("k", None)  # mistake: not text or bytes
     client.txn([txn.put("k", "v")])  # mistake: not a comparison
     client.transact(lambda: 1)  # mistake: the function gets a transaction
