@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import pickle
 import sys
 import threading
 import weakref
@@ -159,10 +160,10 @@ def between_pages(monkeypatch):
     def install(actions):
         actions, page = iter(actions), pages.page_request
 
-        def interrupted(read, revision, max_bytes, found, stale):
+        def interrupted(read, revision, max_bytes, found, *others):
             if found == 1 and revision:
                 next(actions, lambda: None)()
-            return page(read, revision, max_bytes, found, stale)
+            return page(read, revision, max_bytes, found, *others)
 
         monkeypatch.setattr(pages, "PAGE_ENTRIES", 1)
         monkeypatch.setattr(pages, "page_request", interrupted)
@@ -179,8 +180,8 @@ def test_a_load_never_mixes_revisions(client, other, between_pages, monkeypatch,
     client.set_many({"c/a": "", "c/b": ""})
     between_pages(partial(write, value) for value in range(4))
     monkeypatch.setattr(Mirror, "_apply_next", AsyncMock(side_effect=zraft.Closed("keep the result of the load")))
-    with Mirror(client, "c/") as config:
-        assert config.get("c/a") == config.get("c/b") == other.get("c/a", revision=config.revision)
+    (config := Mirror(client, "c/")).close()
+    assert config.get("c/a") == config.get("c/b") == other.get("c/a", revision=config.revision)
 
 
 def test_a_load_that_is_always_compacted_times_out(node, other, between_pages):
@@ -188,6 +189,37 @@ def test_a_load_that_is_always_compacted_times_out(node, other, between_pages):
     between_pages(repeat(partial(compact, other)))
     with zraft.Client([node.endpoint], timeout=0.5) as client, pytest.raises(zraft.Unavailable):
         Mirror(client, "c/")
+
+
+def test_a_key_without_the_prefix_is_an_error_and_not_absent(client):
+    client.set("c/a", "1")
+    with Mirror(client, "c/") as config:
+        for mapping in (config, config.snapshot()):
+            assert (mapping["c/a"], mapping.get("c/a"), mapping.get("c/b", 7)) == (b"1", b"1", 7)
+            assert "c/a" in mapping and b"c/b" not in mapping
+            for lookup in (mapping.get, mapping.__getitem__, mapping.__contains__, config.get_text, config.get_json):
+                with pytest.raises(zraft.InvalidRequest, match="never have the key 'a'.*'c/a'"):
+                    lookup("a")
+        assert pickle.loads(pickle.dumps(config.snapshot())) == {b"c/a": b"1"}
+
+
+def test_a_mirror_that_has_outlived_its_client_does_not_serve_old_values(client):
+    client.set("c/a", "1")
+    with Mirror(client, "c/") as config:
+        client.close()
+        eventually(lambda: config.error is not None)
+        with pytest.raises(zraft.Closed, match="client"):
+            config.get("c/a")
+    assert config["c/a"] == b"1"
+
+
+def test_an_async_mirror_that_has_outlived_its_event_loop_does_not_serve_old_values(node):
+    async def start():
+        async with zraft.AsyncClient([node.endpoint]) as client:
+            return await AsyncMirror(client, "c/").start()
+
+    with pytest.raises(zraft.Closed, match="event loop"):
+        asyncio.run(start()).get("c/a")
 
 
 def test_closing_the_client_frees_its_mirrors(client):
