@@ -216,7 +216,7 @@ def test_a_purge_removes_only_what_was_confirmed(client, run, monkeypatch):
 
 def test_keys_that_only_resemble_a_queue_are_not_purged(client, run):
     client.set("app/shop/items/42", "shoes")
-    assert "kept 1 key not written by a queue" in run("purge", "app/shop", "--yes", status=1)
+    assert "kept 1 key not written by a queue: app/shop/items/42" in run("purge", "app/shop", "--yes", status=1)
     assert client.get("app/shop/items/42") == b"shoes"
 
 
