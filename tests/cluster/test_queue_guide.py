@@ -74,13 +74,13 @@ def test_schedulers_enqueue_one_job_per_period(cluster):
             program["schedule"](client)
 
     with ThreadPoolExecutor(4) as pool:
-        for now in (3600, 3700, 7200, 7199, 18000):  # at 7199, a clock is behind
+        for now in (3600, 3700, 7200, 7199, 360000, 18000):  # one clock is behind, and one is far ahead
             list(pool.map(run_one_round, [now] * 4))
     with cluster.client(timeout=15) as client:
-        assert len(client.range("schedule/")) == 1
+        assert all(marker.lease for marker in client.range("schedule/"))
         starts = []
         Queue(client, "reports").work(lambda job: starts.append(int(job.value)), until_empty=True)
-        assert starts == [3600, 7200, 18000]
+        assert starts == [3600, 7200, 360000, 18000]
 
 
 def test_a_scheduler_retries_after_a_quota_error(cluster, caplog):
