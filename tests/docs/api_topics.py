@@ -108,7 +108,7 @@ TOPICS = (
         """
         ZraftError Unavailable OutcomeUnknown InvalidRequest PermissionDenied QuotaExceeded Unsupported Closed
         ConfigError DecodeError KeyNotFound Compacted RevisionCompacted FutureRevision LeaseNotFound LeaseExists
-        LockLost LockTimeout Diverged ReplicaFailed ResultLost VersionMismatch
+        LockLost LockBroken LockTimeout Diverged ReplicaFailed ResultLost VersionMismatch
         """,
     ),
 )

@@ -58,6 +58,7 @@ class Contender:
         self._object = create(scene)
         self._take, self._end = getattr(self._object, take), getattr(self._object, end)
         self._is_party = kind == "party"
+        self._must_release = kind not in ("election", "party")  # those can replace a lost turn
         self._is_unwanted = False
         task = scene.spawn(self._run)
         scene.interruptions.append(partial(scene.cancel, task))
@@ -70,7 +71,7 @@ class Contender:
             for _ in range(3):
                 with suppress(zraft.Unavailable, zraft.OutcomeUnknown):
                     await self._take_turn(rng.choice(TIMEOUTS))
-                if not self._object.lost or rng.random() < 0.3:  # a holder need not release a lost turn
+                if not self._object.lost or self._must_release or rng.random() < 0.3:
                     await self._release()
         finally:
             await self._release()
@@ -85,7 +86,7 @@ class Contender:
             scene.check(scene.may_lose or not self._object.lost, "rule 2: a turn was lost without a reason")
 
     async def _release(self):
-        with suppress(zraft.InvalidRequest):  # there is nothing to release
+        with suppress(zraft.InvalidRequest, zraft.LockBroken):  # there is nothing to release, or it was lost
             await self._end()
 
     async def _end_from_outside(self):
