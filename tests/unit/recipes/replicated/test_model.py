@@ -46,18 +46,18 @@ def third_version(migrate, owner_version=2):
 
 
 @pytest.mark.parametrize(
-    ("migrate", "is_as_released"),
+    "migrate",
     [
-        (lambda cls, old: cls(old.cents), False),
-        (lambda cls, old: cls(old.cents * 100, old.waiting), False),
-        (lambda cls, old: cls(old.dollars), False),
-        (lambda cls, old: cls(old.cents, [old.waiting.pop()][:0]), False),
-        (lambda cls, old: cls(**asdict(old)), True),
+        lambda cls, old: cls(old.cents),
+        lambda cls, old: cls(old.cents * 100, old.waiting),
+        lambda cls, old: cls(old.dollars),
+        lambda cls, old: cls(old.cents, [old.waiting.pop()][:0]),
+        lambda cls, old: cls(**asdict(old)),
     ],
 )
-def test_the_migration_of_an_earlier_version_changes_no_field(migrate, is_as_released):
+def test_the_migration_of_an_earlier_version_changes_no_field(migrate):
     old, model = third_version(migrate)
-    assert model.try_migration(old) is not is_as_released
+    assert not model.try_migration(old)
     assert model.migrate(old) == model.cls(5, ["bob"], "default")
 
 
@@ -68,7 +68,7 @@ def test_an_inherited_migration_that_loses_nothing_still_runs():
 
 def test_a_migration_for_all_versions_still_runs_but_drops_no_field():
     old, model = third_version(lambda cls, old: cls(old.cents * old.version))
-    assert (model.try_migration(old), model.migrate(old)) == (True, model.cls(10, ["bob"]))
+    assert (model.try_migration(old), model.migrate(old)) == (False, model.cls(10, ["bob"]))
     old, model = third_version(lambda cls, old: cls(old.cents + 1, old.waiting), owner_version=1)
     assert (model.try_migration(old), model.migrate(old)) == (False, model.cls(6, ["bob"]))
     old, model = third_version(lambda cls, old: old.version.missing)
