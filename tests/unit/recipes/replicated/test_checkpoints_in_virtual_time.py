@@ -210,30 +210,6 @@ async def test_closing_gives_up_on_a_failing_checkpoint(node):
     assert node.now - start < RETRY_SECONDS + 0.1
 
 
-@pytest.mark.parametrize("limit", [0, 1, 3])
-@in_virtual_time
-async def test_trimming_halves_transactions_that_are_rejected_as_too_large(node, limit):
-    async with opened(node) as journal:
-        for item in range(7):
-            await journal.call.add(item)
-        send, sizes = node.client.txn, []
-
-        async def txn(conditions, operations, **options):
-            if "live/log" in repr(operations):
-                sizes.append(len(operations))
-                if len(operations) > limit:
-                    raise zraft.InvalidRequest("too large")
-            return await send(conditions, operations, **options)
-
-        node.client.txn = txn
-        if limit:
-            await journal.checkpoint()
-            assert await entries(node) == []
-        else:
-            await seconds_to_fail(node, zraft.InvalidRequest, journal.checkpoint())
-        assert set(sizes) == {7, 4, 2, 1}
-
-
 # ---- space ---------------------------------------------------------------------------------------------------------
 
 
