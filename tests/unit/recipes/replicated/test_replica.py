@@ -64,7 +64,7 @@ def test_the_stored_formats_do_not_change():
 
 def test_a_manifest_of_another_format_is_rejected():
     data = Manifest(5, 6, 7).encode()
-    for other in (b"", b"\0" + data[1:], b"\3" + data[1:], data[:-1], data + b"\0"):
+    for other in (b"", b"\0" + data[1:], b"\4" + data[1:], data[:-1], data + b"\0"):
         with pytest.raises(VersionMismatch):
             Manifest.decode(other)
 
