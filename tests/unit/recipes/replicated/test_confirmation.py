@@ -282,6 +282,18 @@ async def test_a_busy_object_records_checksums_at_a_bounded_share_of_its_time(no
         assert replicas[0].position - await marked(node) <= callers * (interval + 0.15) / 0.05
 
 
+@in_virtual_time
+async def test_a_pause_during_a_checksum_does_not_postpone_the_next_one(node):
+    pauses = []
+    async with opened(node, shop(10, True, lambda: pauses and node.block(pauses.pop()))) as replica:
+        await replica.call.visit()
+        pauses.append(60)
+        await asyncio.sleep(70)
+        await replica.call.visit()
+        await asyncio.sleep(15)
+        assert (pauses, await marked(node)) == ([], 2)
+
+
 def measured(log_reader, seconds):
     """All replicas share one virtual clock, so only one of them may block it."""
     checksum = log_reader.checksum
