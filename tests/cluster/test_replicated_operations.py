@@ -29,11 +29,11 @@ class Order:
 
 @dataclass
 class Orders:
-    by_day: dict[date, set[Order]] = field(default_factory=dict)
+    by_day: dict[date, list[Order]] = field(default_factory=dict)
 
     @command
     def add(self, day: date, order: Order, note=None):
-        self.by_day.setdefault(day, set()).add(order)
+        self.by_day.setdefault(day, []).append(order)
 
     @query
     def count(self):

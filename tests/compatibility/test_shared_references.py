@@ -132,3 +132,18 @@ def test_a_log_and_a_checksum_after_a_split_checkpoint_open(pair, is_published):
     open_in(new)
     assert new("replica.call.unpaid(), replica.checkpoint(), replica.call.pay(4)") == [5, None, None]
     assert (new("replica.call.unpaid()"), error_of(new)) == (4, None)
+
+
+def test_an_object_with_sets_that_the_previous_release_has_created_works_in_both(pair):
+    for number, program in enumerate(pair, 1):
+        open_in(program, cls="Seen")
+        assert program(f"replica.call.add({{'a', 'b{number}'}}), replica.checkpoint()") == [number + 1, None]
+    assert list(map(error_of, pair)) == [None, None]
+
+
+def test_the_previous_release_may_pass_a_set_to_an_object_that_refuses_them(pair):
+    old, new = pair
+    for program in (new, old):
+        open_in(program)
+    old("replica.call.tag(1, {'a', 'b'}), replica.checkpoint()")
+    assert (new("replica.call.unpaid()"), error_of(new)) == (0, None)

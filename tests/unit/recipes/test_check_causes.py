@@ -30,7 +30,7 @@ class Hold:
 @dataclass
 class Holds:
     until: dict[str, float] = field(default_factory=dict)
-    names: set[str] = field(default_factory=set)
+    names: dict[str, None] = field(default_factory=dict)
     last: Hold | None = None
 
     @command
@@ -52,9 +52,9 @@ class Holds:
     def record(self, hold: Hold, price: Decimal):
         logging.getLogger(__name__).error("recording %s", hold)
         email.utils.formatdate()  # a library may read the clock without effect
-        self.names |= {hold.owner, "bob"}
+        self.names |= dict.fromkeys(sorted({hold.owner, "bob"}))
         self.last = hold
-        return sorted(self.names), self.names, price
+        return sorted(self.names), set(self.names), price
 
     @query
     def seconds_left(self):
@@ -87,7 +87,7 @@ class Listed(Holds):
 
     @classmethod
     def migrate(cls, old):
-        return cls(until=dict.fromkeys(old.names, 0.0))
+        return cls(until=dict.fromkeys(set(old.names), 0.0))
 
 
 @dataclass
@@ -126,8 +126,21 @@ def place(function, text):
 
 
 @thorough
-def test_logging_libraries_and_queries_may_read_the_clock_and_sets_may_be_stored():
+def test_logging_libraries_and_queries_may_read_the_clock_and_sets_may_be_sorted_or_returned():
     assert check(HoldsV2, [RECORD, (Holds.seconds_left,), "upgrade", RECORD], previous=Holds) is None
+
+
+@dataclass
+class Seen(Holds):
+    seen: set[str] = field(default_factory=set)
+
+
+@thorough
+def test_sets_that_a_new_object_would_refuse_are_reported():
+    with pytest.raises(AssertionError, match=r"^Seen\.seen .* use a dict"):
+        check(Seen, [RECORD])
+    with pytest.raises(TypeError, match=r"argument of Holds\.choose .* use a dict"):
+        check(Holds, [(Holds.choose, {"a"})])
 
 
 @pytest.mark.thorough

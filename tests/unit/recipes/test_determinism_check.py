@@ -17,6 +17,7 @@ from zraft.testing import check
 pytestmark = pytest.mark.slow
 
 IDS = itertools.count()
+CONSTANT = []
 SOURCES = {
     "set order": lambda: list(set("abcdefgh")),
     "day": lambda: time.time() // 86_400,
@@ -57,6 +58,11 @@ class Sample:
     def share(self):
         self.other = self.items
 
+    @command
+    def keep_constant(self):
+        was_kept, self.other = self.other is CONSTANT, CONSTANT
+        return was_kept
+
     @query
     def smallest(self):
         self.items.sort()
@@ -64,7 +70,10 @@ class Sample:
 
 
 def test_deterministic_calls_pass_even_if_they_raise():
-    assert check(Sample, [("pop",), (Sample.add, (1, 2)), partial(Sample.add, item=(3,)), ("smallest",)]) is None
+    assert (
+        check(Sample, [("pop",), ("share",), (Sample.add, (1, 2)), partial(Sample.add, item=(3,)), ("smallest",)])
+        is None
+    )
 
 
 @pytest.mark.parametrize(
@@ -77,7 +86,7 @@ def test_deterministic_calls_pass_even_if_they_raise():
         pytest.param([("store", "random")], "random values", marks=pytest.mark.thorough),
         pytest.param([("give", "rare")], "random values", marks=pytest.mark.thorough),
         pytest.param([("give", "global")], r"\(0 != 1\) .* global variables", marks=pytest.mark.thorough),
-        pytest.param([("share",), ("add", 1)], "^call 2, .* after a restore", marks=pytest.mark.thorough),
+        pytest.param([("keep_constant",)] * 2, "^call 2, .* after a restore", marks=pytest.mark.thorough),
         ([("add", 2), ("add", 1), ("smallest",)], "^call 3, .* the query changed the state"),
         pytest.param(
             [("store", "object"), ("pop",)], "^call 1, .* Sample.items cannot be replicated", marks=pytest.mark.thorough

@@ -5,6 +5,7 @@ import logging
 import time
 from collections import deque
 from dataclasses import dataclass, field
+from decimal import Decimal
 
 import pytest
 
@@ -409,7 +410,7 @@ async def test_extended_results_and_queries_leave_the_format_basic(node):
 async def test_an_extended_value_switches_the_format_once(node, cause):
     every = {"busy": 2, "interval": 1}.get(cause, 1000)
     async with opened(node, Typed, checkpoint_every=every) as journal, opened(node, Typed) as other:
-        await (journal.call.add({1}) if cause == "argument" else journal.call.add_set())
+        await (journal.call.add(Decimal(1)) if cause == "argument" else journal.call.add_set())
         if cause == "checkpoint":
             await other.checkpoint()
         elif cause == "busy":
@@ -421,7 +422,7 @@ async def test_an_extended_value_switches_the_format_once(node, cause):
         assert (await node.client.get_entry("j/live/head")).version <= (13 if cause == "busy" else 4)
         assert sum(entry.is_extended for entry in await entries(node)) <= 1
         async with opened(node, Typed) as late:
-            assert late.stale.read() == await other.call.read() == [{1}]
+            assert late.stale.read() == await other.call.read() == [Decimal(1) if cause == "argument" else {1}]
 
 
 @in_virtual_time
@@ -432,7 +433,7 @@ async def test_extended_results_are_compared_in_the_extended_format(node):
             return {"other"}
 
     async with opened(node, Typed) as journal:
-        await journal.call.add(frozenset())
+        await journal.call.add(Decimal(1))
         await journal.call.as_set()
     await seconds_to_fail(node, Diverged, opened(node, Other).start())
 
