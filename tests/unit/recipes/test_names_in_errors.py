@@ -41,7 +41,7 @@ def test_control_characters_are_escaped(client, fail):
         (Queue, "put", {"value": "x"}),
         (Queue, "put", {"value": "x", "delay": 7}),
         (Queue, "take", {"timeout": 0}),
-        (Queue, "cancel", {"id": "0" * 32}),
+        (Queue, "cancel", {"id": "0000000000000001-0123abcd"}),
         (Queue, "size", {}),
         (Queue, "counts", {}),
         (Counter, "add", {}),
