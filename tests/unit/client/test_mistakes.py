@@ -45,8 +45,8 @@ MISTAKES = [
     (lambda client: client.watch("a/", since=0), zraft.InvalidRequest, "'a/' ... prefix=True ... prefix=False"),
     (lambda client: client.lease(10, on_lost=handler), TypeError, "on_lost ... plain function"),
     (lambda client: client.lease(10, on_lost="stop"), TypeError, "on_lost ... plain function"),
-    (lambda client: client.set("a", "", ttl=True), zraft.InvalidRequest, "ttl ... not bool"),
-    (lambda client: client.get("a", timeout=False), zraft.InvalidRequest, "timeout ... not bool"),
+    (lambda client: client.set("a", "", ttl=True), zraft.InvalidRequest, "ttl ... not True"),
+    (lambda client: client.get("a", timeout=True), zraft.InvalidRequest, "timeout ... not True"),
 ]
 
 
