@@ -1,4 +1,4 @@
-"""A client that writes, reads and watches until it is stopped. It uses only the API of 0.1.0.
+"""A client that writes, reads and watches until it is stopped.
 
 Usage: busy_client.py NAME ENDPOINTS. It writes keys under NAME/ and watches all keys. It confirms the first line on
 stdin with an empty one after its first call. The second line stops the writes, and is confirmed too. The third is a

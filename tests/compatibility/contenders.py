@@ -1,4 +1,4 @@
-"""Threads that share a queue and a lock with other processes, for evaluator.py. Only the API of 0.5.0 is used."""
+"""Threads that share a queue and a lock with other processes, for evaluator.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker process whose jobs hang and fail as their values say. Only the one named "isolated" needs more than 0.6.0.
+"""A worker process whose jobs hang and fail as their values say. The one named "isolated" runs them in a child.
 
 Usage: failing_worker.py ENDPOINTS FOLDER NAME. Each attempt appends a line to FOLDER/VALUE, which survives a kill.
 """

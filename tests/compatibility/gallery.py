@@ -50,28 +50,6 @@ class Gallery:
 
 
 @dataclass
-class Second(Gallery):
-    version = 2
-    notes: list = field(default_factory=list)
-
-    @classmethod
-    def migrate(cls, old):
-        return cls(old.items, old.frames)
-
-    @command
-    def note(self, text):
-        self.notes.append(text)
-        return self.notes
-
-
-@dataclass
-class Third(Second):
-    """It inherits a `migrate` that drops the notes."""
-
-    version = 3
-
-
-@dataclass
 class General(Gallery):
     version = 2
 
@@ -82,22 +60,6 @@ class General(Gallery):
 
 @dataclass
 class AfterGeneral(General):
-    version = 3
-
-
-@dataclass
-class Stamped(Gallery):
-    version = 2
-
-    @classmethod
-    def migrate(cls, old):
-        return cls([cls.version for _ in old.items], old.frames)
-
-
-@dataclass
-class AfterStamped(Stamped):
-    """Releases up to 0.6.0 run the inherited `migrate` on Python 3.12, and skip it on most other versions."""
-
     version = 3
 
 

@@ -1,4 +1,4 @@
-"""A worker for `evaluator.py` that waits for jobs without a timeout. Only the API of 0.5.0 is used."""
+"""A worker for `evaluator.py` that waits for jobs without a timeout."""
 
 from __future__ import annotations
 

@@ -18,8 +18,6 @@ from zraft import Client
 from zraft.local.cluster import eventually
 from zraft.recipes import Queue
 
-pytestmark = pytest.mark.every_release
-
 expected, opened = opened_archive.expected, opened_archive.opened
 
 

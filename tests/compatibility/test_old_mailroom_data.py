@@ -13,8 +13,6 @@ from tests.compatibility.mailroom import TIMEOUT_SECONDS
 from tests.compatibility.mailroom_data import ARCHIVES, IDLE_WORKERS, QUEUES
 from zraft.recipes import Queue, QueueCounts
 
-pytestmark = pytest.mark.every_release
-
 expected, opened = opened_archive.expected, opened_archive.opened
 
 

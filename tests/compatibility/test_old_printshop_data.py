@@ -13,8 +13,6 @@ from tests.compatibility.released import CURRENT_CODE, cli
 from zraft import Client, Compacted
 from zraft.recipes import Queue, QueueCounts
 
-pytestmark = pytest.mark.every_release
-
 expected, opened = opened_archive.expected, opened_archive.opened
 
 

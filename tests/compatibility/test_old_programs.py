@@ -1,4 +1,4 @@
-"""Programs written for a release keep working, whether the client or the nodes are upgraded first."""
+"""Programs written for the previous release keep working, whether the client or the nodes are upgraded first."""
 
 from __future__ import annotations
 

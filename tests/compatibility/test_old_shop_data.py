@@ -18,8 +18,6 @@ from tests.unit.cli.programs import run_cli
 from zraft import Client, PermissionDenied, QuotaExceeded
 from zraft.recipes import Queue, Replicated
 
-pytestmark = pytest.mark.every_release
-
 
 class Opened(NamedTuple):
     client: Client

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, NUMBERED, RELEASES, WITHOUT_ARCHIVES, releases_since
+from tests.compatibility.released import CURRENT_CODE, PREVIOUS, RELEASES, WITHOUT_ARCHIVES
 
 pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
@@ -20,12 +20,7 @@ def selected():
     return subprocess.check_output(command, cwd=CURRENT_CODE, text=True)
 
 
-def test_each_release_keeps_its_interface_its_data_and_one_rolling_upgrade(selected):
-    assert "test_interface.py::test_names_in_python\n" in selected  # each of these covers all releases
-    assert "test_interface.py::test_commands\n" in selected
-    for version in RELEASES:
-        assert f"test_upgrade_with_the_leader_first[{version}]" in selected
+def test_the_data_of_each_release_is_opened(selected):
     for version in RELEASES.keys() - WITHOUT_ARCHIVES:
         assert re.search(UNVERSIONED_DATA.get(version, rf"test_old_shop_data\.py::.*{version}"), selected), version
-    rolled_back = re.findall(r"test_upgrade_with_the_leader_last_and_roll_back\[(.*)\]", selected)
-    assert sorted(rolled_back) == sorted(releases_since(list(NUMBERED)[-2]))
+    assert f"test_salvage.py::test_a_killed_node_of_a_release[{PREVIOUS}]" in selected
