@@ -26,7 +26,6 @@ spec:
         - {name: config, mountPath: /config}
         - {name: auth, mountPath: /auth}
         - {name: tmp, mountPath: /tmp}  # `restore -` keeps its input here
-        - {name: config, mountPath: /tmp/node.yaml, subPath: node.yaml}  # for scripts that pass this path to -c
   volumes:
     - {name: data, persistentVolumeClaim: {claimName: data-NODE}}
     - {name: config, configMap: {name: zraft}}

@@ -7,7 +7,7 @@ import pytest
 
 from tests.cluster.runbooks.terminal import Operator
 from tests.cluster.runbooks.three_machines import Site
-from tests.compatibility.released import unpack_released_code
+from tests.compatibility.released import PREVIOUS, unpack_released_code
 
 
 @pytest.fixture(params=["repeats", pytest.param("interrupts", marks=pytest.mark.long)])
@@ -36,5 +36,5 @@ def site(tmp_path, operator, cleanup):
 
 @pytest.fixture(scope="session")
 def previous_release(tmp_path_factory):
-    """A checkout of the last release with a lower feature level, so that there is an upgrade to finalize."""
-    return unpack_released_code("0.5.0", tmp_path_factory.mktemp("released"))
+    """A checkout of the release that rolling upgrades start from."""
+    return unpack_released_code(PREVIOUS, tmp_path_factory.mktemp("released"))

@@ -106,18 +106,6 @@ class Kubernetes:
                     self._revise({**self.revisions[-1], "restartedAt": next(self._numbers)})
                 case ["rollout", "undo", "statefulset", "zraft"]:
                     self._revise(self.revisions[-2])
-                case ["patch", "statefulset", "zraft", *_] if "template" in json.loads(body)["spec"]:
-                    spec = copy.deepcopy(self.revisions[-1])
-                    [container], [patch] = (
-                        spec["containers"],
-                        json.loads(body)["spec"]["template"]["spec"]["containers"],
-                    )
-                    assert patch["name"] == container["name"]
-                    for key, value in patch.items():
-                        container[key] = container[key] | value if isinstance(value, dict) else value
-                    self._revise(spec)
-                case ["patch", "statefulset", "zraft", _]:
-                    self.stateful_set.update(json.loads(body)["spec"])
                 case ["patch", "pv", *_]:
                     if request[2] not in (volume.name for volume in self.claims.values()):
                         raise Failed("error: resource name may not be empty")
@@ -218,7 +206,7 @@ class Kubernetes:
     def _control(self):
         while not self._ending.wait(0.3):
             with self._lock:
-                if ("StatefulSet", "zraft") in self.objects and self._is_rolling():
+                if ("StatefulSet", "zraft") in self.objects:
                     self._replace_a_pod()
                 if time.monotonic() >= self._update_volumes_at:
                     for pod in self.pods.values():
@@ -226,9 +214,6 @@ class Kubernetes:
 
     def _wanted(self):
         return [f"zraft-{number}" for number in range(self.stateful_set["replicas"])]
-
-    def _is_rolling(self):
-        return self.stateful_set.get("updateStrategy", {}).get("type") != "OnDelete"
 
     def _is_current(self, name):
         return self.pods[name].spec == self.revisions[-1]

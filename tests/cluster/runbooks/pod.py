@@ -23,9 +23,7 @@ class Pod(Host):
             (root / "tmp").mkdir()
         for mount in mounts:
             path, volume = mount["mountPath"], volumes[mount["name"]]
-            if "subPath" in mount:
-                self._write(path, volume()[mount["subPath"]])
-            elif isinstance(volume, Path):
+            if isinstance(volume, Path):
                 (root / path.lstrip("/")).symlink_to(volume)
             else:
                 (root / path.lstrip("/")).mkdir()

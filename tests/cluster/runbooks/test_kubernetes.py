@@ -12,7 +12,6 @@ from tests.cluster.runbooks.host import SECONDS, Host, install_zraft, new_subnet
 from tests.cluster.runbooks.kubernetes import Kubernetes
 from tests.cluster.runbooks.stand_in import StandIn, install
 from tests.cluster.runbooks.writer import Writer
-from tests.compatibility.released import unpack_released_code
 from zraft import Client
 
 MIB = 1024 * 1024
@@ -85,16 +84,6 @@ def own(tmp_path, operator, cleanup):
     return Deployment(tmp_path, operator, cleanup)
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    """The last release whose manifests rewrite the configuration."""
-    return unpack_released_code("0.10.0", tmp_path_factory.mktemp("released"), "deploy")
-
-
-def old_manifest(release):
-    return (release / "deploy/kubernetes.yaml").read_text().replace("image: zraft", "image: old")
-
-
 def test_the_manifest_of_a_running_cluster_can_start_another(own, tmp_path, operator, cleanup):
     used = own.manifest.read_text()
     assert "\n    join: true\n" in used
@@ -136,10 +125,10 @@ def test_change_a_setting_without_a_restart(own, operator):
 
 
 @pytest.mark.long
-def test_upgrade_and_roll_back(tmp_path, operator, cleanup, release, previous_release):
+def test_upgrade_and_roll_back(tmp_path, operator, cleanup, previous_release):
     restart, back_up, upgrade = operator.steps("Restarts and upgrades on Kubernetes")
-    [roll_back] = manual.blocks("Roll back to 0.3.0 on Kubernetes", manual.UPGRADE_NOTES)
-    own = Deployment(tmp_path, operator, cleanup, old_manifest(release), previous_release)
+    manifest = (manual.DEPLOY / "kubernetes.yaml").read_text().replace("image: zraft", "image: old")
+    own = Deployment(tmp_path, operator, cleanup, manifest, previous_release)
     operator.follow(own, back_up)
     assert {file.stat().st_mode & 0o777 for file in own.home.glob("*.backup")} == {0o600}
     operator.follow(own, upgrade, NEW_IMAGE="zraft")
@@ -149,27 +138,8 @@ def test_upgrade_and_roll_back(tmp_path, operator, cleanup, release, previous_re
     operator.follow(own, restart)
     assert before.isdisjoint(own.kubernetes.nodes().values())
 
-    operator.follow(own, roll_back, OLD_IMAGE="old")
+    operator.follow(own, upgrade, NEW_IMAGE="old")
     assert own.images() == {"old"}
-    own.expect_voters(3)
-    own.writer.verify()
-
-
-def test_adopt_the_shared_configuration(tmp_path, operator, cleanup, release):
-    upgrade, adopt = manual.blocks("Upgrade from 0.10.0 on Kubernetes", manual.UPGRADE_NOTES)
-    own = Deployment(tmp_path, operator, cleanup, old_manifest(release), release)
-    operator.follow(own, upgrade, NEW_IMAGE="zraft")
-    assert own.images() == {"zraft"}
-
-    # The new ConfigMap arrives first, and a pod of the old StatefulSet restarts with it.
-    new = (manual.DEPLOY / "kubernetes.yaml").read_text()
-    own.manifest.write_text(new.rpartition("---\n")[0].removesuffix("\n"))
-    operator.once(own, "kubectl apply -f kubernetes.yaml && kubectl delete pod zraft-0")
-    own.expect_voters(3)
-
-    own.manifest.write_text(new)
-    operator.follow(own, adopt)
-    assert {pod.container["command"][0] for pod in own.kubernetes.nodes().values()} == {"zraft-node"}
     own.expect_voters(3)
     own.writer.verify()
 

@@ -6,6 +6,7 @@ import signal
 
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT, blocks
+from tests.compatibility.released import PREVIOUS
 from zraft import __version__
 from zraft.protocol.levels import HIGHEST_LEVEL
 
@@ -70,19 +71,14 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
     for machine in machines:
         operator.once(machine, build, NEW="second", PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
     operator.once(m2, switch + restart_node, NEW="second")
-    wait_for(lambda: "0.5.0.dev0 on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
-    # Unlike an upgraded leader, an old one sees no reason to refuse.
-    transfer = "zraft-cli leader transfer n1"
-    wait_for(lambda: "already the leader" in operator.run(site.own, transfer).output, "n1 as the leader")
-    refusal = operator.run(site.own, finalize)
-    assert refusal.status == 1 and "n1, n3" in refusal.output
-    assert "this version cannot check" in operator.once(m2, switch_back + restart_node, OLD="first")
-    assert {report["version"] for report in site.writer.client.status()} == {"0.5.0.dev0"}
+    wait_for(lambda: f"{PREVIOUS} on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
+    operator.once(m2, switch_back + restart_node, OLD="first")
+    assert {report["version"] for report in site.writer.client.status()} == {PREVIOUS}
     for machine in machines:
         operator.once(machine, switch + restart_node, NEW="second")
     site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it
     versions = operator.run(site.own, compare).output
-    assert __version__ in versions and "0.5.0.dev0" not in versions
+    assert __version__ in versions and PREVIOUS not in versions
     operator.follow(site.own, finalize)
 
     for machine in machines:
