@@ -65,9 +65,9 @@ class Machine(Host):
         return checkout
 
     def add_gateway(self):
-        """Install the gateway's unit as in 0.7.0, edited for plain HTTP on this machine's address."""
+        """Install the gateway's unit, edited for plain HTTP on this machine's address."""
         options = f"--listen http://{self.address}:2379 --credentials {self.home}/auth/admin.key"
-        unit = (DEPLOY / "zraft-etcd.service").read_text().replace("\\\n", "").replace("Type=notify\n", "")
+        unit = (DEPLOY / "zraft-etcd.service").read_text().replace("\\\n", "")
         (self.root / "etc/systemd/system/zraft-etcd.service").write_text(re.sub(r"--listen .*", options, unit))
 
     def copy_node_from(self, other):

@@ -12,7 +12,6 @@ from tests.cluster.runbooks.machine import Machine
 from tests.cluster.runbooks.manual import ROOT, blocks
 from tests.cluster.runbooks.stand_in import install
 from tests.cluster.runbooks.terminal import Operator
-from tests.cluster.runbooks.three_machines import WITHOUT_A_LINK
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")
 
@@ -55,37 +54,26 @@ def shell(tmp_path, cleanup):
     return Shell(machine)
 
 
-@pytest.mark.parametrize("name", ["original", "b"])
-def test_a_process_that_was_started_through_the_link_keeps_its_environment(shell, name):
-    shell.run(WITHOUT_A_LINK)
+def test_a_process_that_was_started_through_the_link_keeps_its_environment(shell):
     shell.build("a")
     shell.build("b")
-    shell.run(f"zraft-env switch a && zraft-env switch {name}")
+    shell.run("zraft-env switch b")
     options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([shell.link / "bin/python", "-I", "-c", REPORT_PATHS], **options) as process:
         process.stdout.readline()
-        assert f"to switch back: zraft-env switch {name}\n" in shell.run("zraft-env switch a")
+        assert "to switch back: zraft-env switch b\n" in shell.run("zraft-env switch a")
         paths = json.loads(process.communicate("\n", SECONDS)[0])
-    assert all(f"{path}/".startswith(f"{shell.environment(name)}/") for path in paths), paths
+    assert all(f"{path}/".startswith(f"{shell.environment('b')}/") for path in paths), paths
 
 
-@pytest.mark.parametrize("is_interrupted", [False, True])
-def test_the_scripts_of_the_original_environment_stay_in_it(shell, is_interrupted):
-    shell.run(WITHOUT_A_LINK)
+def test_a_directory_in_the_place_of_the_link_is_refused_until_it_is_moved(shell):
+    shell.run("python3 -m venv /opt/zraft")
     shell.build("a")
-    if is_interrupted:
-        shell.run("mv /opt/zraft /opt/zraft-original && zraft-env switch original")
-    shell.run("zraft-env switch a")
-    programs = shell.environment("original") / "bin"
-    assert (programs / "zraft-node").read_text().startswith(f"#!{programs}/python\n")
-    assert (programs / "python").is_symlink()
-
-
-def test_the_original_environment_is_not_moved_into_another(shell):
-    shell.run(WITHOUT_A_LINK)
-    shell.build("original")
-    shell.fail("zraft-env switch original", "which exists")
-    assert not shell.link.is_symlink()
+    before = set(shell.link.parent.rglob("*"))
+    shell.fail("zraft-env switch a", "is not a symbolic link")
+    assert set(shell.link.parent.rglob("*")) == before
+    shell.run("mv /opt/zraft old && zraft-env switch a")
+    assert shell.link.readlink() == shell.environment("a")
 
 
 def test_a_process_is_found_by_the_files_that_it_has_mapped(shell):
@@ -195,12 +183,6 @@ def test_an_interrupted_build_leaves_no_credentials_or_backups(shell):
     install(shell.machine.root / "bin", "python3", "kill -KILL $PPID")
     shell.fail("zraft-env build a PATH_OF_THE_CHECKOUT", "")
     assert [path.name for path in shell.environment("a").rglob("own.*")] == ["own.md"]
-
-
-def test_a_checkout_in_the_place_of_the_link_is_not_moved(shell):
-    shell.run("cp -a PATH_OF_THE_CHECKOUT /opt/zraft && zraft-env build a /opt/zraft")
-    shell.fail("zraft-env switch a", "is not an environment")
-    assert shell.entries() == ["zraft", "zraft-a"]
 
 
 def test_a_build_does_not_use_the_python_of_an_environment(shell):

@@ -12,11 +12,10 @@ from tests.cluster.runbooks import manual
 from tests.cluster.runbooks.host import SECONDS, Host
 from tests.cluster.runbooks.stand_in import install
 
-SECTIONS = manual.UPGRADE_NOTES | manual.SECTIONS
 WAITING = [
     pytest.param(block, id=f"{title} {number}")
-    for title in SECTIONS
-    for number, block in enumerate(manual.blocks(title, SECTIONS), 1)
+    for title in manual.SECTIONS
+    for number, block in enumerate(manual.blocks(title), 1)
     if "until zraft-cli health" in block
 ]
 

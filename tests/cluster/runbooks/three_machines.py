@@ -8,11 +8,6 @@ from tests.cluster.runbooks.machine import Machine
 from tests.cluster.runbooks.writer import Writer
 
 EXPORTS = re.compile(r"^export (\w+)=(.*)", re.MULTILINE)
-WITHOUT_A_LINK = """python3 -m venv /opt/zraft
-/opt/zraft/bin/pip install 'PATH_OF_THE_CHECKOUT[etcd]'
-cp PATH_OF_THE_CHECKOUT/deploy/zraft.service /etc/systemd/system/
-"""
-"""The installation of a node and a gateway according to the manuals of 0.7.0 and earlier."""
 
 
 class Site:
@@ -27,19 +22,18 @@ class Site:
         self.writer = None
         operator.once(self.own, "zraft-cli auth init auth")
 
-    def machine(self, number, code=manual.ROOT, installation=None):
+    def machine(self, number, code=manual.ROOT):
         """Return a new machine on which zraft is installed, in place of 10.0.0.NUMBER."""
         machine = Machine(self.root / f"machine{number}", f"{self.subnet}.{number}", self.home)
         self.cleanup.callback(machine.close)
         self.operator.observers.append(machine.state)
         machine.variables = dict(EXPORTS.findall(machine.localize(self._check)))
-        step, names = (installation, {}) if installation else (self._install, {"NEW": "first"})
-        self.operator.once(machine, step, **names, PATH_OF_THE_CHECKOUT=machine.check_out(code))
+        self.operator.once(machine, self._install, NEW="first", PATH_OF_THE_CHECKOUT=machine.check_out(code))
         return machine
 
-    def start(self, code=manual.ROOT, installation=None):
+    def start(self, code=manual.ROOT):
         """Start the three nodes and the writer, and return the nodes' machines."""
-        machines = [self.machine(number, code, installation) for number in (1, 2, 3)]
+        machines = [self.machine(number, code) for number in (1, 2, 3)]
         for number, machine in enumerate(machines, 1):
             machine.configure(manual.configuration("Deploy on three machines"), f"n{number}")
             self.operator.once(machine, "systemctl enable --now zraft")

@@ -100,13 +100,6 @@ def test_guides_name_no_version_before_0_8_0(name):
     assert re.findall(r"(?<![\d.])0\.[1-7]\.(?:\d+|x)(?!\.?\d)|(?:zraft|version)[\s-]0\.[1-7]\b", PAGES[name]) == []
 
 
-@pytest.mark.parametrize(
-    ("name", "heading"), [("CHANGELOG.md", "Upgrade notes"), ("docs/guides/upgrades.md", "The first switch")]
-)
-def test_headings_that_earlier_versions_cite_lead_to_the_upgrade_notes(name, heading):
-    assert "reference/upgrade-notes.md" in PAGES[name].split(f"# {heading}\n")[1].split("\n#")[0]
-
-
 def test_queues_in_examples_retry_for_ten_minutes():
     texts = [*PAGES.values(), *(path.read_text("utf-8") for path in (ROOT / "examples").glob("job_*.py"))]
     limits = [int(limit) for text in texts for limit in re.findall(r"Queue\(.*max_attempts=(\d+)", text)]

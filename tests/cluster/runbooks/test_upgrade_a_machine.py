@@ -1,4 +1,4 @@
-"""An upgrade from the layout of 0.7.0, where /opt/zraft is not a link, with a gateway and a worker on one machine."""
+"""The upgrade and rollback of one machine that has a node, a gateway and a worker."""
 
 import json
 import urllib.request
@@ -6,12 +6,10 @@ from contextlib import suppress
 
 from tests.cluster.runbooks.host import SECONDS, wait_for
 from tests.cluster.runbooks.manual import ROOT
-from tests.cluster.runbooks.three_machines import WITHOUT_A_LINK
-from tests.compatibility.released import unpack_released_code
+from tests.compatibility.released import PREVIOUS
 from zraft import __version__
 from zraft.recipes import Queue
 
-OLD_VERSION = "0.7.0.dev0"
 WORKER = """
 import zraft, zraft.recipes
 with zraft.Client() as client:
@@ -27,14 +25,12 @@ def gateway_reads(machine):
         return "header" in json.load(response)
 
 
-def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory):
+def test_upgrade_roll_back_and_remove(site, operator, cleanup, previous_release):
     install, build, switch, restart, restart_gateway = operator.steps("Upgrade a machine")
-    stop_gateway, stop = operator.steps("The first switch")
     save_units, copy_units = operator.steps("Update the units")
     [switch_back] = operator.steps("Roll back")
-    [remove_notify] = operator.steps("Roll back a gateway to 0.7.0")
     [remove] = operator.steps("Remove an old version")
-    m1, m2, m3 = site.start(unpack_released_code("0.7.0", tmp_path_factory.mktemp("released")), WITHOUT_A_LINK)
+    m1, m2, m3 = site.start(previous_release)
     client, jobs = site.writer.client, (f"job/{number}" for number in range(100))
 
     def start_worker():
@@ -50,7 +46,7 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory)
     def expect(version, environment):
         """Check that the node, the gateway and the worker of n2 run from this environment."""
         site.expect_voters(n1=m1, n2=m2, n3=m3)
-        assert [report["version"] for report in client.status()] == [OLD_VERSION, version, OLD_VERSION]
+        assert [report["version"] for report in client.status()] == [PREVIOUS, version, PREVIOUS]
         wait_for(lambda: gateway_reads(m2), "the gateway")
         for process in (m2.node, m2.gateway):
             with open(f"/proc/{process.pid}/cmdline") as arguments:
@@ -62,7 +58,7 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory)
     m2.add_gateway()
     operator.once(m2, restart_gateway)
     worker = start_worker()
-    expect(OLD_VERSION, m2.link)
+    expect(PREVIOUS, f"{m2.link}-first")
 
     checkout = m2.check_out(ROOT)
     operator.follow(m2, install, PATH_OF_THE_CHECKOUT=checkout)
@@ -72,14 +68,9 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory)
     m2.config.write_text(settings + "heartbeat: 70\n")
     operator.fail(m2, switch, "unknown setting", NEW="second")
     m2.config.write_text(settings)
-    status, output = operator.run(m2, switch, NEW="second")
-    listed = {int(line.split()[0]) for line in output.splitlines() if line[:1].isdigit()}
-    assert status == 1 and listed == {m2.node.pid, m2.gateway.pid, worker.pid}
 
-    operator.follow(m2, stop_gateway)
-    stop_worker()
-    operator.follow(m2, stop)
     operator.follow(m2, switch, NEW="second")
+    expect(PREVIOUS, f"{m2.link}-first")  # until they restart
     units = m2.root / "etc/systemd/system"
     edited = (units / "zraft-etcd.service").read_text()
     differences = operator.follow(m2, save_units, PATH_OF_THE_CHECKOUT=checkout)
@@ -92,19 +83,17 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, tmp_path_factory)
     assert not list(units.glob("zraft-backup*"))
     for step in (restart, restart_gateway):
         operator.follow(m2, step)
+    stop_worker()
     worker = start_worker()
     expect(__version__, f"{m2.link}-second")
 
-    operator.fail(m2, switch_back, "Type=notify", OLD="original")
-    assert m2.link.readlink().name == "zraft-second"
-    operator.follow(m2, remove_notify)
-    operator.follow(m2, switch_back, OLD="original")
+    operator.follow(m2, switch_back, OLD="first")
     operator.once(m2, restart + restart_gateway)
     operator.fail(m2, remove, f"{worker.pid} {m2.link}/bin/python", OLD="second")
     stop_worker()
     worker = start_worker()
-    expect(OLD_VERSION, f"{m2.link}-original")
+    expect(PREVIOUS, f"{m2.link}-first")
 
     operator.follow(m2, remove, again="is not an environment", OLD="second")
-    assert sorted(path.name for path in m2.link.parent.iterdir()) == ["zraft", "zraft-original"]
+    assert sorted(path.name for path in m2.link.parent.iterdir()) == ["zraft", "zraft-first"]
     site.writer.verify()
