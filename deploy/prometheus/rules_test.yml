@@ -62,8 +62,8 @@ tests:
   - name: a member does not catch up
     interval: 15s
     input_series:
-      - series: 'zraft_peer_lag_entries{job="zraft", instance="n1", peer="n2"}'
-        values: '20000x40'
+      - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n2"}'
+        values: '30x40'
     alert_rule_test:
       - eval_time: 6m
         alertname: ZraftMemberBehind
@@ -76,8 +76,6 @@ tests:
     input_series:
       - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n2"}'
         values: '30+60x8'
-      - series: 'zraft_peer_lag_entries{job="zraft", instance="n1", peer="n2"}'
-        values: '20000x8'
       - series: 'zraft_peer_active{job="zraft", instance="n1", peer="n2"}'
         values: '0x8'
       - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n3"}'
@@ -94,8 +92,8 @@ tests:
   - name: a member catches up
     interval: 15s
     input_series:
-      - series: 'zraft_peer_lag_entries{job="zraft", instance="n1", peer="n2"}'
-        values: '20000x10 0x30'
+      - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n2"}'
+        values: '30x10 0x30'
     alert_rule_test:
       - eval_time: 6m
         alertname: ZraftMemberBehind
@@ -103,7 +101,7 @@ tests:
   - name: the disk is full
     interval: 5s
     input_series:
-      - series: 'zraft_disk_full{job="zraft", instance="n1"}'
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="disk_full"}'
         values: '1x20'
     alert_rule_test:
       - eval_time: 30s
@@ -152,7 +150,7 @@ tests:
   - name: the disk has room
     interval: 5s
     input_series:
-      - series: 'zraft_disk_full{job="zraft", instance="n1"}'
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="disk_full"}'
         values: '0x20'
     alert_rule_test:
       - eval_time: 30s
