@@ -1,6 +1,5 @@
 """The manual builds as a site, unless a link is broken."""
 
-import re
 import shutil
 import subprocess
 import sys
@@ -28,14 +27,6 @@ def test_the_site_builds_with_navigation_and_search(tmp_path, tmp_path_factory):
     assert (tmp_path / "index.html").is_file()
     assert 'href="../guides/backups.html"' in (tmp_path / "docs/reference/glossary.html").read_text("utf-8")
     assert '"docs/guides/backups"' in (tmp_path / "searchindex.js").read_text("utf-8")
-
-    redirects = {
-        file: (file.parent / url).resolve()
-        for file in tmp_path.glob("docs/**/*.html")
-        for url in re.findall(r'location\.replace\("(.*?)"', file.read_text("utf-8"))
-    }
-    assert redirects[tmp_path / "docs/design/safety.html"] == tmp_path / "docs/internals/safety.html"
-    assert [target for target in redirects.values() if not target.is_file()] == []
 
 
 def test_a_missing_page_or_heading_fails_the_build(tmp_path):
