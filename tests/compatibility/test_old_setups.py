@@ -144,11 +144,11 @@ def test_fault_injection_of_a_test_cluster(cluster: Cluster) -> None:
 
 
 def test_the_simulator() -> None:
-    from zraft.sim.cluster import Cluster
+    from zraft.sim.cluster import SimCluster
     from zraft.sim.options import Options
     from zraft.sim.transcript import Trace
 
     options = Options(faults=("kill-actor",), fault_interval_ms=10**9, think_ms=60, faults_ms=100)
-    cluster = Cluster(5, options, Trace())
+    cluster = SimCluster(5, options, Trace())
     cluster.run()
     assert cluster.scheduler.now_us >= 100_000

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, PREVIOUS, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
 from zraft.local.cluster import eventually
 
 SOURCE = """
@@ -47,11 +47,11 @@ class Seen:
 
 
 @pytest.fixture(scope="module")
-def programs(releases, tmp_path_factory):
+def programs(released_code, tmp_path_factory):
     (folder := tmp_path_factory.mktemp("application")).joinpath("orders.py").write_text(SOURCE)
     with Cluster(CURRENT_CODE, nodes=1) as cluster:
         cluster.start()
-        with interpreter(releases[PREVIOUS], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+        with interpreter(released_code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             for program in (old, new):
                 program(f"import_module('sys').path.append({str(folder)!r}), (app := import_module('orders')).__name__")
             yield old, new

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, PREVIOUS, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
 from zraft.local.cluster import eventually
 
 LIMIT = 3
@@ -35,8 +35,8 @@ turns = []
 
 
 @pytest.fixture(scope="module")
-def programs(releases, cluster: Cluster):
-    with interpreter(releases[PREVIOUS], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+def programs(released_code, cluster: Cluster):
+    with interpreter(released_code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
         for program in old, new:
             program(f"exec({WORKERS!r}, shared := dict(client=client, Lock=Lock, Semaphore=Semaphore))")
         yield old, new
