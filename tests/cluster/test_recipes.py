@@ -162,7 +162,7 @@ def test_readers_share_and_writers_are_exclusive(client):
         reader = lock.reader()
         answers.append(reader.acquire(timeout=0.3))
 
-    with lock.reader():
+    with lock.reader() as own:
         shared = []
         in_thread(lambda: shared.append(lock.reader().acquire(timeout=5))).join(10)
         assert shared == [True]
@@ -173,7 +173,7 @@ def test_readers_share_and_writers_are_exclusive(client):
         assert late == [False], "it came after the writer"
         assert not entered.is_set()
         for entry in client.range("catalogue/")[:]:
-            if entry.value == b"reader":
+            if entry.value == b"reader" and entry.key != own.key:
                 client.delete(entry.key)
     writer.join(10)
     assert entered.is_set()

@@ -395,12 +395,19 @@ def test_locks_and_their_leases(page, console, client):
     expect(field(page)).to_have_value("writer")
 
 
+def test_all_holders_of_a_semaphore_appear_as_holders(page, console, client):
+    for lease in (911, 912, 913):
+        client.set(f"pool/{lease:x}", "semaphore 2", lease=client.grant_lease(600, lease).id)
+    browse(page, console, "pool", "locks")
+    expect(page.locator("#data .badge")).to_have_text(["Holder", "Holder", "Waiter 1"])
+
+
 def test_a_note_explains_why_members_of_a_party_appear_as_waiters(page, console, client):
     for _ in range(2):
         Party(client, "party").join()
     browse(page, console, "party", "locks")
     expect(page.locator("#data .badge")).to_have_text(["Holder", "Waiter 1"])
-    expect(page.get_by_text("or a party, all holders or members but the first appear as waiters")).to_be_visible()
+    expect(page.get_by_text("In a party, all members but the first appear as waiters")).to_be_visible()
 
 
 def test_a_lock_shows_the_process_of_its_holder(page, console, client, monkeypatch):

@@ -1,7 +1,8 @@
 """Objects that one thread or task acquires, and others use or release."""
 
 import asyncio
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
+from queue import SimpleQueue
 
 import pytest
 
@@ -69,3 +70,34 @@ def test_a_thread_without_a_permit_cannot_choose_among_blocks(client, on):
         with pytest.raises(InvalidRequest, match="held by the `with` blocks"):
             on(0, semaphore.release)
         assert len(keys(client)) == 2
+
+
+def test_a_late_on_lost_cannot_release_the_next_turn(client):
+    def release_late():
+        outcomes.put(None)
+        may_release.get(timeout=60)
+        with pytest.raises(InvalidRequest, match="nothing to release"):
+            lock.release()
+        outcomes.put(lock.lost_reason)
+
+    outcomes, may_release = SimpleQueue(), SimpleQueue()
+    with Lock(client, "a", on_lost=release_late) as lock:
+        client.delete(lock.key)
+        outcomes.get(timeout=60)
+    lock.acquire()
+    may_release.put(None)
+    assert "deleted" in outcomes.get(timeout=20) and keys(client) == {lock.key}
+    lock.release()
+
+
+@in_virtual_time
+async def test_on_lost_sees_the_lost_permit_and_no_context_of_a_caller(node):
+    request, seen = ContextVar("request", default=None), []
+    request.set("first")
+    semaphore = AsyncSemaphore(node.client, "a", 2, on_lost=lambda: seen.append((semaphore.token, request.get())))
+    async with semaphore:
+        await asyncio.create_task(semaphore.acquire())
+        _, second = await semaphore.holders()
+        await node.client.delete(second.key)
+        await asyncio.sleep(1)
+    assert seen == [(second.token, None)]
