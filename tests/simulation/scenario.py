@@ -81,6 +81,7 @@ from tests.simulation.scenario_format import (
 from tests.unit.raft.cluster_harness import Node, Packet
 from zraft.errors import ImpossibleState
 from zraft.messages import Entry
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Raft
 from zraft.raft.change import ChangeRejected, parse_change
 
@@ -156,7 +157,7 @@ class Script:
         if self.scene is None:
             return []
         lines, self.scene.lines = self.scene.lines, []
-        return lines
+        return [line.replace(f"; feature level {HIGHEST_LEVEL}", "") for line in lines]  # every scenario has it
 
     @property
     def cluster(self) -> Scene:

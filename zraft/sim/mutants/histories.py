@@ -28,7 +28,7 @@ def _founds_beside_a_cluster(patch: Any) -> None:
 
 @mutant("recover-the-longest-log", "recovery-keeps-the-newest-log", scenario="histories")
 def _recover_the_longest_log(patch: Any) -> None:
-    patch(survivors, "last_term", lambda report: 0)
+    patch(survivors, "_log_end", lambda report: (0, report["last_index"]))
 
 
 @mutant("overwrites-committed", "committed-entries-stay", scenario="histories")
