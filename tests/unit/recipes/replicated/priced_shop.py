@@ -82,6 +82,6 @@ async def load(node, dump):
     node.holds_watches = False
 
 
-def as_0_4_0(replica):
+def stop_marking(replica):
     checksums = replica._running()._checksums
     checksums.attachments, checksums.store_overdue = list, lambda: asyncio.sleep(0)

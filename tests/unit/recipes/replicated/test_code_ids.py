@@ -189,7 +189,7 @@ def test_a_class_whose_dependencies_cannot_be_read_works_with_a_warning(deploy, 
 
 
 @pytest.mark.parametrize("code", [b"", b"3.11:0123456789ab", b"3.11:0123456789ab~01234567"])
-def test_the_key_of_an_entry_keeps_the_id_and_ends_as_in_0_4_0(code):
+def test_the_key_of_an_entry_keeps_the_id_and_ends_with_its_first_part(code):
     key = Layout(b"a+b~c").entry(1, 2, code)
     assert (code_of(key), key.rpartition(b"/")[2].partition(b"+")[2]) == (code, code.partition(b"~")[0])
 

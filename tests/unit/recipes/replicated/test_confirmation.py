@@ -6,7 +6,16 @@ import logging
 import pytest
 
 import zraft
-from tests.unit.recipes.replicated.priced_shop import Refactored, as_0_4_0, load, marked, replica_of, saved, shop, total
+from tests.unit.recipes.replicated.priced_shop import (
+    Refactored,
+    load,
+    marked,
+    replica_of,
+    saved,
+    shop,
+    stop_marking,
+    total,
+)
 from tests.unit.recipes.replicated.scene import (
     before_writes_to,
     busy,
@@ -65,7 +74,7 @@ async def test_openings_cost_a_replica_with_a_large_state_one_checksum(node, pau
 @in_virtual_time
 async def test_a_busy_replica_without_marks_confirms_with_a_checkpoint(node):
     async with opened(node, shop()) as old, busy(old.call.visit):
-        as_0_4_0(old)
+        stop_marking(old)
         await old.call.buy()
         assert await seconds_to_fail(node, Diverged, total(node, shop(20))) < 1
         assert (old.error, await total(node, shop())) == (None, 10)
@@ -96,7 +105,7 @@ async def test_an_opening_waits_for_a_replica_that_takes_over_a_checkpoint(node)
 async def test_a_busy_replica_that_confirms_nothing_does_not_block_an_opening(node, caplog, cls, is_read_only):
     before_writes_to(node, "j/claim", lambda: asyncio.sleep(60))
     async with busy((old := await opened(node, shop()).start()).call.visit, 0.08):
-        as_0_4_0(old)
+        stop_marking(old)
         await old.call.buy()
         await loading.request_checkpoint(node.client, await locate(node.client, b"j"))  # so that no other is written
         start = node.now
@@ -198,7 +207,7 @@ async def test_a_quiet_checksum_is_compared_although_the_id_is_the_same(node):
 async def test_a_closing_replica_records_its_commands_in_a_busy_log(node):
     old = await opened(node, shop()).start()
     async with opened(node, shop(20)) as new, busy(new.call.visit):
-        as_0_4_0(new)
+        stop_marking(new)
         await old.call.buy()
         undo = before_writes_to(node, "live/checksum", new.call.visit)
         await old.close()
@@ -229,7 +238,7 @@ async def test_closing_beside_other_callers_leaves_no_command_unverified_or_with
 @in_virtual_time
 async def test_a_caller_records_its_command_if_no_later_one_does(node, other):
     old, later = await opened(node, shop()).start(), await opened(node, shop()).start()
-    as_0_4_0(later)
+    stop_marking(later)
     await old.call.buy()
     if other == "dies":
         await later.call.visit()
@@ -318,7 +327,7 @@ async def test_a_dump_of_a_busy_object_has_its_last_mark(node):
 
 
 @in_virtual_time
-async def test_a_dump_that_0_4_0_has_loaded_lacks_the_new_keys_and_has_an_old_mark(node, monkeypatch):
+async def test_a_stored_object_may_lack_the_optional_keys_and_have_an_old_mark(node, monkeypatch):
     await total(node, shop())
     dump = await saved(node)
     async with opened(node, shop()) as old:

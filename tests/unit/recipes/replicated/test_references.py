@@ -385,6 +385,21 @@ async def test_a_log_after_an_unpublished_split_checkpoint_opens_as_it_was_left(
         assert (await new.call.unpaid(), new.error) == (3, None)
 
 
+@in_virtual_time
+async def test_a_split_that_only_a_checksum_shows_is_replayed(node):
+    first, second = await splitting(node, 2), await splitting(node, 2)
+    for each in (first, second):
+        await each.call.are_one(Order(), None)
+        delay_checkpoints(each, 60)
+    await asyncio.gather(first.call.add(0), second.call.pay(0))
+    await second._running().store_checksum()
+    assert len({entry.position for entry in (await entries(node))[-2:]}) == 1  # both were sent before the checkpoint
+    for each in (first, second):
+        await crash(each)
+    async with opened(node, Orders) as new:
+        assert (await new.call.unpaid(), new.error) == (1, None)
+
+
 @pytest.mark.parametrize("is_published", [False, True])
 @in_virtual_time
 async def test_a_replica_that_has_withheld_a_checkpoint_follows_a_log_that_has_split_it(node, caplog, is_published):
@@ -395,8 +410,11 @@ async def test_a_replica_that_has_withheld_a_checkpoint_follows_a_log_that_has_s
     await old.call.add(0)
     await old.call.add(1)
     await asyncio.sleep(0.05)
-    await old.call.pay(0)
+    if not is_published:
+        await old.call.pay(1)
     wake()
+    await asyncio.sleep(0.05)
+    await new.call.pay(0)
     assert (await old.call.unpaid(), await new.call.unpaid(), new.error) == (2, 2, None)
     assert ["split shared objects" in each.getMessage() for each in logged(caplog, logging.WARNING)] == [True]
 
