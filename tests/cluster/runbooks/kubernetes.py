@@ -57,8 +57,6 @@ class Kubernetes:
             case ["wait", "pod", name] if "--for=condition=Ready" in flags:
                 wait_for(self._pod(name).is_ready, f"{name} to be ready")
             case ["rollout", "status", "statefulset", "zraft"]:
-                if not self._is_rolling():
-                    raise Failed("error: rollout status is only available for RollingUpdate strategy type")
                 wait_for(self._is_rolled_out, "the rollout")
             case ["get", "pvc", name, "jsonpath={.spec.volumeName}"]:
                 os.write(streams[1], self._claim(name).name.encode())
