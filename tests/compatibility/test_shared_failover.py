@@ -51,8 +51,13 @@ def test_holders_keep_their_places_and_hand_over_to_waiters_of_the_other_version
     tokens = holder("lock.token, permit.token, election.token")
 
     waiter(f"(second_permit := Semaphore(client, 'permits', 2, {TTL}))")
-    calls = "lock.acquire, second_permit.acquire, lambda: election.campaign('waiter'), queue.take"
-    waiter(f"(waits := [pool.submit(call) for call in ({calls})])")
+    calls = [
+        "lock.acquire() and lock.token",
+        "second_permit.acquire() and second_permit.token",
+        "election.campaign('waiter') and election.token",
+        "queue.take()",
+    ]
+    waiter(f"(waits := [pool.submit(eval, call, globals()) for call in {calls}])")
     lines = "[len(client.range(name)) for name in ('lock/', 'permits/', 'election/')]"
     eventually("the waiter has lined up", lambda: holder(lines) == [2, 3, 2], TIMEOUT_SECONDS)
 
@@ -70,9 +75,8 @@ def test_holders_keep_their_places_and_hand_over_to_waiters_of_the_other_version
         fail_over(cluster, leader, check_unchanged)
 
     assert holder("lock.release(), permit.release(), election.resign(), item.give_back(delay=0)")[-1]
-    assert waiter("[wait.result(60) for wait in waits[:3]]") == [True] * 3
+    assert min(waiter("[wait.result(60) for wait in waits[:3]]")) > max(tokens)
     assert waiter("(item := waits[3].result(60)).value, item.attempts, item.done()") == ["job", 2, True]
-    assert min(waiter("lock.token, second_permit.token, election.token")) > max(tokens)
     assert holder("election.leader().value, lock.acquire(timeout=0), permit.acquire(timeout=0)") == [
         "waiter",
         False,
