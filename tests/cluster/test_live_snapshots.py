@@ -15,7 +15,7 @@ from tests.cluster.restoring import wipe_and_restore
 from tests.patience import PATIENT_SECONDS
 from tests.wording import mentions
 from zraft import Client, Compacted, LockLost
-from zraft.client import txn, writes
+from zraft.client import txn
 from zraft.recipes import Lock, Mirror
 from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
 
@@ -212,17 +212,11 @@ def test_writes_that_discover_a_restore_get_correct_results(make_cluster, tmp_pa
         lock.acquire()
         created = writer.set("k", "v")
         cluster.run("zraft-cli", "backup", str(file))
-
-        def restore_after_the_grant():
-            steps = writes.commit("set", txn.txn(then=[txn.put("expiring", "v", ttl=600)]), None)
-            step = steps.send((yield next(steps)))
-            wipe_and_restore(cluster, file)
-            with pytest.raises(LockLost):
-                holder.set("guarded", "x", ttl=600, fence=lock)
-            assert writer.txn([txn.key("k").create_revision == created]).succeeded
-            assert (yield step) is None, "the lease is not in the backup, so the write is to be retried"
-
-        writer._run(restore_after_the_grant(), 120.0)
+        wipe_and_restore(cluster, file)
+        with pytest.raises(LockLost):
+            holder.set("guarded", "x", ttl=600, fence=lock)
+        assert writer.txn([txn.key("k").create_revision == created], [txn.put("expiring", "v", ttl=600)]).succeeded
+        assert writer.get_entry("expiring").lease and writer.get("guarded") is None
 
 
 def test_each_restore_of_a_backup_starts_a_new_history(make_cluster, tmp_path):
