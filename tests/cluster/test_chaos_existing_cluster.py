@@ -17,16 +17,17 @@ from zraft.chaos.watch import NodeMonitor
 
 @pytest.fixture
 def sabotaged_run(cluster, monkeypatch, tmp_path):
-    """Return a function that makes a short run, calls `sabotage` before one of its steps, and returns its rows."""
+    """Return a function that makes a short run, calls `sabotage` before or after a step, and returns its rows."""
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 
-    def run(step, sabotage):
+    def run(step, sabotage, is_after=False):
         original = getattr(runner.ChaosRun, step)
 
         async def sabotaged(self, *arguments):
+            result = await original(self, *arguments) if is_after else None
             with cluster.client() as client:
                 sabotage(client, self._keys)
-            await original(self, *arguments)
+            return result if is_after else await original(self, *arguments)
 
         monkeypatch.setattr(runner.ChaosRun, step, sabotaged)
         result = run_chaos("-e", cluster.endpoints[0], "run", "--duration", "1", "--faults", "actors", "-o", "json")
@@ -67,7 +68,7 @@ def test_a_cluster_that_does_not_recover_is_detected(cluster, sabotaged_run, mon
         for name in ("SERVE_SECONDS", "CONVERGE_SECONDS", "COMPARE_SECONDS", "FINAL_READ_SECONDS"):
             monkeypatch.setattr(runner, name, 0.1)
 
-    assert sabotaged_run("_add_forwarding", isolate)["serves again"] == "violated"
+    assert sabotaged_run("_begin", isolate, is_after=True)["serves again"] == "violated"
 
 
 @pytest.mark.parametrize("setup", [":", "trap '' INT"], ids=["foreground", "background"])
