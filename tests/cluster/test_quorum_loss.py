@@ -91,8 +91,8 @@ def test_a_member_counts_towards_the_quorum_even_if_it_rejects_the_key(make_clus
     n1.kill()
     n3.kill()
     create(tmp_path / "other")
-    without_auth = {name: value for name, value in n1.config.items() if name not in ("keys", "json_role")}
-    for config in (n1.config, n1.config | {"keys": str(tmp_path / "other")}, without_auth):
+    without_auth = {name: value for name, value in n1.config.items() if name not in ("auth_dir", "json_role")}
+    for config in (n1.config, n1.config | {"auth_dir": str(tmp_path / "other")}, without_auth):
         n1.config_path.write_text(yaml.safe_dump(config))
         result = recover(n1, "--ignore-warnings")
         assert result.exit_code == 1 and mentions(result.stderr, "quorum ... running now: n2)")
