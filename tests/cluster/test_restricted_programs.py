@@ -70,11 +70,14 @@ def run(cluster, api, scenario, name, identities=("first", "second")):
 
 
 async def hand_over(client, name, holder, waiter):
-    assert await call(holder.acquire)
+    if isinstance(client, AsyncClient):
+        fence = await holder.acquire() and holder.acquisition
+    else:  # only the thread that has acquired a permit can name it
+        fence = await call(lambda: holder.acquire() and holder.acquisition)
     assert not await call(waiter.acquire, blocking=False)
     waiting = asyncio.create_task(call(waiter.acquire))
     await until_count(client, f"{name}/", 2)
-    await call(client.set, name, "fenced", fence=holder)
+    await call(client.set, name, "fenced", fence=fence)
     await call(holder.release)
     assert await waiting
     await call(waiter.release)
