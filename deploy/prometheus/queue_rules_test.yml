@@ -20,7 +20,9 @@ tests:
         exp_alerts: &stuck
           - exp_labels: {severity: warning, job: zraft, queue: mail}
             exp_annotations:
-              summary: "Jobs of the queue mail wait for more than 5 minutes: check its workers."
+              summary: >-
+                Jobs of the queue mail wait for more than 5 minutes:
+                run `zraft-cli queues list`, and check its workers.
       - {eval_time: 18m, alertname: ZraftQueueStuck, exp_alerts: *stuck}
       - {eval_time: 25m, alertname: ZraftQueueStuck, exp_alerts: *stuck}
       - {eval_time: 28m, alertname: ZraftQueueStuck, exp_alerts: []}
@@ -50,7 +52,9 @@ tests:
         exp_alerts: &dead
           - exp_labels: {severity: warning, job: zraft, queue: mail}
             exp_annotations:
-              summary: "The queue mail has dead letters: read their errors with `zraft-cli queues show`."
+              summary: >-
+                Jobs of the queue mail are dead letters:
+                run `zraft-cli queues list`, and read their errors with `zraft-cli queues show`.
       - {eval_time: 11m, alertname: ZraftQueueDeadLetters, exp_alerts: *dead}
       - {eval_time: 15m, alertname: ZraftQueueDeadLetters, exp_alerts: []}
   - name: jobs fail through two leader changes, one before the alert and one during it, until they are fixed
@@ -69,7 +73,9 @@ tests:
         exp_alerts: &failing
           - exp_labels: {severity: warning, job: zraft, queue: mail}
             exp_annotations:
-              summary: "Jobs of the queue mail keep failing: read their errors with `zraft-cli queues show`."
+              summary: >-
+                Jobs of the queue mail keep failing:
+                run `zraft-cli queues list`, and read their errors with `zraft-cli queues show`.
       - {eval_time: 22m, alertname: ZraftQueueFailing, exp_alerts: *failing}
       - {eval_time: 30m, alertname: ZraftQueueFailing, exp_alerts: *failing}
       - {eval_time: 40m, alertname: ZraftQueueFailing, exp_alerts: *failing}

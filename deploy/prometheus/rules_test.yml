@@ -304,7 +304,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zraft}
             exp_annotations:
-              summary: "The store of zraft uses 90% of its quota."
+              summary: "The store of zraft uses 90% of its quota: run `zraft-cli health`."
   - name: a node reports problems with and without an alert of their own
     interval: 1m
     input_series:

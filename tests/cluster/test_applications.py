@@ -88,7 +88,8 @@ def test_one_application_cannot_exhaust_the_store_with_keys_leases_or_queue_item
         assert mentions(cli(shared, "health", status=1), "'big/' ... hog")
         with urlopen(shared.leader().config["http"].replace("tcp", "http") + "/metrics") as response:
             metrics = response.read().decode()
-        assert 'zraft_prefix_quota_bytes{prefix="big/"} 524288\n' in metrics
+        assert 'zraft_prefix_quota_bytes{prefix="(fullest prefix)"} 524288\n' in metrics
+        assert "big/" not in metrics and "hog" not in metrics
         assert 'zraft_problem{problem="prefix_nearly_full"} 1\n' in metrics
         assert "zraft_quota_rejections_total 4\n" in metrics
         with Lock(hog, "big/cleanup"):

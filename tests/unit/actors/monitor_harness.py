@@ -10,10 +10,10 @@ HEALTHY = {"role": "follower", "leader": "n2", "commit_index": 9, "last_applied"
 
 
 class MonitorHarness:
-    def __init__(self, notify=None):
+    def __init__(self, notify=None, shows_names=True):
         self.tcp = FakeTcpPort()
         self.context = FakeContext("monitor", 1, ports={"http": self.tcp})
-        self.actor = Monitor(self.context, SOURCES, {"node": "n1", "version": "1.2"}, notify)
+        self.actor = Monitor(self.context, SOURCES, {"node": "n1", "version": "1.2"}, notify, shows_names)
         self.actor.on_start()
 
     def get(self, path, connection=1, method="GET"):

@@ -102,7 +102,7 @@ def test_any_name_gets_a_short_printable_label_of_its_own():
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool, which comes with Prometheus")
 def test_prometheus_parses_any_name():
-    text = expose({}, queue_metrics(REPORT._replace(rows=tuple(map(QueueRow, HOSTILE)))))
+    text = expose({}, queue_metrics(REPORT._replace(rows=tuple(map(QueueRow, HOSTILE))), shows_names=True))
     assert "\nzraft_has_leader{" not in text
     checked = subprocess.run(["promtool", "check", "metrics"], input=text.encode(), capture_output=True)
     assert checked.returncode == 0, checked.stderr
