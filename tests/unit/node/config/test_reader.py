@@ -529,3 +529,27 @@ def test_an_invalid_or_small_size_is_rejected(tmp_path, size):
 @pytest.mark.parametrize(("name", "value"), [("entries", "10k"), ("bytes", True)])
 def test_a_count_has_no_unit_and_a_flag_is_not_a_size(tmp_path, name, value):
     assert f"snapshot.{name}: expected an integer" in error_for(tmp_path, base(snapshot={name: value}))
+
+
+def test_an_unexpanded_auth_directory_is_reported_and_never_hides_another(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    literal, expanded = tmp_path / "~/auth", tmp_path / "home/auth"
+    literal.mkdir(parents=True)
+    (literal / "clients").touch()
+    config = load(tmp_path, base(auth_dir="~/auth"))
+    assert config.auth_dir == literal and mentions(config.warnings[0], f"auth_dir ... {literal} ... {expanded}")
+    expanded.mkdir(parents=True)
+    (expanded / "clients").touch()
+    assert mentions(error_for(tmp_path, base(auth_dir="~/auth")), f"auth_dir ... both {literal} and {expanded}")
+
+
+def test_a_file_may_have_one_mebibyte(tmp_path):
+    text = (yaml.safe_dump(base()) + "#").ljust(1024 * 1024)
+    assert load(tmp_path, text).node == "n1"
+    assert mentions(error_for(tmp_path, text + " "), "too large ... 1 MiB")
+
+
+@pytest.mark.skipif(not Path("/dev/zero").exists(), reason="needs /dev/zero")
+def test_an_endless_file_is_refused():
+    with pytest.raises(ConfigError, match="/dev/zero: too large"):
+        load_config("/dev/zero")
