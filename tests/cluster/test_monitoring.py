@@ -10,7 +10,7 @@ import pytest
 
 from zraft import Client, ZraftError
 from zraft.local.cluster import eventually
-from zraft.recipes import Lock
+from zraft.recipes import Lock, Queue
 from zraft.testing import Cluster
 
 
@@ -96,3 +96,17 @@ def test_metrics_reflect_activity(cluster_with_auth):
         client.transfer_leadership(follower.name)
         eventually("there is another leader", lambda: samples(leader)["zraft_leader_changes_total"] == 1)
     eventually("the lock is free", lambda: samples(leader)["zraft_locks"] == 0)
+
+
+@pytest.mark.parametrize(
+    ("auth", "settings", "shows_names"),
+    [(False, {}, True), (True, {}, False), (True, {"names_in_metrics": True}, True)],
+)
+def test_authentication_hides_names_unless_a_setting_asks_for_them(tmp_path, auth, settings, shows_names):
+    with Cluster(1, folder=tmp_path / "cluster", auth=auth, **settings) as cluster:
+        cluster.start()
+        node = cluster.leader()
+        with cluster.client() as client:
+            Queue(client, "inbox/alice").put("hello")
+        eventually("the queue is measured", lambda: samples(node).get("zraft_queues") == 1)
+        assert ("alice" in fetch(node, "metrics")[1]) == shows_names
