@@ -307,14 +307,6 @@ async def test_certificate_clients_may_send_a_token_while_there_are_no_passwords
     assert "enabled" not in rig.document
 
 
-@with_rig
-async def test_passwords_without_tls_are_warned_about(rig, tmp_path, caplog):
-    await rig.start(Pki(tmp_path / "pki"))
-    assert not caplog.messages
-    await rig.start()
-    assert mentions(caplog.text, "passwords ... unencrypted ... https")
-
-
 @pytest.mark.parametrize("anonymous", ["", "plain"])
 @with_rig
 async def test_only_anonymous_access_beyond_loopback_is_warned_about(rig, anonymous, caplog):

@@ -4,7 +4,7 @@ import base64
 import os
 import socket
 import ssl
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from datetime import datetime
 from textwrap import indent
 from types import SimpleNamespace
@@ -145,16 +145,31 @@ def test_the_metrics_port_serves_probes_but_no_data(pki):
     assert found == expected
 
 
-def test_only_an_exposed_gateway_without_authentication_warns(pki, caplog):
-    for certificates, address, warns in (
-        (None, "::1", False),
-        (None, "0.0.0.0", True),
-        (Certificates(pki.certificate, pki.key), "::", True),
-        (Certificates(pki.certificate, pki.key, pki.ca), "::", False),
-    ):
-        caplog.clear()
-        Gateway(None, address, 0, certificates=certificates)._warn_if_exposed([address])
-        assert ("not authenticated" in caplog.text) == warns
+@pytest.mark.parametrize(
+    ("tls", "has_identities", "refusal"),
+    [
+        (None, False, "anyone"),
+        ("server", False, "anyone"),
+        (None, True, "unencrypted"),
+        ("server", True, ""),
+        ("mutual", False, ""),
+    ],
+)
+def test_an_address_beyond_loopback_requires_tls_and_authentication(pki, tls, has_identities, refusal):
+    certificates = tls and Certificates(pki.certificate, pki.key, pki.ca if tls == "mutual" else None)
+    options = {"certificates": certificates, "credentials": Mock() if has_identities else None}
+    Gateway(None, "", 0, **options)._require_protection(["127.0.0.1", "::1"])
+    Gateway(None, "", 0, **options, insecure=True)._require_protection(["0.0.0.0"])
+    expected = pytest.raises(ConfigError, match=f"0.0.0.0 .*{refusal}.*--insecure") if refusal else nullcontext()
+    with expected:
+        Gateway(None, "", 0, **options)._require_protection(["127.0.0.1", "0.0.0.0"])
+
+
+def test_an_open_gateway_exits_before_it_serves():
+    with closing(PortReservation()) as ports:
+        port = ports.take()
+    result = CliRunner().invoke(cli, ["-e", "tcp://127.0.0.1:1", "--listen", f"http://0.0.0.0:{port}"])
+    assert result.exit_code == 2 and "--insecure" in result.output and "listening" not in result.output
 
 
 @pytest.mark.parametrize("to_metrics", [False, True])
