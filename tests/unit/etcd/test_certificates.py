@@ -112,10 +112,14 @@ def test_cas_with_one_name_are_reported_once_if_their_keys_differ(pki, caplog):
     assert caplog.text.count("same name") == 1
 
 
-def test_a_revocation_list_is_reported_once(pki, caplog):
+def test_a_revocation_list_is_refused(pki):
     crl = x509.CertificateRevocationListBuilder(name("root"), datetime(2000, 1, 1), datetime(2100, 1, 1))
-    assert trusting(pki, pem("root"), crl.sign(KEY, SHA256()).public_bytes(Encoding.PEM).decode()).reload() == []
-    assert caplog.text.count("revocation list") == 1
+    listed = crl.sign(KEY, SHA256()).public_bytes(Encoding.PEM).decode()
+    certificates = trusting(pki, pem("root"))
+    with pytest.raises(ConfigError, match="revocation lists are not supported"):
+        trusting(pki, pem("root"), listed)
+    [problem] = certificates.reload()
+    assert "revocation lists are not supported" in problem
 
 
 def test_a_certificate_without_a_single_common_name_is_explained(caplog):
