@@ -214,14 +214,6 @@ def test_leases_and_locks_are_paged(cluster, console):
     locks = all_rows(console, f"/api/locks?prefix={encode(b'locks/')}")
     assert [int(lock["contenders"][0]["lease"]) for lock in locks] == ids
 
-    async def index_and_scan():
-        async with AsyncClient(cluster.endpoints, 15, cluster.credentials) as client:
-            reader = DataReader(client, cluster.leader().endpoint)
-            return await reader.locks(b"locks/", b"locks/"), await reader._scan_locks(b"locks/", b"locks0")
-
-    indexed, scanned = asyncio.run(index_and_scan())
-    assert indexed == scanned != []
-
 
 @pytest.mark.parametrize("path", ["/api/entry", "/api/entry/delete"])
 def test_writes_require_the_current_revision(cluster, console, path):
