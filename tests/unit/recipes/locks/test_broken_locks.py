@@ -56,7 +56,7 @@ turns = pytest.mark.parametrize(("create", "take_turn"), TURNS.values(), ids=TUR
 
 
 @turns
-@pytest.mark.parametrize("cause", ["frozen", "deleted", "revoked at the last moment"])
+@pytest.mark.parametrize("cause", ["frozen", "deleted", "revoked last", "deleted last", "overwritten last"])
 @in_virtual_time
 async def test_an_unnoticed_loss_raises_and_the_turn_ends(node, create, take_turn, cause):
     async def work():
@@ -65,11 +65,15 @@ async def test_an_unnoticed_loss_raises_and_the_turn_ends(node, create, take_tur
         if cause == "deleted":
             await node.client.delete(lock.key)
             return await asyncio.sleep(1)
-        await node.client.revoke_lease((await node.client.get_entry(lock.key)).lease)
+        if cause == "revoked last":
+            return await node.client.revoke_lease((await node.client.get_entry(lock.key)).lease)
+        await (node.client.delete(lock.key) if cause == "deleted last" else node.client.set(lock.key, "other"))
 
     lock = create(node.client, "a")
     with pytest.raises(LockBroken, match="^lost the .* a, because its lease") as raised:
         await take_turn(lock, work)
+    assert await node.client.leases() == [] or cause in ("frozen", "deleted")
+    assert await node.client.delete_prefix("a/") == (cause == "overwritten last") or cause == "frozen"
     assert not isinstance(raised.value, LockLost)
     await take_turn(lock, lambda: asyncio.sleep(0))
     assert await node.client.range("a/") == []
