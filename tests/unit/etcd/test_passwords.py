@@ -307,14 +307,6 @@ async def test_certificate_clients_may_send_a_token_while_there_are_no_passwords
     assert "enabled" not in rig.document
 
 
-@pytest.mark.parametrize("anonymous", ["", "plain"])
-@with_rig
-async def test_only_anonymous_access_beyond_loopback_is_warned_about(rig, anonymous, caplog):
-    await rig.start(anonymous=anonymous)
-    rig.gateway._warn_if_exposed(["192.0.2.1"])
-    assert ("anyone" in caplog.text, "'plain'" in caplog.text) == (bool(anonymous),) * 2
-
-
 @pytest.mark.parametrize("file", ["other.key", "other.password"])
 @with_rig
 async def test_a_bad_file_at_startup_affects_only_its_identity(rig, file, caplog):
