@@ -90,6 +90,50 @@ def test_background_processes_end_with_the_command():
     assert finish(start("sleep 60 & exit 7")) == ("", 7)
 
 
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="descendants are found in /proc")
+WORK = "timeout 60 sh -c 'echo ready; exec sleep 60'"
+"""`timeout` starts a process group of its own."""
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("script", "number", "status"),
+    [
+        (f"{WORK}; true", signal.SIGKILL, -9),
+        (f"{WORK}; true", signal.SIGTERM, 143),  # the script ends first, which orphans the work
+        (f"env -i {WORK}; true", signal.SIGKILL, -9),
+    ],
+)
+def test_descendants_in_other_process_groups_end_with_the_job(script, number, status):
+    process = start(script)
+    assert process.stdout.readline() == "ready\n"
+    process.send_signal(number)
+    assert finish(process) == ("", status)
+
+
+@on_linux
+def test_a_descendant_that_ignores_sigterm_is_killed_after_its_parent_has_ended():
+    process = start("env -i timeout 60 sh -c 'trap \"\" TERM; echo ready; exec sleep 60'; true", "Lock.ttl = 3")
+    assert process.stdout.readline() == "ready\n"
+    process.kill()
+    assert finish(process) == ("", -9)
+
+
+@on_linux
+def test_a_detached_descendant_and_the_other_processes_of_the_session_keep_running():
+    setup = (
+        "print(subprocess.Popen(['sleep', '60'], stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT).pid, flush=True)"
+    )
+    process = start("setsid sh -c 'echo $$; exec sleep 60 >/dev/null 2>&1' & wait", setup, stderr=subprocess.PIPE)
+    pids = [int(process.stdout.readline()) for _ in range(2)]
+    process.kill()
+    process.communicate(timeout=30)  # the watchdog has inherited stderr, so this waits for it
+    commands = [Path(f"/proc/{pid}/cmdline").read_bytes() for pid in pids]
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    assert commands == [b"sleep\x0060\0"] * 2
+
+
 def test_renewals_extend_the_deadline():
     assert finish(start("sleep 2", "Lock.ttl = 2")) == ("", 0)
 
