@@ -158,7 +158,7 @@ def test_watch_runs_a_command_for_each_change(run, tmp_path):
     revision = int(run("set", "site", "one").stdout)
     run("delete", "site")
     script = f'echo "$ZRAFT_WATCH_EVENT $ZRAFT_WATCH_KEY $ZRAFT_WATCH_REVISION $(cat)" >>{tmp_path}/out; exit 3'
-    result = run("watch", "--since", str(revision - 1), "-n", "2", "site", "--", "sh", "-c", script)
+    result = run("watch", "--since", str(revision - 1), "-n", "2", "site", "--", "sh", "-c", script, status=1)
     assert (tmp_path / "out").read_text() == f"set site {revision} one\ndeleted site {revision + 1} \n"
     assert mentions(result.stderr, f"sh ... status 3 ... revision {revision}")
     assert run("watch", "--since", str(revision - 1), "-n", "1", "--", "site").stdout == f"{revision}\tset\tsite\tone\n"

@@ -163,7 +163,6 @@ def test_requeuing_reports_what_it_could_not_move(client, run):
     assert run("requeue", "app/jobs", "--all") == "requeued 1 dead letter\n"
     assert run("requeue", "app/jobs", "--all") == "requeued 0 dead letters\n"
     assert "does not exist" in run("requeue", "app/jbos", "--all")
-    assert "name their queue: 'app/jobs'" in run("requeue", "app/jobs/dead", "--all")
     assert [entry.value for entry in client.range("app/jobs/items/")] == [b"b", b"c"]
 
 
@@ -179,6 +178,7 @@ def test_requeuing_reports_what_it_could_not_move(client, run):
         ("purge app/jobs --state dead --yes", "reader", 1, "write"),
         ("purge app/jobs --yes", "app", 0, "still in the queue: 1 dead"),
         ("purge app/job --state dead --yes", "app", 0, "does not exist"),
+        ("requeue app/jobs/dead --all", "app", 2, "name their queue: 'app/jobs'"),
         ("requeue app/jobs", "app", 2, "--all"),
         ("requeue app/jobs id --all", "app", 2, "--all"),
     ],

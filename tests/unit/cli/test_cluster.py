@@ -126,6 +126,11 @@ def test_a_bad_size_writes_nothing(tmp_path, size):
     assert not list(tmp_path.iterdir())
 
 
+def test_init_does_not_ignore_configs(tmp_path, configs):
+    assert run("--init", tmp_path / "new", "--configs", configs).exit_code == 2
+    assert not (tmp_path / "new").exists()
+
+
 def test_nodes_does_not_resize_a_cluster(configs):
     assert_error(run("--configs", configs, "--nodes", "5"), 2, "zraft-cluster: --nodes ... --init")
     assert_error(run("--init", configs, "--nodes", "5"), 2, "zraft-cluster: ... n1.yaml already exists")

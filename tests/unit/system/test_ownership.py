@@ -95,8 +95,8 @@ def test_a_new_password_is_readable_by_the_owner_and_group_of_its_key(auth):
 
 @pytest.mark.parametrize(("before", "after", "warns"), [(0o640, 0o600, 1), (0o600, 0o600, 1), (0o664, 0o644, 0)])
 def test_a_user_who_cannot_keep_the_owner_adds_no_reader(auth, monkeypatch, caplog, before, after, warns):
-    (path := auth / "clients").chmod(before)
-    real = os.fstat
+    (path := auth / "web.key").chmod(before)
+    old, real = path.read_text(), os.fstat
 
     def as_another_user(handle):
         status = real(handle)
@@ -105,9 +105,9 @@ def test_a_user_who_cannot_keep_the_owner_adds_no_reader(auth, monkeypatch, capl
     with monkeypatch.context() as patch:
         patch.setattr(os, "fchown", Mock(side_effect=PermissionError))
         patch.setattr(os, "fstat", as_another_user)
-        directory.remove(auth, "web")
+        directory.rotate(auth, "web")
     user, group, mode = access(path)
-    assert mode == after and "web" not in path.read_text()
+    assert mode == after and path.read_text() != old
     assert caplog.text.count(f"chown {user}:{group} ") == caplog.text.count(f"chmod {before:o} ") == warns
 
 
@@ -138,12 +138,12 @@ def test_a_new_password_does_not_get_an_acl_that_lets_everyone_read(auth):
 
 
 def test_a_link_is_replaced_with_a_warning(auth, tmp_path, caplog):
-    target = (auth / "clients").rename(tmp_path / "elsewhere")
+    target = (auth / "web.key").rename(tmp_path / "elsewhere")
     target.chmod(0o640)
-    (auth / "clients").symlink_to(target)
+    (auth / "web.key").symlink_to(target)
     before = target.read_text()
-    directory.remove(auth, "web")
-    assert target.read_text() == before and access(auth / "clients") == access(target)
+    directory.rotate(auth, "web")
+    assert target.read_text() == before and access(auth / "web.key") == access(target)
     assert f"{target}, which is unchanged" in caplog.text
 
 

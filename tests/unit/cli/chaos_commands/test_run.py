@@ -58,6 +58,20 @@ def test_nodes_that_may_keep_faults_are_named(client, drive):
     assert "may remain" not in run().stderr
 
 
+def test_a_run_that_may_leave_faults_behind_does_not_succeed(client, drive, monkeypatch):
+    drive.side_effect = None
+    monkeypatch.setattr(command, "_judge", lambda *_: Mock(holds=command.Holds.YES))
+    monkeypatch.setattr(command, "_print", Mock())
+    assert run().exit_code == 0
+    client.inject_fault = Mock(side_effect=Unavailable("no connection"))
+    assert run().exit_code == 3
+
+
+def test_the_size_of_a_running_cluster_cannot_be_chosen(client, drive):
+    assert run_chaos("-e", "tcp://127.0.0.1:7101", "run", "--nodes", "5").exit_code == 2
+    drive.assert_not_called()
+
+
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGTERM])
 def test_a_repeated_signal_is_ignored(number):
     with terminable():

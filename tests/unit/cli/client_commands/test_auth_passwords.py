@@ -53,13 +53,11 @@ def test_the_prompt_hides_the_password_and_the_file_holds_its_scrypt_hash(folder
 )
 def test_a_password_is_read_from_stdin(folder, fast_hash, ending, encoding):
     path = folder / "admin.password"
-    result = run("auth", "set-password", folder, "admin", stdin=f" pä ss {ending}".encode(encoding))
-    assert (result.exit_code, result.stdout) == (0, f"{path}\n")
-    assert "whitespace" in result.stderr
-    assert read_password(path).matches(" pä ss ".encode())
-    assert not read_password(path).matches("pä ss".encode())
+    result = run("auth", "set-password", folder, "admin", stdin=f"pä ss wörd{ending}".encode(encoding))
+    assert (result.exit_code, result.stdout, result.stderr) == (0, f"{path}\n", "")
+    assert read_password(path).matches("pä ss wörd".encode())
+    assert not read_password(path).matches("pässwörd".encode())
     assert path.stat().st_mode & 0o777 == 0o600
-    assert not run("auth", "set-password", folder, "admin", stdin=f"pä ss wörd{ending}".encode(encoding)).stderr
 
 
 @pytest.mark.parametrize(
@@ -73,6 +71,7 @@ def test_a_password_is_read_from_stdin(folder, fast_hash, ending, encoding):
         (["admin", "--password=hunter2"], "", "prompt ... stdin"),
         (["nobody"], "hunter2", "nobody.key"),
         (["cluster"], "hunter2", "cluster's secret key"),
+        (["admin"], "hunter2 \r\n", "whitespace"),
         (["../admin"], "hunter2", "not a valid name"),
     ],
 )

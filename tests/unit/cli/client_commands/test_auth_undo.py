@@ -118,11 +118,24 @@ def test_an_unreadable_key_is_replaced_without_a_copy(auth, caplog):
 @pytest.mark.parametrize("number", [errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS])
 def test_keys_are_rotated_on_a_file_system_without_modes(auth, monkeypatch, number):
     auth.chmod(0o770)
+    (auth / "clients").chmod(0o600)  # there, all files have the same mode
     before = contents(auth)
     for name in ("fchmod", "fchown"):
         monkeypatch.setattr(os, name, Mock(side_effect=OSError(number, os.strerror(number))))
     rotate(auth)
     assert contents(auth / ".replaced-1") == before != contents(auth)
+
+
+@pytest.mark.parametrize("command", ["remove web", "add new --role read", "rotate web", "rotate"])
+@pytest.mark.parametrize("cause", ["link", "owner"])
+def test_nothing_changes_if_nodes_could_keep_the_old_list(auth, tmp_path_factory, monkeypatch, command, cause):
+    if cause == "link":
+        (auth / "clients").symlink_to((auth / "clients").rename(tmp_path_factory.mktemp("node") / "clients"))
+    else:
+        monkeypatch.setattr("zraft.auth.directory.copy_access", lambda *_: False)
+    before, (name, *arguments) = contents(auth), command.split()
+    result = run("auth", name, auth, *arguments)
+    assert (result.exit_code, contents(auth)) == (2, before) and f" {cause} " in result.stderr
 
 
 def test_a_group_that_may_replace_the_keys_may_keep_copies_too(auth):

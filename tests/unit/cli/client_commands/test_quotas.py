@@ -39,6 +39,18 @@ def test_a_quota_below_the_usage_is_set_with_a_warning(client):
     assert (below.exit_code, "a/" in below.stderr, above.stderr) == (0, True, "")
 
 
+@pytest.mark.parametrize("prefix", ["tenant1", "tenant1/*"])
+def test_a_new_prefix_without_a_separator_needs_consent(client, prefix):
+    quotas = []
+    client.quotas = lambda _: quotas
+    client.set_quota = lambda _, *limit: quotas.append(PrefixQuota(*limit, 0, True)) or quotas[-1]
+    refused = run("quota", "set", prefix, "1kB")
+    assert (refused.exit_code, quotas) == (2, []) and "--allow-overlap" in refused.stderr
+    run("quota", "set", prefix, "2kB", "--allow-overlap")
+    run("quota", "set", prefix, "3kB")
+    assert [quota.quota_bytes for quota in quotas] == [2000, 3000]
+
+
 def test_removing_a_missing_quota_fails(client):
     client.remove_quota = lambda _, prefix: prefix == b"a/"
     assert [run("quota", "remove", prefix).exit_code for prefix in ("a/", "a")] == [0, 1]

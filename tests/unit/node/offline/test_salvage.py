@@ -253,11 +253,11 @@ def test_different_clusters_are_not_compared(node, backup, tmp_path):
     assert_error(run_cli("inspect", node, tmp_path / "new"), 1, "zraft-cli: ... different clusters")
 
 
-def test_a_running_node_is_a_warning(node, tmp_path):
+def test_the_salvage_of_a_running_node_is_incomplete(node, tmp_path):
     assert "running" not in run_cli("inspect", node).stderr
     with open_log(node):
-        for result in (run_cli("inspect", node), run_cli("salvage", node, tmp_path / "file")):
-            assert result.exit_code == 0 and mentions(result.stderr, f"warning ... running ... {node}")
+        for result, status in (run_cli("inspect", node), 0), (run_cli("salvage", node, tmp_path / "file"), 5):
+            assert result.exit_code == status and mentions(result.stderr, f"warning ... running ... {node}")
 
 
 def test_mistakes_write_nothing(node, backup, tmp_path):
