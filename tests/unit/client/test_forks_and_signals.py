@@ -81,7 +81,7 @@ def test_forking_is_safe_while_other_threads_use_the_client(store, client):
     for thread in threads:
         thread.join()
     assert [client.get(f"{number}") for number in range(len(counts))] == [b"%d" % (count - 1) for count in counts]
-    assert store.machine.revision == 1 + sum(counts) + 20
+    assert store.machine.revision == sum(counts) + 20
 
 
 def test_concurrent_first_calls_after_a_fork_share_one_session(store, client):
