@@ -1,7 +1,9 @@
 """The client protocol, without sockets, clocks or threads. Start with `core`, which explains how to drive it.
 
-`outbox` packs calls into frames, and `route` chooses their destination. `link` holds the state of calls and
-connections, `calls` completes calls, and `session` numbers writes. `renumbering` frees one that cached results block.
+`outbox` packs calls into frames, `route` chooses their destination, `responses` handles what returns, and `failover`
+retries what is lost. `call` and `link` hold the state of a call and of a connection, and `calls` completes calls.
+
+`session` numbers writes, and `renumbering` frees one that cached results block.
 `carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are rotated.
 `streams` and `position` run the watches, `leases` renews leases, and `validity` decides when one is lost. `removals`
 deletes the keys of released locks after an outage. `requests`, `values` and `endpoints` define what the core shares
