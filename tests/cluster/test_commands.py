@@ -34,7 +34,7 @@ def test_export_and_import(run, tmp_path):
     file.write_text(lines, encoding="utf-16")
     assert run("import", str(file)).stdout == "imported 5000 keys\n"
     assert run("export", "bulk/").stdout == lines
-    assert "not a wildcard" in run("export", "bulk/*").stderr
+    assert "not a wildcard" in run("export", "bulk/*", status=2).stderr
     assert run("range", "bulk/", "--count").stdout == "5000\n"
     assert run("range", "bulk/", "--keys-only", "--limit", "2").stdout == "bulk/0000\nbulk/0001\n"
     backup = str(tmp_path / "backup")
@@ -87,10 +87,12 @@ def test_leases(run):
     run("lease", "revoke", lease)
     run("get", "leased", status=1)
     run("lease", "renew", lease, status=1)
-    assert run("import", stdin=exported.encode()).stdout == "imported 0 keys\n"
+    assert run("import", stdin=exported.encode()).stdout == "imported 1 keys\n"
+    assert 0 < json.loads(run("get", "leased", "-o", "json").stdout)["left"] <= 60
+    run("delete", "leased")
 
 
-def test_json_output_shows_when_keys_expire_and_import_skips_them(run):
+def test_json_output_shows_when_keys_expire(run):
     revision = int(run("set", "--ttl", "10m", "expiring/a", "1").stdout)
     run("set", "expiring/b", "2")
     listed = run("range", "expiring/", "-o", "json").stdout
@@ -107,23 +109,34 @@ def test_json_output_shows_when_keys_expire_and_import_skips_them(run):
     run("delete", "--prefix", "expiring/")
     past = run("range", "expiring/a", "--revision", str(revision), "-o", "json").stdout
     assert json.loads(past) == [{**leased, "ttl": None, "left": None}], "the lease ended with its key"
-    for text in (listed, past):
-        assert mentions(run("import", stdin=text).stderr, "skipped 1 key ... lease")
-    assert run("range", "expiring/").stdout == "expiring/b\t2\n"
+    assert "time left is unknown" in run("import", stdin=past, status=1).stderr
+    run("import", stdin=listed)
+    assert 0 < json.loads(run("get", "expiring/a", "-o", "json").stdout)["left"] <= leased["left"]
 
 
-def test_import_reports_the_expiring_keys_that_it_overwrites(run, cluster):
+def test_import_overwrites_expiring_keys_only_on_request(run, cluster):
     keys = [f"replaced/{number:03}".ljust(4096, "x") for number in range(130)]  # the largest transactions
     text = json.dumps(dict.fromkeys(keys, "-" * 4096))
     fence = f"{int(run('set', 'replaced-holder', '').stdout)}:replaced-holder"
     with cluster.client() as client:
         client.set_many(dict.fromkeys([keys[0], keys[1], keys[-1]], ""), ttl=600)
         client.set(keys[2], "")
-        result = run("import", "--fence", fence, stdin=text)
-        assert result.stdout == "imported 130 keys\n" and mentions(result.stderr, "overwrote 3 keys ... lease")
+        assert mentions(run("import", stdin=text, status=1).stderr, "3 keys ... lease ... --overwrite-leased")
+        assert [entry.value for entry in client.range("replaced/")] == [b""] * 4
+        result = run("import", "--overwrite-leased", "--fence", fence, stdin=text)
+        assert (result.stdout, result.stderr) == ("imported 130 keys\n", "")
         assert [(entry.lease, len(entry.value)) for entry in client.range("replaced/")] == [(0, 4096)] * 130
-        assert run("import", stdin=text).stderr == ""
         client.delete_prefix("replaced/")
+
+
+def test_a_deleted_prefix_returns_from_a_backup_with_its_ttls(run, tmp_path):
+    run("set", "--ttl", "1h", "vouchers/7", "50 EUR")
+    run("backup", str(tmp_path / "backup"))
+    run("delete", "--prefix", "vouchers/")
+    run("import", stdin=run("export", "--backup", str(tmp_path / "backup"), "vouchers/").stdout)
+    entry = json.loads(run("get", "vouchers/7", "-o", "json").stdout)
+    assert entry["value"] == "50 EUR" and 3000 < entry["left"] <= 3600
+    assert "not a wildcard" in run("export", "--backup", str(tmp_path / "backup"), "vouchers/*", status=2).stderr
 
 
 def test_stale_reads_work_without_a_quorum(make_cluster):

@@ -230,15 +230,3 @@ def test_a_failed_purge_reports_its_progress(client, run, monkeypatch):
     monkeypatch.setattr(Purge, "remove_page", remove_then_fail)
     Queue(client, "app/jobs").put("job")
     assert "purged at least 1 job so far" in run("purge", "app/jobs", "--yes", status=3)
-
-
-def test_an_import_warns_that_delayed_jobs_become_due(client, run, tmp_path):
-    queue = Queue(client, "app/jobs")
-    queue.put("held")
-    queue.put("later", delay=600)
-    client.set("app/flight", "delayed", ttl=600)
-    with queue.take():
-        (tmp_path / "keys").write_text(run("app/", command="export"))
-    client.delete_prefix("app/")
-    assert "workers can take 1 delayed job immediately" in run(str(tmp_path / "keys"), command="import")
-    assert queue.counts() == QueueCounts(2, 0, 0, 0)

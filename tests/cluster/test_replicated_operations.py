@@ -12,6 +12,7 @@ import pytest
 from tests.cluster.restoring import wipe_and_restore
 from tests.unit.cli.programs import assert_error, run_cli
 from tests.unit.recipes.journal import Journal
+from tests.wording import mentions
 from zraft.local.cluster import eventually
 from zraft.recipes import Diverged, ReplicaFailed, Replicated, command, query
 from zraft.testing import Cluster
@@ -103,12 +104,19 @@ def test_an_import_neither_overwrites_an_object_nor_creates_an_empty_one(client,
     with Replicated(client, "j", Journal) as journal:
         journal.call.add("a")
         exported = cli("export")
+        assert exported.exit_code == 1 and mentions(exported.stderr, "'j' ... objects dump ... --allow-objects")
+        allowed = cli("export", "--allow-objects")
+        assert (allowed.exit_code, allowed.stderr) == (0, "") and "j/live/manifest" in exported.stdout
         journal.call.add("b"), client.set("j/setting", "new")
-        imported = cli("import", stdin=exported.stdout)
+        assert_error(cli("import", stdin=exported.stdout), 1, "zraft-cli: nothing ... 'j' ... --skip-objects")
+        assert client.get("j/setting") == b"new"
+        cli("import", "--skip-objects", stdin=exported.stdout)
         assert (journal.call.read(), client.get("j/setting")) == (["a", "b"], b"old")
+        copy = dict(client.range("j/"))
     client.delete_prefix("j/")
-    copied = cli("import", stdin=exported.stdout)
-    assert all("'j'" in each.stderr and "objects dump" in each.stderr for each in (exported, imported, copied))
+    cli("import", "--skip-objects", stdin=exported.stdout)
+    assert dict(client.range("j/")) == {b"j/setting": b"old"}
+    client.set_many(copy)
     with pytest.raises(ReplicaFailed, match="imported"):
         Replicated(client, "j", Journal)
     assert_error(cli("objects", "show", "j"), 1, "zraft-cli: ... imported")

@@ -210,6 +210,13 @@ def test_commands_work_only_inside_the_prefix(environment, command, stdin):
     assert "permission denied" in outside.stderr
 
 
+def test_an_import_with_one_forbidden_key_writes_nothing(environment):
+    keys = [*(f"app/imported/{number}" for number in range(300)), "other/x"]
+    result = run_cli("import", stdin="".join(f'{{"key": "{key}", "value": "1"}}\n' for key in keys))
+    assert result.exit_code == 1 and "other/x" in result.stderr and "again" not in result.stderr
+    assert run_cli("range", "--count", "app/imported/").stdout == "0\n"
+
+
 def test_commands_without_keys_work(environment):
     lease = run_cli("lease", "grant", "60").stdout.strip()
     on_lease = [f"lease {verb} {lease}" for verb in ("show", "renew", "revoke")]

@@ -42,5 +42,5 @@ def export(url: str, *options: str) -> bytes:
 
 def migrate(etcd: str, cluster: Cluster) -> None:
     """Import all of etcd's keys into a running cluster."""
-    result = run_cli("-c", cluster.nodes["n1"].config_path, "import", "--continue-revisions", stdin=export(etcd))
+    result = run_cli("-c", cluster.nodes["n1"].config_path, "import", "--skip-leased", stdin=export(etcd))
     assert result.exit_code == 0, result.output

@@ -59,7 +59,7 @@ TYPED = [
     # redis-cli
     ("keys '*'", USAGE, "range --keys-only PREFIX"),
     ("KEYS 'config/*'", USAGE, "range --keys-only PREFIX"),
-    ("range 'config/*'", WORKS, "not a wildcard"),
+    ("range 'config/*'", USAGE, "not a wildcard"),
     ("watch -n 1 'config/*'", USAGE, "not a wildcard"),
     ("watch -n 1 --prefix 'config/*'", USAGE, "not a wildcard"),
     ("watch -n 1 --no-prefix 'config/*'", WORKS, "set ... config/*"),

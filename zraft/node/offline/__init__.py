@@ -5,7 +5,7 @@ restore leaves the marker file `restore.unfinished`, and a node does not start o
 completed or undone by `settle`.
 """
 
-from zraft.node.offline.backups import entries_in, members_in_backup, read_backup, restore
+from zraft.node.offline.backups import entries_in, leases_in, members_in_backup, read_backup, restore
 from zraft.node.offline.data_directory import MARK_NAME
 from zraft.node.offline.new_cluster import NoData, Survivor, force_new_cluster, stopped_node
 from zraft.node.offline.replacement import is_option_used, record_option_used, settle
@@ -22,6 +22,7 @@ __all__ = [
     "entries_in",
     "force_new_cluster",
     "is_option_used",
+    "leases_in",
     "members_in_backup",
     "read_backup",
     "record_option_used",

@@ -17,11 +17,11 @@ TEXT = json.dumps(dict.fromkeys(KEYS, "new"))
 
 @pytest.fixture
 def store(monkeypatch):
-    """A client whose keys are so large that a transaction can replace only two. The first has a lease."""
+    """A client whose keys are so large that a transaction can replace only two."""
     assert 2 * MAX_LARGE_VALUE_BYTES < MAX_CHANGED_BYTES < 3 * MAX_LARGE_VALUE_BYTES
     with DirectClient() as client:
         for key in KEYS:
-            client.set(key, bytes(MAX_LARGE_VALUE_BYTES), ttl=60 if key == KEYS[0] else None)
+            client.set(key, bytes(MAX_LARGE_VALUE_BYTES))
         monkeypatch.setattr("zraft.cli.shared.session.CliSession.connect", lambda session: nullcontext(client))
         yield client
 
@@ -33,7 +33,6 @@ def imported(client):
 def test_an_import_replaces_larger_values(store):
     result = run_cli("import", stdin=TEXT)
     assert (result.exit_code, result.stdout) == (0, "imported 8 keys\n")
-    assert mentions(result.stderr, "overwrote 1 key ... lease")
     assert imported(store) == KEYS
 
 
@@ -46,7 +45,7 @@ def test_a_failure_reports_the_part_of_a_batch_that_was_imported(store, monkeypa
     monkeypatch.setattr(store, "txn", txn)
     result = run_cli("import", stdin=TEXT)
     assert result.exit_code == 3
-    assert mentions(result.stderr, "imported 6 keys so far") and mentions(result.stderr, "overwrote 1 key ... lease")
+    assert mentions(result.stderr, "imported 6 keys so far")
     assert imported(store) == KEYS[:6]
 
 

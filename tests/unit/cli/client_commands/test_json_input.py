@@ -32,21 +32,14 @@ def test_import_explains_that_records_must_fit_on_one_line():
     assert mentions(result.stderr, "object ... one line")
 
 
-@pytest.mark.parametrize("lease", [7, -(2**63)])  # clients of etcd may choose any id
-def test_import_reports_skipped_leased_keys(client, lease):
-    client.txn = lambda _self, compare, then: TxnResult(True, [None], 9)
-    lines = f'{{"key": "a", "value": "1", "lease": {lease}}}\n{{"key": "b", "value": "1"}}\n'
-    status, stdout, stderr = outcome(run_cli("import", stdin=lines))
-    assert (status, stdout, stderr.count("\n")) == (0, "imported 1 keys\n", 1)
-    assert mentions(stderr, "skipped 1 key ... lease")
-
-
 @pytest.mark.parametrize("error", [Unavailable("no leader"), KeyboardInterrupt()], ids=["error", "Ctrl-C"])
 @pytest.mark.parametrize("command", [("import", "-"), ("delete", "--prefix", "k", "--yes")], ids=["import", "delete"])
 def test_an_interrupted_bulk_command_reports_its_progress(client, monkeypatch, command, error):
     answers = [TxnResult(True, [1], 9), error]
 
-    def txn(_self, compare, then):
+    def txn(_self, compare, then, otherwise=()):
+        if not then:  # the check of the permissions
+            return TxnResult(True, [], 9)
         answer = answers.pop(0)
         if isinstance(answer, BaseException):
             raise answer
@@ -54,8 +47,8 @@ def test_an_interrupted_bulk_command_reports_its_progress(client, monkeypatch, c
 
     client.txn = txn
     client.data[b"k"] = b"v"
-    monkeypatch.setattr("zraft.cli.client_commands.bulk.MAX_PUTS", 1)
-    result = run_cli(*command, stdin='{"key": "a", "value": "1"}\n{"key": "b", "value": "1"}\n')
+    monkeypatch.setattr("zraft.cli.client_commands.import_plan.MAX_PUTS", 1)
+    result = run_cli(*command, stdin='{"key": "a1", "value": "1"}\n{"key": "a2", "value": "1"}\n')
     assert result.exit_code in (3, 130)
     assert mentions(result.stderr, f"{command[0]} ... 1 key ... again")
 
@@ -92,8 +85,9 @@ def test_import_accepts_a_plain_object(client, indent, encoding):
         ('{"k": "a", "v": "1"}\n{"k": "b", "v": "2"}', 'line 1: unknown field "k"'),
         ('{"a": "1", "b": 2}', 'field "b": value: expected a string'),
         ('{"a": "1", "a": "2"}', "twice"),
-        ('{"key": "a", "value": "1", "ttl": 60}', "cannot expire"),
-        ('{"key": "a", "value": "1", "lease": 0, "left": 0}', "cannot expire"),
+        ('{"key": "a", "value": "1", "ttl": 0}', "ttl: expected more than 0"),
+        ('{"key": "a", "value": "1", "lease": 7, "left": "1h"}', "left: expected 0 to"),
+        ('{"key": "a", "value": "1", "ttl": NaN}', "ttl: expected 0 to"),
         ('{\n"a": "1"\n"b": "2"}', "line 3, column 1"),
     ],
 )
@@ -121,14 +115,47 @@ def test_import_accepts_an_empty_object_or_list(client, text):
         ("{'a': '1'}", "double quotes"),
         ("{\u201ca\u201d: \u201c1\u201d}", "double quotes"),
         ('{"a":\u00a0"1"}', "non-breaking space"),
-        ("db:\n  host: x\n", "YAML"),
-        ("---\n- a\n", "YAML"),
+        ("db:\n  {host: x}\n", "YAML"),
     ],
 )
 def test_a_syntax_error_names_its_cause(client, command, text, cause):
     result = run_cli(command, stdin=text)
     assert_error(result, 2, f"zraft-cli: stdin: ... {cause}")
     assert "etcd" not in result.stderr and "one line" not in result.stderr
+
+
+@pytest.mark.parametrize("command", ["import", "txn"])
+@pytest.mark.parametrize(
+    "text", ["# production\nDEBUG=false\n", "# x\n[db]\nhost = 'a'\n", "db:\n  host: x\n", "a,1\n"]
+)
+def test_another_format_is_not_blamed_on_its_comments(client, command, text):
+    result = run_cli(command, stdin=text)
+    assert_error(result, 2, "zraft-cli: stdin: not JSON: expected ... YAML, CSV or .env")
+    assert "comment" not in result.stderr
+
+
+@pytest.mark.parametrize("text", ['{"a": "%s"}', '{\n"a": "%s",\n"b": "%s"}', '[\n{"key": "%s",\n"value": "%s"}]'])
+def test_import_limits_what_it_parses_at_once_but_not_the_number_of_lines(client, monkeypatch, text):
+    monkeypatch.setattr("zraft.cli.client_commands.import_file.MAX_DOCUMENT_CHARACTERS", 1 << 20)
+    filler = "-" * (1_100_000 // text.count("%s"))
+    assert_error(run_cli("import", stdin=text.replace("%s", filler)), 2, "zraft-cli: stdin: ... larger than 1 MiB")
+    lines = (json.dumps({"key": "a", "value": "-" * 600_000}) + "\n") * 3
+    assert run_cli("import", stdin=lines).stdout == "imported 3 keys\n"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "limit"), [(["txn"], "32 MiB"), (["get", "k", "--credentials"], "1 MiB")], ids=["txn", "credentials"]
+)
+def test_a_huge_file_is_refused_without_reading_it(tmp_path, arguments, limit):
+    with open(tmp_path / "huge", "wb") as file:
+        file.truncate(64 << 20)
+    result = run_cli(*arguments, str(tmp_path / "huge"))
+    assert result.exit_code == 2 and mentions(result.stderr, f"huge: too large ... {limit}")
+
+
+def test_a_nested_transaction_has_no_other_fields(client):
+    result = run_cli("txn", stdin='{"then": [{"txn": {}, "lease": 7}]}')
+    assert_error(result, 2, 'zraft-cli: stdin: then[0]: unknown field "lease"')
 
 
 @pytest.mark.parametrize("text", ['{"key": "a" "value": "# ```"}', '{"header": {}, "kvs": [] x}', '{"a": }'])

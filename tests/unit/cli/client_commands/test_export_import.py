@@ -1,0 +1,202 @@
+"""`export`, `import` and `range` against a state machine: expiry, locks, queues and streaming."""
+
+import json
+from contextlib import nullcontext
+
+import pytest
+
+from tests.unit.cli.programs import assert_error, outcome, run_cli
+from tests.unit.client.direct_client import DirectClient
+from tests.wording import mentions
+from zraft import txn
+from zraft.errors import InvalidRequest, Unavailable
+from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.recipes.queue.layout import Layout
+
+DAY = 86_400
+QUEUE = Layout(b"jobs")
+
+
+@pytest.fixture
+def store(monkeypatch):
+    with DirectClient() as client:
+        monkeypatch.setattr("zraft.cli.shared.session.CliSession.connect", lambda session: nullcontext(client))
+        yield client
+
+
+def lines(*records):
+    return "".join(json.dumps(record) + "\n" for record in records)
+
+
+def left(store, key):
+    lease = store.get_entry(key).lease
+    return store.show_lease(lease).left if lease else None
+
+
+def export_and_delete(store):
+    text = run_cli("export").stdout
+    store.delete_prefix("jobs/"), store.delete_prefix("app/")
+    return text
+
+
+def put_job(store, delay=0, layout=QUEUE):
+    name = layout.new_name(delay)
+    store.txn([], [txn.put(key, value, ttl=ttl) for key, value, ttl in layout.insertion(name, b"job", delay)])
+    return name
+
+
+def test_a_key_returns_with_the_time_that_it_had_left(store):
+    store.set("app/voucher", "1", ttl=1000), store.set("app/plain", "2")
+    store.advance(400)
+    assert outcome(run_cli("import", stdin=export_and_delete(store))) == (0, "imported 2 keys\n", "")
+    assert (left(store, "app/voucher"), left(store, "app/plain")) == (pytest.approx(600, abs=5), None)
+
+
+def test_more_leases_than_are_looked_up_one_by_one(store):
+    for number in range(120):
+        store.set(f"app/{number:03}", "", ttl=1000 + number)
+    assert [json.loads(line)["ttl"] for line in run_cli("export").stdout.splitlines()] == list(range(1000, 1120))
+
+
+@pytest.mark.parametrize(("fields", "seconds"), [({"ttl": 60}, 60), ({"lease": 7, "ttl": 60, "left": 0.2}, 1)])
+def test_the_ttl_of_a_record(store, fields, seconds):
+    run_cli("import", stdin=lines({"key": "a", "value": "1", **fields}))
+    assert store.show_lease(store.get_entry("a").lease).ttl == seconds
+
+
+@pytest.mark.parametrize("fields", [{"lease": 7}, {"lease": -(2**63), "ttl": None, "left": None}])
+def test_an_unknown_time_left_needs_a_choice(store, fields):
+    text = lines({"key": "a", "value": "1"}, {"key": "b", "value": "1", **fields})
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing ... 'b' ... --leased-ttl ... --skip-leased")
+    assert not store.range("")
+    assert json.loads(run_cli("import", "--skip-leased", "-o", "json", stdin=text).stdout) == {
+        "imported": 1,
+        "skipped": 1,
+    }
+    assert dict(store.range("")) == {b"a": b"1"}
+    run_cli("import", "--leased-ttl", "1h", stdin=text)
+    assert (left(store, "a"), left(store, "b")) == (None, pytest.approx(3600, abs=5))
+
+
+def test_keys_that_end_or_change_during_an_export_can_be_imported(store, monkeypatch):
+    def show_lease(lease, show=store.show_lease, **options):
+        if store.delete("app/ended"):
+            store.set("app/ended-not", "", ttl=500)
+        return show(lease, **options)
+
+    store.set("app/ended", "", ttl=60), store.set("app/ended-not", "", ttl=70)
+    monkeypatch.setattr(store, "show_lease", show_lease)
+    assert run_cli("import", stdin=export_and_delete(store)).stdout == "imported 1 keys\n"
+    assert left(store, "app/ended-not") == pytest.approx(500, abs=5)
+
+
+@pytest.mark.parametrize("command", ["export", "range -o json"])
+def test_a_failed_lookup_of_a_lease_is_an_error(store, monkeypatch, command):
+    def show_lease(*_arguments, **_options):
+        raise Unavailable("show lease: timed out")
+
+    store.set("a", "", ttl=60)
+    monkeypatch.setattr(store, "show_lease", show_lease)
+    assert run_cli(*command.split()).exit_code == 3
+
+
+@pytest.mark.parametrize("fields", [("lease", "ttl", "left"), ("lease",)], ids=["with the time left", "without"])
+def test_delays_return_but_locks_and_claims_do_not(store, fields):
+    delayed, running = put_job(store, 30 * DAY), put_job(store)
+    lease = store.grant_lease(DAY).id
+    for key in (b"app/lock/%x" % lease, QUEUE.claims + running, b"jobs/.idle/%016x-%x" % (1, lease)):
+        store.set(key, "", lease=lease)
+    records = map(json.loads, export_and_delete(store).splitlines())
+    text = lines(*({name: each[name] for name in ("key", "value", *fields) if name in each} for each in records))
+    assert outcome(run_cli("import", stdin=text)) == (0, "imported 3 keys\n", "")
+    assert set(dict(store.range(""))) == {QUEUE.claims + delayed, QUEUE.items + delayed, QUEUE.items + running}
+    assert left(store, QUEUE.claims + delayed) == pytest.approx(30 * DAY, abs=600)
+
+
+def test_a_job_that_became_due_after_the_export_is_not_postponed(store):
+    key = (QUEUE.claims + QUEUE.new_name(-60)).decode()
+    text = lines({"key": key, "value": "delayed", "lease": 7, "ttl": DAY, "left": DAY})
+    assert run_cli("import", stdin=text).stdout == "imported 0 keys\n"
+
+
+def test_data_that_is_only_named_like_a_claim_returns(store):
+    store.set("app/claims/17", "delayed", ttl=DAY)
+    run_cli("import", stdin=export_and_delete(store))
+    assert left(store, "app/claims/17") == pytest.approx(DAY, abs=5)
+
+
+@pytest.mark.parametrize("options", [[], ["--overwrite-leased"]])
+def test_a_repeated_import_leaves_jobs_claims_and_leases_alone(store, options):
+    name = put_job(store, DAY)
+    lease = store.grant_lease(60).id
+    store.set("app/service", "up", lease=lease)
+    lock = f"app/lock/{lease:x}"
+    text = run_cli("export").stdout + lines({"key": lock, "value": "other"})
+    store.set(QUEUE.claims + name, "worker", lease=lease), store.set(lock, "holder", lease=lease)
+    before = store.range("")
+    assert outcome(run_cli("import", *options, stdin=text)) == (0, "imported 0 keys\n", "")
+    assert store.range("").revision == before.revision
+
+
+def test_an_edited_job_and_another_value_are_not_taken_for_imported(store):
+    name = put_job(store)
+    store.set("app/voucher", "1", ttl=60)
+    text = run_cli("export").stdout.replace('"job"', '"edited"').replace('"1"', '"2"')
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing ... 'app/voucher' ... --overwrite-leased")
+    run_cli("import", "--overwrite-leased", stdin=text)
+    assert store.get_many([QUEUE.items + name, "app/voucher"]) == [b"edited", b"2"]
+
+
+def test_a_rejected_transaction_names_the_limit_on_its_size(store):
+    for key in "abc":
+        store.set(key, bytes(MAX_LARGE_VALUE_BYTES))
+    with pytest.raises(InvalidRequest, match="4 MiB, counting the values that it replaces"):
+        store.txn([], [txn.put(key, "") for key in "abc"])
+
+
+# --- streaming
+
+KEYS = [f"k{number}" for number in range(6)]
+
+
+@pytest.fixture
+def during_the_output(store, monkeypatch):
+    """Return a function that schedules a change, and a compaction, for when the first page has been printed."""
+    monkeypatch.setattr("zraft.client.pages.PAGE_ENTRIES", 2)
+    for key in KEYS:
+        store.set(key, "v")
+
+    def schedule(change):
+        def scan(*arguments, scan=store.scan, **options):
+            for entry in scan(*arguments, **options):
+                yield entry
+                if entry.key == b"k1":
+                    change()
+                    store.compact_history(store.set("other", ""))
+
+        monkeypatch.setattr(store, "scan", scan)
+
+    return schedule
+
+
+@pytest.mark.parametrize("command", ["range", "range -o json", "export"])
+def test_a_stream_outlasts_a_compaction_if_the_remaining_keys_are_unchanged(store, during_the_output, command):
+    expected = outcome(run_cli(*command.split(), "k"))
+    during_the_output(lambda: store.delete("k0"))
+    assert outcome(run_cli(*command.split(), "k")) == expected and expected[1].count("k5") == 1
+    assert store.get("k0") is None
+
+
+@pytest.mark.parametrize("operation", [txn.delete("k2"), txn.put("k2", "new"), txn.put("k20", "")])
+def test_a_stream_never_mixes_revisions(store, during_the_output, operation):
+    during_the_output(lambda: store.txn([], [operation]))
+    result = run_cli("range", "k")
+    assert (result.exit_code, result.stdout) == (1, "k0\tv\nk1\tv\n")
+    assert mentions(result.stderr, "incomplete ... export --backup")
+
+
+@pytest.mark.parametrize("command", ["range", "range --count", "range --limit 1", "range -o json", "export"])
+def test_a_pattern_that_matches_nothing_is_an_error(store, command):
+    store.set("app/a", ""), store.set("a*/b", "")
+    assert_error(run_cli(*command.split(), "app/*"), 2, "zraft-cli: nothing ... not a wildcard")
+    assert [run_cli(*command.split(), prefix).exit_code for prefix in ("a*", "absent")] == [0, 0]
