@@ -368,3 +368,16 @@ def test_a_callback_that_raises_a_base_exception_does_not_stop_the_mirror(client
         for value in "12":
             assert config.wait_for(client.set("c/a", value), 10)
     assert "on_change failed" in caplog.text
+
+
+def test_a_snapshot_changes_the_keys_that_it_looks_up(client):
+    client.set_many(dict.fromkeys(["c/a", "c/b", "c/c", "c/d", "c/e"], "1"))
+    with Mirror(client, "c/") as config:
+        snapshot = config.snapshot()
+    assert (snapshot.pop("c/a"), snapshot.pop("c/a", None), snapshot.setdefault("c/b", b"2")) == (b"1", None, b"1")
+    del snapshot["c/c"]
+    snapshot["c/d"] = b"3"
+    snapshot.update({"c/e": b"4"})
+    assert snapshot == {b"c/b": b"1", b"c/d": b"3", b"c/e": b"4"}
+    with pytest.raises(KeyError):
+        del snapshot["c/c"]
