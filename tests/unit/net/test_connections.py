@@ -130,11 +130,14 @@ def report_tcp_info(monkeypatch, **fields):
 
 
 BACKLOG = {"unsent_bytes": 50_000, "received_ms": LONG_AGO_MS}
+STUCK = Progress(9, 0, is_backlogged=True, send_idle_seconds=9)
 STATES = {
     "a long link": ({"timeout_us": 1_500_000}, Progress(0, 1.5)),
-    "retransmitting": ({**BACKLOG, "retransmits": 2, "timeout_us": 9, "acked_ms": 9_000}, Progress(9, 0, True)),
-    "a closed window": ({**BACKLOG, "sent_ms": 9_000}, Progress(9, 0, True)),
-    "a closed window, and no response": ({**BACKLOG, "probes": 3, "acked_ms": 9_000}, Progress(9, 0, True, True)),
+    "retransmitting": ({**BACKLOG, "retransmits": 2, "timeout_us": 9, "acked_ms": 9_000}, STUCK),
+    "a closed window": ({**BACKLOG, "sent_ms": 9_000}, STUCK),
+    "a closed window, and a watch": ({**BACKLOG, "sent_ms": 9_000, "received_ms": 0}, STUCK._replace(idle_seconds=0)),
+    "no response to probes": ({**BACKLOG, "probes": 3, "acked_ms": 9_000}, STUCK._replace(is_black_holed=True)),
+    "no route for a request": ({"unsent_bytes": 50, "probes": 3, "acked_ms": 3_000}, Progress(0, is_black_holed=True)),
     "keepalive behind a long queue": ({"probes": 3, "acked_ms": 3_000}, Progress(0)),
 }
 
@@ -147,8 +150,15 @@ def test_the_statistics_are_interpreted(ends, monkeypatch, fields, expected):
 
 def test_only_a_closed_window_counts_as_blocked():
     """On a long link, a retransmission may be on its way."""
-    assert Progress(5, 0.2, True).is_blocked(4)
-    assert not any(each.is_blocked(4) for each in (Progress(5, 0, True), Progress(5, 2, True), Progress(5, 0.2)))
+    blocked = Progress(5, 0.2, is_backlogged=True, send_idle_seconds=5)
+    assert blocked.is_blocked(4) and blocked.is_frozen(4)
+    for change in ({"timeout_seconds": 0}, {"timeout_seconds": 2}, {"is_backlogged": False}):
+        assert not blocked._replace(**change).is_blocked(4) and not blocked._replace(**change).is_frozen(4)
+
+
+def test_received_bytes_show_that_the_other_end_runs_but_not_that_it_reads():
+    receiving = Progress(0, 0.2, is_backlogged=True, send_idle_seconds=5)
+    assert receiving.is_blocked(4) and not receiving.is_frozen(4)
 
 
 @pytest.mark.parametrize("counters", [("sent_bytes", "received_bytes"), ("sent_bytes",), ("received_bytes",), ()])
