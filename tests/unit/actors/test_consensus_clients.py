@@ -130,10 +130,11 @@ def test_a_transfer_to_self_or_an_unknown_node_completes_immediately(scene, targ
 
 def test_a_leader_transfers_leadership_before_shutdown(scene):
     scene.say("supervisor", HandOver())
+    assert HandedOver not in [type(message) for message in scene.context.taken_for("applier")]
     assert scene.context.taken_for("supervisor") == []
     assert any(type(message) is TimeoutNow for _, message in scene.to_peers())
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
-    assert scene.context.taken_for("supervisor") == [HandedOver()]
+    assert type(scene.context.taken_for("applier")[-1]) is HandedOver
 
 
 UNREADY, SLOW, DECLINING = SpeedNotice(0, 0, True), SpeedNotice(370, 1, False), SpeedNotice(1, 1, True)
@@ -170,7 +171,7 @@ def test_shutdown_proceeds_if_the_transfer_times_out(scene):
     for _ in range(40):
         scene.peers_say(("n2", HeartbeatResponse(1, 0)), ("n3", HeartbeatResponse(1, 0)))
         scene.tick()
-    assert scene.context.taken_for("supervisor") == [HandedOver()]
+    assert HandedOver in [type(message) for message in scene.context.taken_for("applier")]
 
 
 def test_a_follower_or_single_node_shuts_down_without_a_transfer():
