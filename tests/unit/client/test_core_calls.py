@@ -143,6 +143,16 @@ def test_an_unproven_leader_gets_few_requests_until_it_answers_one():
     assert len(script.sent()) == 50
 
 
+def test_stale_reads_leave_room_for_the_calls_that_find_the_leader():
+    script = Script()
+    for _ in range(3 * MAX_PROBES):
+        script.submit(requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE))
+    for _ in range(2 * MAX_PROBES):
+        script.get()
+    kinds = [attempt.kind for attempt in script.sent()]
+    assert kinds == [RequestKind.READ_HERE] * 3 * MAX_PROBES + [RequestKind.READ] * MAX_PROBES
+
+
 def test_a_canceled_call_gets_no_result_while_others_do(script):
     before, cancelled, after = script.set(), script.set(), script.set()
     assert cancelled.call is not None
