@@ -13,11 +13,13 @@ from tests.unit.actors.simulated import ACTORS, process_of
 from zraft.client import requests
 from zraft.client.core.leases import renew
 from zraft.client.leases import grant
+from zraft.protocol.kinds import RequestKind
 
-FAULT_SECONDS = 15  # longer than every bound
+FAULT_SECONDS = 25  # longer than every bound
 WATCHED_SECONDS = 5  # calls that begin this long after the fault count too, because a stall is noticed only after 4 s
 SMALL_WRITE = requests.set_key("k", "v")
 LARGE_WRITE = requests.set_key("large", bytes(300_000))
+STALE_READ = requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE)
 SHORT_TIMEOUT = 0.3  # such a call never waits long enough to look lost
 
 
@@ -72,37 +74,58 @@ FAULTS = {
 }
 
 
-def start_clients(scene, route):
-    """Start clients that only read, write or renew a lease, and clients that do all of that at once, beside a watch."""
+LOADS = {
+    "writes": lambda client: client.load(SMALL_WRITE, 20),
+    "stale reads": lambda client: client.load(STALE_READ, 5),
+    "watch": lambda client: client.watch(b"k"),
+    "upload": lambda client: client.load(LARGE_WRITE, 900),
+}
+"""What a client may be doing beside the calls that are timed."""
+
+
+def start_clients(scene, route, load, round_trip_ms):
+    """Start clients that read, write and renew a lease at once, beside a load or else a quiet watch.
+
+    Other clients make only one kind of call each.
+    """
     leader = scene.pick("leader").name
     followers = [name for name in scene.machines if name != leader]
     calls = (requests.get_value(b"k"), 40), (SMALL_WRITE, 110), (renew(scene.call(grant(60, 0)).id), 170)
     routes, clients = ROUTES[route](scene.cluster, leader, followers), []
 
-    def new_clients(**options):
+    def new_clients(timeout=inf):
         """Yield one for each route. They connect in a row, so a shared load balancer puts one on each node."""
         for backends in routes:
-            clients.append(TimedClient(scene.cluster, f"t{len(clients)}", backends, **options))
+            clients.append(TimedClient(scene.cluster, f"t{len(clients)}", backends, timeout, round_trip_ms))
             yield clients[-1]
 
     for client in new_clients():
-        client.watch(since=0)
+        if load:
+            LOADS[load](client)
+        else:
+            client.watch(b"quiet")
         for request, pause_ms in calls:
             client.call_every(request, 200 + pause_ms)
+    if load:
+        for client in new_clients():  # no other call of this client finds the leader for its write
+            LOADS[load](client)
+            client.repeat(SMALL_WRITE, 110)
+        return clients
     serial = [(request, pause_ms, inf) for request, pause_ms in calls]
     if route != "load balancer":  # there, these two have no bound
-        serial += [(LARGE_WRITE, 700, inf), (SMALL_WRITE, 130, SHORT_TIMEOUT)]
+        serial += [(LARGE_WRITE, 700, inf), (SMALL_WRITE, 130, SHORT_TIMEOUT + round_trip_ms / 1000)]
     for request, pause_ms, timeout in serial:
         for client in new_clients(timeout=timeout):
             client.repeat(request, pause_ms)
     return clients
 
 
-def longest_calls(fault, route, seed, **options):
+def longest_calls(fault, route, load, round_trip_ms, seed, **options):
     """Return how many seconds the longest call of each client takes under this fault."""
     with with_monitors() if route == "health checks" else nullcontext():
         scene = SlowScene(seed, **options)
-    clients = start_clients(scene, route)
+    clients = start_clients(scene, route, load, round_trip_ms)
+    scene.run_for(15 * round_trip_ms)  # to connect, to find the leader and to open a session
     scene.run_for(800 + Random(seed).randrange(500))  # serial readers have changed to term reads by then
     for client in clients:
         client.durations.clear()

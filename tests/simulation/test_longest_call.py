@@ -1,4 +1,4 @@
-"""How long a call can take, for each fault and each route. The cluster reference publishes the bounds."""
+"""How long a call can take, for each fault, route, load and round trip. The cluster reference has the bounds."""
 
 import re
 from itertools import product
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.sampling import repetitions
-from tests.simulation.leader_faults import FAULT_SECONDS, FAULTS, longest_calls
+from tests.simulation.leader_faults import FAULT_SECONDS, FAULTS, LOADS, longest_calls
 from tests.simulation.slow_scene import SlowScene
 from tests.simulation.timed_clients import BALANCER, ROUTES, TimedClient
 from zraft.client import requests
@@ -43,23 +43,32 @@ BOUNDS = {  # in seconds, in the order of ROUTES
     FOLLOWER: (FAILOVER, inf, SILENCE + FAILOVER, MARKED_DOWN),
 }
 
+# What a distant client needs in addition, in the order of ROUTES: a handshake takes three, and each attempt takes one.
+ROUND_TRIPS = (6, 6, 10, 10)
+ROUND_TRIP_MS = (0, 100, 300)
+
 USUAL = [
-    ("kill applier", "direct"),
-    ("crash", "forwarded"),
-    ("freeze", "direct"),
-    ("freeze", "load balancer"),
-    ("freeze follower", "health checks"),
-    ("cut inward", "forwarded"),
-    ("cut both ways", "load balancer"),
-    ("hang disk", "direct"),
-    ("hang consensus+supervisor", "direct"),
-    ("hang consensus+supervisor", "load balancer"),
-    ("hang consensus+supervisor", "health checks"),
-    ("hang election_timer+transport", "load balancer"),
-    ("hang applier", "load balancer"),
-    ("hang frontend", "forwarded"),
+    ("kill applier", "direct", None, 0),
+    ("crash", "forwarded", None, 0),
+    ("crash", "forwarded", "stale reads", 300),
+    ("freeze", "direct", None, 0),
+    ("freeze", "direct", "watch", 100),
+    ("freeze", "load balancer", None, 0),
+    ("freeze follower", "health checks", None, 0),
+    ("cut inward", "forwarded", None, 0),
+    ("cut both ways", "load balancer", None, 0),
+    ("cut both ways", "load balancer", "stale reads", 100),
+    ("cut both ways", "load balancer", "writes", 300),
+    ("hang disk", "direct", None, 0),
+    ("hang consensus+supervisor", "direct", None, 0),
+    ("hang consensus+supervisor", "load balancer", None, 0),
+    ("hang consensus+supervisor", "load balancer", "upload", 0),
+    ("hang consensus+supervisor", "health checks", None, 0),
+    ("hang election_timer+transport", "load balancer", None, 0),
+    ("hang applier", "load balancer", None, 0),
+    ("hang frontend", "forwarded", None, 0),
 ]
-OTHERS = [cell for cell in product(FAULTS, ROUTES) if cell not in USUAL]
+OTHERS = [cell for cell in product(FAULTS, ROUTES, (None, *LOADS), ROUND_TRIP_MS) if cell not in USUAL]
 
 
 def row_of(fault):
@@ -76,19 +85,21 @@ def row_of(fault):
     return DISK if "disk" in hung or "log_writer" in hung else RESTART
 
 
-def bound(fault, route):
-    row = row_of(fault)
-    published = inf if row is None else dict(zip(ROUTES, BOUNDS[row], strict=True))[route]
-    return min(published, FAULT_SECONDS + FAILOVER)
+def bound(fault, route, load, round_trip_ms):
+    row, column = row_of(fault), list(ROUTES).index(route)
+    # A large write could explain a silence, so the client waits longer before it reconnects.
+    is_exempt = row is None or (load == "upload" and route == "load balancer" and row in (FREEZE, FRONTEND, FOLLOWER))
+    published = inf if is_exempt else BOUNDS[row][column]
+    return min(published, FAULT_SECONDS + FAILOVER) + ROUND_TRIPS[column] * round_trip_ms / 1000
 
 
 def as_text(seconds):
     return "no limit" if seconds == inf else f"{ceil(round(10 * seconds, 6)) / 10:g} s"
 
 
-@pytest.mark.parametrize(("fault", "route"), USUAL + repetitions(OTHERS))
-def test_no_call_exceeds_its_bound(fault, route):
-    assert max(longest_calls(fault, route, seed=0)) <= bound(fault, route)
+@pytest.mark.parametrize(("fault", "route", "load", "round_trip_ms"), USUAL + repetitions(OTHERS))
+def test_no_call_exceeds_its_bound(fault, route, load, round_trip_ms):
+    assert max(longest_calls(fault, route, load, round_trip_ms, seed=0)) <= bound(fault, route, load, round_trip_ms)
 
 
 def test_a_call_leaves_an_isolated_leader_before_a_long_election_timeout_has_passed():
@@ -133,4 +144,5 @@ def test_a_timeout_at_the_new_leader_does_not_send_a_client_back_to_a_hung_one()
 def test_the_cluster_reference_has_these_bounds():
     page = (Path(__file__).parents[2] / "docs/reference/cluster.md").read_text()
     rows = [[row, *map(as_text, bounds)] for row, bounds in BOUNDS.items()]
+    rows.append(["*plus this many round trips of the client*", *map(str, ROUND_TRIPS)])
     assert "\n".join(f"| {' | '.join(row)} |" for row in rows) in page

@@ -11,6 +11,8 @@ from zraft.client.core.core import ClientCore
 from zraft.sim.scheduler import NEVER_US
 
 BALANCER = "tcp://balancer.test:7100"
+DEFAULT_TIMEOUT = 5.0
+HANDSHAKE_ROUND_TRIPS = 3  # TCP's and ZeroMQ's, without credentials
 
 
 class Connection:
@@ -23,6 +25,9 @@ class Connection:
         self._client, self._endpoint, self.node = client, endpoint, node
         self._process = client.cluster.machines[node].process
         self.is_shut_down = False  # by a load balancer
+        self.is_established = not client.round_trip_ms
+        if not self.is_established:
+            client.later(HANDSHAKE_ROUND_TRIPS * client.round_trip_ms, self._establish)
         client.cluster.operators[self.name] = self
 
     @property
@@ -30,10 +35,29 @@ class Connection:
         return self._client.cluster.machines[self.node].process is self._process and not self.is_shut_down
 
     def send(self, frame):
-        return self._client.cluster.network.send_client(self.name, self.node, frame, is_response=False)
+        if self.is_established:
+            self._client.later(self._client.round_trip_ms // 2, self._arrive_at_node, frame)
+        return self.is_established
 
     def take(self, node, frame):
-        if self._client.connections.get(self._endpoint) is self and not self.is_shut_down:
+        if not self.is_shut_down:
+            self._client.later(self._client.round_trip_ms // 2, self._arrive_at_client, frame)
+
+    @property
+    def _is_current(self):
+        return self._client.connections.get(self._endpoint) is self
+
+    def _establish(self):
+        self.is_established = True
+        if self._is_current:
+            self._client.on_writable(self._endpoint)
+
+    def _arrive_at_node(self, frame):
+        if self.is_open:
+            self._client.cluster.network.send_client(self.name, self.node, frame, is_response=False)
+
+    def _arrive_at_client(self, frame):
+        if self._is_current:
             self._client.take(self._endpoint, frame)
 
 
@@ -57,8 +81,8 @@ class TimedClient:
     For each endpoint that works, `backends` has the nodes of its `Rotation`, or a `CheckingBalancer`.
     """
 
-    def __init__(self, cluster, name, backends, timeout=inf):
-        self.cluster, self.name = cluster, name
+    def __init__(self, cluster, name, backends, timeout=inf, round_trip_ms=0):
+        self.cluster, self.name, self.round_trip_ms = cluster, name, round_trip_ms
         self.connections, self.connection_numbers = {}, count()
         self.started = {}
         """When each unfinished call began."""
@@ -81,25 +105,34 @@ class TimedClient:
 
     def repeat(self, request, pause_ms):
         """Make one call after the other."""
-        self._call(request, lambda: self._later(pause_ms, self.repeat, request, pause_ms))
+        self._call(request, lambda: self.later(pause_ms, self.repeat, request, pause_ms))
 
     def call_every(self, request, interval_ms):
         """Call at a fixed rate, like a server with many users, so that some call is always pending during a fault."""
         self._call(request, lambda: None)
-        self._later(interval_ms, self.call_every, request, interval_ms)
+        self.later(interval_ms, self.call_every, request, interval_ms)
 
-    def watch(self, since):
-        """Keep watching a key that never changes. These long polls are not timed."""
-        self._core.submit(
-            requests.watch(since, b"quiet", b"quiet\0"), inf, lambda *_: self._later(0, self.watch, since)
-        )
+    def load(self, request, interval_ms):
+        """Like `call_every`, but these calls are neither timed nor repeated."""
+        self._core.submit(request, self.now + DEFAULT_TIMEOUT, lambda *_: None)
         self._run()
+        self.later(interval_ms, self.load, request, interval_ms)
+
+    def watch(self, key):
+        """Keep watching a key. These long polls are not timed. If it has ever changed, each one responds at once."""
+        self._core.submit(requests.watch(0, key, key + b"\0"), inf, lambda *_: self.later(10, self.watch, key))
+        self._run()
+
+    def on_writable(self, endpoint):
+        if self._core.is_blocked(endpoint):
+            self._core.on_writable(endpoint, self.now)
+            self._run()
 
     def take(self, endpoint, frame):
         self._core.on_frame(endpoint, frame, self.now)
         self._run()
 
-    def _later(self, delay_ms, *action):
+    def later(self, delay_ms, *action):
         self.cluster.scheduler.at(self.cluster.scheduler.now_us + 1000 * delay_ms, *action)
 
     def _call(self, request, then):
@@ -109,7 +142,7 @@ class TimedClient:
 
         def on_done(value, error):
             if error is not None and "timed out" in str(error):
-                return self._later(0, attempt)
+                return self.later(0, attempt)
             self.durations.append(self.now - self.started.pop(on_done))
             if error is not None:
                 self.errors.append(error)
