@@ -1,12 +1,17 @@
 """The cluster and fault APIs, against real nodes."""
 
+import asyncio
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.cluster.cluster import ACTORS, eventually
 from tests.patience import PATIENT_SECONDS
+from tests.web.cluster_page import ClusterPage
 from tests.web.console import Console
+from zraft import AsyncClient
 
 
 def view_when(console, condition):
@@ -64,6 +69,23 @@ def test_a_killed_actor_appears_in_the_timeline(console, actor):
     wait_for_event(console, f"n2: {actor} restarted")
 
 
+def test_the_throughput_counts_each_write_of_a_batch(make_cluster, make_console, page):
+    cluster = make_cluster(1)
+    ClusterPage(page, console := make_console(cluster))
+    view_when(console, lambda view: view["history"])
+
+    async def write():
+        async with AsyncClient(cluster.endpoints, PATIENT_SECONDS, cluster.credentials) as client:
+            await asyncio.gather(*(client.set(f"burst/{number}", "") for number in range(5000)))
+
+    with ThreadPoolExecutor() as pool:  # this thread runs the browser's event loop
+        pool.submit(asyncio.run, write()).result()
+    view = view_when(console, lambda view: sum(point["writes"] for point in view["history"]) > 2500)
+    peak = max(view["history"], key=lambda point: point["writes"])
+    page.route("**/api/cluster", lambda route: route.fulfill(json=view | {"history": [peak], "time": peak["time"]}))
+    expect(page.locator(".chart .note b").first).to_have_text(re.compile(r"^(\d{3}|[\d.]+K)$"))
+
+
 def test_a_stall_can_be_healed(console):
     fault(console, "stall", node="n3", actor="applier", seconds=600)
     wait_for_event(console, "n3: applier stalled")
@@ -119,7 +141,7 @@ def test_the_view_follows_membership_changes_and_a_lost_quorum(make_cluster):
         dead = node_in(view, "n2")
         assert dead["stale"] and dead["log"]["last"] and {actor["rate"] for actor in dead["actors"]} == {None}
         assert console.request("POST", "/api/faults", {"action": "isolate", "node": "n2"}).status == 503
-        assert fault(console, "heal") == "Healed all faults, except on n2, which did not respond"
+        assert fault(console, "heal") == "Found no faults, except on n2, which did not respond"
 
         cluster.restart_node("n2")
         wait_for_event(console, "n2: the process restarted")

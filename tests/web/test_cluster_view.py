@@ -152,7 +152,26 @@ def test_a_full_store_shows_its_usage_and_what_health_reports(make_cluster, make
     expect(view.health).to_have_text("Degraded")
     expect(page.get_by_label("Summary")).to_contain_text("Usage1.7 MiB of 2.0 MiB")
     page.get_by_role("button", name="1 problem").click()
-    expect(page.get_by_label("Problems")).to_have_text(str(problem).replace("`", ""))
+    expect(page.get_by_label("Problems")).to_contain_text(problem.message)
+
+
+def test_a_remedy_offers_heal_all_and_commands_for_this_cluster(cluster, console, page):
+    ClusterPage(page, console)
+    cluster.isolate(cluster.followers()[0])
+    page.get_by_role("button", name=re.compile(r"\d problem")).click()
+    problems = page.get_by_label("Problems")
+    expect(problems).to_contain_text("has injected faults: choose Heal all, or run")
+    expect(problems).to_contain_text("to the leader: choose Heal all; if the problem remains, check the network")
+    expect(problems.locator("code").first).to_contain_text(f"zraft-chaos --endpoint {cluster.endpoints[0]}")
+
+
+def test_an_outage_of_all_nodes_is_one_line_with_a_remedy(make_cluster, make_console, page):
+    cluster = make_cluster(1)
+    view = ClusterPage(page, make_console(cluster))
+    cluster.kill_node("n1")
+    expect(view.health).to_have_text("Unreachable")
+    expect(page.locator(".health p")).to_contain_text("No node is responding. Check that the nodes are running")
+    expect(page.locator(".health button")).to_have_count(0)
 
 
 def test_a_delayed_leader_is_not_shown_as_live(console, page):

@@ -84,6 +84,13 @@ def test_a_search_ignores_case_and_has_no_wildcards(console, client, text, names
     assert [row["key"] for row in rows] == [encode(f"case/{name}".encode()) for name in names]
 
 
+@pytest.mark.parametrize(("text", "matches"), [("config/db/Host", 1), ("fig/D", 1), ("/", 1), ("config", 0)])
+def test_a_search_may_begin_in_the_name_of_the_folder(console, client, text, matches):
+    client.set_many({"config/db/Host": "", "config/port": ""})
+    rows = console.get(f"/api/search?prefix={encode(b'config/')}&text={encode(text.encode())}")["rows"]
+    assert [row["key"] for row in rows] == [encode(b"config/db/Host")] * matches
+
+
 def test_a_request_for_previews_ends_after_a_large_value(console, client):
     client.set_many({"preview/empty": "", "preview/large": bytes(1_000_000), "preview/later": "v"})
     keys = ",".join(encode(b"preview/" + name) for name in (b"missing", b"empty", b"large", b"later"))
@@ -128,9 +135,9 @@ def test_deleting_a_folder_keeps_newer_keys_and_its_neighbors(console, client):
     newer = [b"doomed/0/0/new", b"doomed/new"]
     client.set_many(dict.fromkeys([*newer, keys[5]], b"written after the count"))
     batches = delete_folder(console, b"doomed/", counted["revision"])
-    assert counted["keys"] == sum(batch["deleted"] for batch in batches) == len(keys)
-    assert (batches[0]["deleted"], sum(batch["kept"] for batch in batches)) == (299, 2)
-    assert [key for key, _ in client.range("doomed")] == sorted(neighbors + newer)
+    assert counted["keys"] == sum(batch["deleted"] for batch in batches) + 1 == len(keys)
+    assert (batches[0]["deleted"], sum(batch["kept"] for batch in batches)) == (299, 3)
+    assert [key for key, _ in client.range("doomed")] == sorted([*neighbors, *newer, keys[5]])
 
 
 def test_searches_and_deletions_continue_after_a_key_of_the_maximum_length(console, client):

@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from tests.web.console import Console
 from tests.web.data_api import encode
-from tests.web.data_page import MARKUP, browse, button
+from tests.web.data_page import MARKUP, browse, button, field, restore, submit
 from zraft import Client
 from zraft.auth import directory
 from zraft.local.cluster import Cluster
@@ -21,15 +21,6 @@ from zraft.recipes import Lock, Party
 def client(cluster):
     with cluster.client(15) as client:
         yield client
-
-
-def field(page, name="Value"):
-    return page.get_by_role("textbox", name=name, exact=True)
-
-
-def submit(page, name="Save"):
-    button(page, name).click()
-    expect(page.locator("dialog")).to_have_count(0)
 
 
 def tab_to(page, target):
@@ -167,11 +158,6 @@ def test_invalid_json_replaces_valid_json_only_after_a_warning(page, console, cl
     assert [value for _, value in client.range("broken/")] == [b'{"a": 1,}', b"[section]"]
 
 
-def restore(page):
-    button(page, "Restore").click()
-    page.get_by_role("dialog", name="Restore version").get_by_role("button", name="Restore").click()
-
-
 def test_a_restore_keeps_the_lease_and_stops_at_a_conflict(page, console, client):
     lease = client.grant_lease(600).id
     for value in ('{"n":1}', "two", "three"):
@@ -256,6 +242,26 @@ def test_a_new_key_with_a_ttl(page, console, client):
     expect(page.locator("dialog")).to_contain_text("Expires unless renewed")
 
 
+def test_a_lease_is_removed_on_request(page, console, client):
+    client.set("permanent/k", "v", ttl=600)
+    browse(page, console, "permanent/")
+    button(page, "k").click()
+    page.get_by_label("Remove the lease").check()
+    submit(page)
+    assert not client.get_entry("permanent/k").lease
+
+
+def test_the_time_of_expiry_follows_renewals(page, console, client):
+    with client.lease(5) as lease:
+        client.set("renewed/k", "v", lease=lease)
+        browse(page, console, "renewed/")
+        button(page, "k").click()
+        expiry = page.locator(".entry-facts div", has_text="Expires unless renewed")
+        expect(expiry).not_to_have_text(expiry.text_content())
+        expect(expiry).to_be_visible()
+    expect(expiry).to_have_count(0)
+
+
 def test_a_folder_is_deleted_after_its_count_is_confirmed(page, console, client):
     client.set_many({f"folder/{number % 3}/{number}": "" for number in range(1200)})
     browse(page, console, "folder/")
@@ -268,18 +274,6 @@ def test_a_folder_is_deleted_after_its_count_is_confirmed(page, console, client)
     assert client.range("folder/") == [(b"folder/new", b"")]
 
 
-def test_deleting_a_folder_warns_of_its_locks(page, console, client):
-    client.set("busy/idle/k", "")
-    with Lock(client, "busy/import"):
-        for folder, warnings in (("busy/", 1), ("busy/import/", 1), ("busy/idle/", 0)):
-            browse(page, console, folder)
-            expect(page.get_by_label("Folders").get_by_role("link").last).to_have_text(folder.split("/")[-2] + "/")
-            button(page, "Delete folder").click()
-            expect(page.locator("dialog")).to_contain_text("will be deleted")
-            expect(page.get_by_text("locks or elections that are in use, such as busy/import.")).to_have_count(warnings)
-            submit(page, "Cancel")
-
-
 def test_an_interrupted_deletion_says_how_far_it_got(page, console, client):
     client.set_many({f"partial/{number}": "" for number in range(1200)})
     page.route(
@@ -288,9 +282,7 @@ def test_an_interrupted_deletion_says_how_far_it_got(page, console, client):
     browse(page, console, "partial/")
     for name in ("Delete folder", "Delete 1,200 keys"):
         button(page, name).click()
-    expect(page.locator("dialog")).to_contain_text(
-        "Deleted 300 of 1,200 keys. The outcome of the last batch is unknown"
-    )
+    expect(page.locator("dialog")).to_contain_text("Deleted 300 of 1,200 keys. Outcome unknown")
     assert client.range("partial/", limit=0).total == 900
 
 
@@ -304,6 +296,7 @@ def test_a_conflict_shows_both_versions(page, console, client):
         button(page, action).click()
         expect(field(page, "Stored value")).to_have_value(theirs)
         page.keyboard.press("Control+Enter")
+        page.get_by_label("TTL").press("Enter")
         expect(field(page, "Your draft")).to_have_value("mine")
         assert client.get("conflict/k") == theirs.encode()
     client.delete("conflict/k")
@@ -353,6 +346,7 @@ def test_the_largest_value_is_uploaded_and_downloaded(page, console, client, tmp
     path.write_bytes(value)
     page.locator("input[type=file]").set_input_files(path)
     expect(field(page)).not_to_have_value(preview)
+    expect(page.get_by_text("the limit is")).to_have_count(0)
     submit(page)
     assert client.get("large/k") == value
 
@@ -470,14 +464,19 @@ def test_restricted_credentials(page, make_console, tmp_path):
         with cluster.client(15) as admin:
             admin.set("cfg/k", "v")
         console = make_console(cluster, credentials=cluster.folder / "keys" / "app.key")
-        browse(page, console)
-        expect(page.locator("#data")).to_contain_text("Enter a prefix")
-        page.get_by_label("Prefix").fill("cfg/")
+        page.goto(console.url)
+        page.get_by_role("link", name="Data").click()
+        expect(page.get_by_text("No keys with this prefix.")).to_be_visible()
+        expect(page.get_by_label("Prefix", exact=True)).to_have_value("app/")
+        expect(button(page, "New key")).to_be_visible()
+        page.get_by_label("Prefixes").get_by_role("link", name="cfg/").click()
+        page.get_by_role("link", name="Locks").click()
+        expect(page.get_by_text("No locks with this prefix.")).to_be_visible()
+        page.get_by_role("link", name="Keys").click()
         button(page, "k").click()
-        field(page).fill("draft")
-        button(page, "Save").click()
-        expect(page.get_by_role("alert")).to_contain_text("needs write permission")
-        expect(field(page)).to_have_value("draft")
+        expect(field(page)).not_to_be_editable()
+        for name in ("Save", "Delete", "New key", "Delete folder"):
+            expect(button(page, name)).to_be_hidden()
         assert "requires admin credentials" in console.get("/api/tour")["steps"][0]["unavailable"]
 
 

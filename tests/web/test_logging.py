@@ -11,7 +11,7 @@ from tests.web.console import Console
 
 @pytest.mark.slow
 def test_a_malformed_request_is_not_logged(cluster):
-    console = Console(cluster.endpoints)
+    console = Console(cluster.endpoints, f"--credentials={cluster.credentials or ''}")
     requests = (
         f"GET /?token={console.token} HTTP/9.x\r\n\r\n",
         f"GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nAuthorization : Bearer {console.token}\r\n\r\n",
@@ -28,7 +28,8 @@ def test_a_malformed_request_is_not_logged(cluster):
 
 @pytest.mark.slow
 def test_a_malformed_body_is_not_logged(cluster):
-    console = Console(cluster.endpoints, env={**os.environ, "AIOHTTP_NO_EXTENSIONS": "1"})  # this parser quotes it
+    environment = {**os.environ, "AIOHTTP_NO_EXTENSIONS": "1"}  # this parser quotes it
+    console = Console(cluster.endpoints, f"--credentials={cluster.credentials or ''}", env=environment)
     head = (
         f"POST /api/faults HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {console.token}\r\n"
         "Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"

@@ -180,6 +180,30 @@ def test_only_unclaimed_dead_letters_can_be_edited(console, client):
             assert client.get(entry.key) == (b"edited" if is_editable else entry.value)
 
 
+def test_a_dead_letter_gets_no_ttl_and_is_deleted_with_its_error(page, console, client):
+    queue = Queue(client, "buried", max_attempts=1)
+    queue.put("job")
+    queue.work(lambda item: 1 / 0, until_empty=True)
+    _record, letter = client.range("buried/dead/")
+    body = {"key": encode(letter.key), "value": "", "mod_revision": str(letter.mod_revision), "ttl": "600"}
+    assert "could then not be requeued" in console.request("POST", "/api/entry", body).json["error"]
+    page.goto(f"{console.url}#/data/queues?queue=buried&state=dead")
+    button(page, "job").click()
+    expect(button(page, "Save")).to_be_visible()
+    expect(page.get_by_label("TTL")).to_have_count(0)
+    for name in ("Delete", "Delete key"):
+        button(page, name).click()
+    expect(page.locator("#data")).to_contain_text("No dead jobs.")
+    assert client.range("buried/dead/") == []
+
+
+def test_a_deleted_claim_cannot_come_back_forever(console, client):
+    job = Queue(client, "blocked").put("job")
+    body = {"key": encode(f"blocked/claims/{job}".encode()), "value": "", "mod_revision": "0"}
+    assert "block its job forever" in console.request("POST", "/api/entry", body).json["error"]
+    assert client.range("blocked/claims/") == []
+
+
 def test_the_api_deletes_a_job_like_any_other_key(console, client):
     queue = Queue(client, "deleted")
     queue.put("waiting")

@@ -154,7 +154,7 @@ def test_restricted_credentials_reach_only_their_prefix(page, cluster, make_cons
     console = make_console(cluster, credentials=cluster.folder / "keys/app.key")
     page.goto(f"{console.url}#/data/keys?prefix=other/")
     expect(page.get_by_text("Enter a prefix that the console's credentials may read")).to_be_visible()
-    page.get_by_label("Prefix").fill("app/")
+    page.get_by_label("Prefix", exact=True).fill("app/")
     expect(page.get_by_role("button", name="visible")).to_be_visible()
     assert console.request("GET", f"/api/entry?key={encoded('other/hidden')}").status == 403
     assert (create(console, "app/new").status, create(console, "other/hidden").status) == (200, 403)

@@ -1,6 +1,7 @@
 """The steps of the guided tour on real clusters, without a browser."""
 
 import asyncio
+import shutil
 import signal
 
 import pytest
@@ -105,6 +106,20 @@ def test_faults_of_the_user_block_the_tour_and_remain(cluster, console):
     cluster.slow_disk("n1", 1, 1)
     assert "Heal the active faults" in console.request("POST", "/api/tour/election").json["error"]
     assert faults(cluster)
+
+
+def test_a_node_without_its_data_is_named(make_cluster, make_console, monkeypatch):
+    cluster = make_cluster(3)
+    cluster.wait_converged()
+    node = cluster.followers()[0]
+    cluster.kill_node(node)
+    shutil.rmtree(node.config["data_dir"])
+    cluster.restart_node(node)
+    console, cause = make_console(cluster), f"{node.name} is running without its data"
+    eventually("the obstacle", lambda: cause in (console.get("/api/tour")["steps"][0]["unavailable"] or ""))
+    monkeypatch.setattr(tour_experiment, "WAIT_SECONDS", 0)
+    with pytest.raises(StepFailed, match=cause):
+        run(cluster, BY_ID["write"])
 
 
 @pytest.mark.parametrize(("chaos", "reason"), [(False, "chaos: true"), (True, "at least 3 voting nodes")])

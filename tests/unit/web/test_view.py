@@ -114,11 +114,31 @@ async def test_a_round_in_progress_is_not_shown(cluster, console, monkeypatch):
     unfinished.cancel()
 
 
-async def test_nodes_that_are_equally_slow_are_not_delayed(cluster, console):
+async def test_nodes_that_are_equally_slow_are_not_delayed(cluster, console, monkeypatch):
     await console.view()
+    with monkeypatch.context() as patch:
+        patch.setattr(sampler, "ROUND_SECONDS", -1)  # so every response is late
+        await console.refresh(wait_for_slow=True)
     cluster.frozen.update(ENDPOINTS)
     view = await next_view(console)
     assert (view["leader"], column(view, "delayed")) == ("n1", [False] * 3)
+
+
+async def test_nodes_that_fall_silent_together_are_not_healthy(cluster, console):
+    await console.view()
+    cluster.frozen.update(ENDPOINTS)
+    view = await next_view(console)
+    assert (view["verdict"], column(view, "delayed")) == ("unavailable", [True] * 3)
+
+
+async def test_the_network_is_blamed_only_for_a_node_that_responds(cluster, console):
+    await console.view()
+    cluster["n1"].update(members=[member | {"active": member["id"] != "n3"} for member in MEMBERS])
+    assert problems(await next_view(console)) == ["cut_off"]
+    cluster.frozen.add("n3")
+    assert problems(await next_view(console)) == []
+    cluster.dead.add("n3")
+    assert problems(await next_view(console)) == ["unreachable"]
 
 
 async def test_the_throughput_of_a_silent_node_is_not_repeated(cluster, console, monkeypatch):

@@ -11,11 +11,6 @@ export class ApiError extends Error {
   }
 }
 
-/** Return whether a failed write may have been applied. Its response can get lost in the cluster or on the way here. */
-export function isOutcomeUnknown(error) {
-  return ["outcome_unknown", "unreachable"].includes(error.code);
-}
-
 /** Store the token for this tab. `text` is the token, or an address that contains it. */
 export function setToken(text) {
   const token = text.match(/[?#&]token=([^&#\s]*)/)?.[1] ?? text;
@@ -58,11 +53,6 @@ export async function request(method, path, body, timeoutMs = TIMEOUT_MS) {
 export function get(path, parameters = {}) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null));
   return request("GET", query.size ? `${path}?${query}` : path);
-}
-
-/** Send a POST request. */
-export function post(path, body = {}) {
-  return request("POST", path, body);
 }
 
 /** Call `task` now and `intervalMs` after each completion, while the tab is visible. Calls never overlap. */

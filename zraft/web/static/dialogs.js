@@ -11,15 +11,7 @@ export function openDialog(title, ...children) {
   return dialog;
 }
 
-/** Ask before a destructive action. Resolves to whether the user confirmed it. */
-export function confirmAction({ title, message, action }) {
-  const cancel = h("button", { autofocus: true, onclick: () => dialog.close() }, "Cancel");
-  const confirm = h("button.primary.danger", { onclick: () => dialog.close("confirmed") }, action);
-  const dialog = openDialog(title, h("p", message), h("div.actions", cancel, confirm));
-  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "confirmed")));
-}
-
-/** Show a notification, replacing the previous one. `tone` is "ok" or "bad". */
+/** Show a notification, replacing the previous one. `tone` is "ok", "info", "warn" or "bad". */
 export function toast(text, tone = "ok") {
   const notice = h(`p.notice.${tone}`, text);
   document.getElementById("toasts").replaceChildren(notice);

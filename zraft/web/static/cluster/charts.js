@@ -13,7 +13,7 @@ let cursor = null;
 
 /** Render reads and writes per second. */
 export function throughputChart(cluster, redraw) {
-  return chart(cluster, redraw, "Throughput", "requests/s", { writes: "writes", reads: "reads" }, "No samples yet");
+  return chart(cluster, redraw, "Throughput", "ops/s", { writes: "writes", reads: "reads" }, "No samples yet");
 }
 
 /** Render the write latency. The 99th percentile is the upper bound of a histogram bucket. */

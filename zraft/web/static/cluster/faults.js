@@ -1,24 +1,38 @@
 // The fault controls. The menu functions return the attributes that make an element open that menu.
 
-import { post } from "../api.js";
-import { toast } from "../dialogs.js";
+import { act } from "../actions.js";
+import { get } from "../api.js";
 import { openMenu } from "../menu.js";
-import { refresh } from "../store.js";
+import { refresh, store } from "../store.js";
 
 const STALL_SECONDS = 10;
 const DISK_DELAY_MS = 200;
 
-async function inject(fault) {
-  try {
-    toast((await post("/api/faults", fault)).message);
-  } catch (error) {
-    toast(error.message, "bad");
-  }
+/** `action` labels the button of a confirmation. */
+async function inject(fault, action) {
+  await act(JSON.stringify(fault), async () => {
+    const inUse = mayStopRenewals(fault) ? await get("/api/in-use") : [];
+    const run = async (post) => {
+      const { message, is_complete: isComplete } = await post("/api/faults", fault);
+      return [message, isComplete ? "ok" : "warn"];
+    };
+    return { title: "Risk an outage in which leases expire?", action, inUse, run };
+  });
   refresh();
 }
 
+/** Return whether a fault may stall the leader, or leave no quorum of nodes without faults. */
+function mayStopRenewals({ action, node }) {
+  const { leader, nodes } = store.cluster;
+  if (!leader || !["isolate", "cut", "stall"].includes(action)) return false;
+  const voters = nodes.filter(({ voter }) => voter);
+  const sound = voters.filter(({ id, stale, delayed, faults }) => id !== node && !stale && !delayed && !faults.length);
+  return 2 * sound.length <= voters.length || (action === "stall" && node === leader);
+}
+
 function menuButton(title, target, choices) {
-  const items = choices.map(([label, hint, fault]) => ({ label, hint, run: () => inject({ ...target, ...fault }) }));
+  const item = ([label, hint, fault]) => ({ label, hint, run: () => inject({ ...target, ...fault }, label) });
+  const items = choices.map(item);
   const onclick = (event) => openMenu(event.currentTarget, title, items);
   // SVG has no native button.
   const onkeydown = (event) => {

@@ -47,7 +47,7 @@ function headline({ offline, time, error, nodes, verdict, outage, problems }) {
   }
   if (error) return { tone: "bad", title: "Unreachable", detail: error };
   const delayed = nodes.filter((node) => node.delayed).map((node) => node.id);
-  if (verdict === "healthy" && delayed.length) {
+  if (delayed.length && (verdict === "healthy" || nodes.every((node) => node.outdated))) {
     return { tone: "warn", title: "Waiting", detail: `${delayed.join(", ")} missed the latest poll.` };
   }
   const worst = problems.find(({ node, unready }) => !node || unready) ?? problems[0];
@@ -61,16 +61,24 @@ function faultTolerance(nodes) {
   return `Quorum is ${quorum} of ${plural(voters, "voter")}. Tolerates ${plural(voters - quorum, "failure")}.`;
 }
 
-function findingsOf({ problems, notices }) {
-  return [
-    ...problems.map(({ message, remedy }) => h("li", h("b", withCode(message)), remedy && [": ", withCode(remedy)])),
-    ...notices.map((notice) => h("li", `Note: ${notice}`)),
-  ];
+function findingsOf({ problems, notices, nodes }) {
+  const item = ({ name, node, message, remedy }) => {
+    const isHealable = nodes.some((each) => each.id === node && each.controllable && each.faults.length);
+    const advice = isHealable ? healingRemedy(name, remedy) : remedy;
+    return h("li", h("b", withCode(message)), advice && [": ", withCode(advice)]);
+  };
+  return [...problems.map(item), ...notices.map((notice) => h("li", "Note: ", withCode(notice)))];
+}
+
+/** An injected fault is the likeliest cause of its node's problems. */
+function healingRemedy(name, remedy) {
+  if (name === "faults_injected") return `choose Heal all, or ${remedy}`;
+  return `choose Heal all${remedy && `; if the problem remains, ${remedy}`}`;
 }
 
 /** The diagnosis marks commands and settings with backticks. */
 function withCode(text) {
-  return text.split(/`([\w .-]+)`/).map((part, index) => (index % 2 ? h("code", part) : part));
+  return text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", part) : part));
 }
 
 function figures(cluster) {

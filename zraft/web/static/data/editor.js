@@ -1,10 +1,11 @@
 // The dialog that creates, edits, restores and deletes a key. Every write is guarded by the revision that the user saw.
 
-import { get, isOutcomeUnknown, poll, post } from "../api.js";
-import { confirmAction, openDialog, toast } from "../dialogs.js";
+import { act, confirmAction } from "../actions.js";
+import { get, poll } from "../api.js";
+import { openDialog, toast } from "../dialogs.js";
 import { h, patch } from "../dom.js";
 import { count, timeIn } from "../format.js";
-import { store } from "../store.js";
+import { mayWrite } from "./access.js";
 import { decode, encode, escaped, fileName, label, unescaped } from "./bytes.js";
 import { History } from "./history.js";
 import { inspectJson, jsonError } from "./json.js";
@@ -13,26 +14,20 @@ import { TtlField } from "./ttl-field.js";
 import { ValueField } from "./value-field.js";
 
 const POLL_MS = 2000;
-const OUTCOME_UNKNOWN =
-  "Outcome unknown: the change may have been applied, or may still be. " +
-  "You can try again: if the key has changed, you will see a conflict.";
+/** A lease is read again only when it is about to expire, because the node sends all of its keys each time. */
+const LEASE_REFRESH_MS = 30_000;
 
 const revisionOf = (entry) => entry?.mod_revision ?? "0";
 let openEditor = null;
 
-/** Return whether the console's options or credentials forbid all writes. */
-export function isReadOnly() {
-  return store.cluster.read_only || store.cluster.role === "read";
-}
-
 /** Open the editor for a base64url key. If the key does not exist, the editor shows its history. */
 export async function editKey(key, onClose) {
   try {
-    const { entry, stale, read_only_reason: readOnlyReason } = await get("/api/entry", { key });
+    const found = await get("/api/entry", { key });
     if (openEditor?.key === key) return; // a double click
     await openEditor?.close(); // a link was opened over another key
     if (openEditor?.dialog.open) showKeyInAddress(openEditor.key);
-    else openEditor = new Editor({ key, entry, stale, readOnlyReason, onClose });
+    else openEditor = new Editor({ key, found, onClose });
   } catch (error) {
     toast(error.message, "bad");
   }
@@ -44,8 +39,9 @@ export function createKey(prefix, onClose) {
 }
 
 class Editor {
-  constructor({ key = null, entry = null, stale = false, readOnlyReason = null, prefix = "", onClose }) {
-    const readOnly = isReadOnly() || readOnlyReason !== null;
+  constructor({ key = null, found = {}, prefix = "", onClose }) {
+    const { entry = null, stale, read_only_reason: readOnlyReason = null, allows_ttl: allowsTtl = true } = found;
+    const readOnly = readOnlyReason !== null || (key !== null && !mayWrite(decode(key)));
     const options = { onError: (message) => this.report(message), fileName: () => fileName(this.targetKey()) };
     const button = (kind, text, onclick) => h(kind, { type: "button", onclick }, text);
     this.key = key;
@@ -58,18 +54,18 @@ class Editor {
     this.facts = h("dl.entry-facts");
     this.freshness = h("div", { role: "status" });
     this.problem = h("div", { role: "alert", tabindex: -1 });
-    this.saveButton = h("button.primary", { hidden: readOnly });
+    this.saveButton = h("button.primary", { hidden: readOnly, onclick: (event) => this.onSaveClick(event) });
     this.deleteButton = button("button.danger", "Delete", () => this.remove());
     this.historyButton = button("button", "History", () => this.showHistory(this.history.element.hidden));
     this.historyButton.ariaExpanded = false;
     const form = h(
       "form.stack",
-      { spellcheck: "false", autocapitalize: "off", onsubmit: (event) => this.save(event) },
+      { spellcheck: "false", autocapitalize: "off", onsubmit: (event) => this.onSubmit(event) },
       key === null && h("label.field", "Key", this.name),
       [this.facts, this.freshness, this.problem],
       entry && readOnlyReason && h("p.muted", readOnlyReason),
       h("div.versions", this.draft.element, this.stored.element, this.history.element),
-      !readOnly && this.ttl.element,
+      !readOnly && (allowsTtl || Boolean(entry?.lease)) && this.ttl.element,
       h(
         "div.row",
         key !== null && !readOnly && this.deleteButton,
@@ -101,11 +97,9 @@ class Editor {
       if (event.key === "Escape" && !event.isComposing) this.close(event);
       if (event.key === "Enter" && (event.ctrlKey || event.metaKey) && !this.saveButton.hidden) {
         event.preventDefault();
-        if (!this.isConflict) form.requestSubmit();
+        form.requestSubmit();
       }
     };
-    // Neither a repeated shortcut nor a double click may resolve a conflict that its first half revealed.
-    this.saveButton.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
     addEventListener("beforeunload", warnOfDraft);
     this.dialog.onclose = () => {
       removeEventListener("beforeunload", warnOfDraft);
@@ -129,6 +123,7 @@ class Editor {
   load(entry) {
     this.original = entry?.value ?? "";
     this.draft.load(decode(this.original));
+    this.ttl.setRemovesLease(false);
     this.setBase(entry, false);
   }
 
@@ -143,19 +138,24 @@ class Editor {
       this.showHistory(false);
     }
     this.saveButton.textContent = !entry ? "Create" : isConflict ? "Overwrite" : "Save";
+    this.saveButton.type = isConflict ? "button" : "submit"; // Enter in a field clicks the submit button
     this.deleteButton.hidden = !entry;
     this.ttl.setLease(entry?.lease);
-    this.showFacts(entry);
+    patch(this.facts, entry && facts(entry));
+    this.showExpiry(entry);
     patch(this.freshness);
     patch(this.problem);
   }
 
-  async showFacts(entry) {
-    patch(this.facts, entry && facts(entry));
+  async showExpiry(entry) {
+    this.expiresAt = Infinity;
     if (!entry?.lease) return;
-    // Restricted credentials may be allowed to read a key, but not its lease.
-    const lease = await get("/api/lease", { id: entry.lease }).catch(() => null);
-    if (lease && entry === this.base) patch(this.facts, facts(entry, lease));
+    const lease = await get("/api/lease", { id: entry.lease }).catch((error) => error);
+    if (entry !== this.base) return;
+    const left = lease.stale ? undefined : lease.left;
+    patch(this.facts, facts(entry, left));
+    // Restricted credentials may be allowed to read a key, but not its lease. Each denial would enter the audit log.
+    if (lease.code !== "permission_denied") this.expiresAt = Date.now() + 1000 * (left ?? 0);
   }
 
   showHistory(visible) {
@@ -188,20 +188,24 @@ class Editor {
 
   async close(event) {
     event?.preventDefault();
-    const question = { title: "Discard your draft?", message: "It has not been saved.", action: "Discard" };
-    if (!this.busy && (!this.hasDraft() || (await confirmAction(question)))) this.dialog.close();
+    const discard = { title: "Discard your draft?", question: "It has not been saved.", action: "Discard" };
+    if (!this.busy && (!this.hasDraft() || (await confirmAction(discard)))) this.dialog.close();
   }
 
+  /** Show a message in place of the previous one, and return its element. */
   report(message, tone = "bad") {
-    patch(this.problem, h(`p.notice.${tone}`, message));
+    const notice = h(`p.notice.${tone}`, message);
+    this.problem.replaceChildren(notice);
     // Leaving the button also keeps a second Enter from overwriting a version that the user has not read.
     this.problem.focus();
+    return notice;
   }
 
   async checkForChanges() {
     const base = this.base;
     const found = await get("/api/entry", { key: this.key, keys_only: 1 }).catch(() => ({ stale: true }));
     if (base === this.base && !this.busy) this.showFreshness(found);
+    if (this.expiresAt - Date.now() < LEASE_REFRESH_MS) await this.showExpiry(this.base);
   }
 
   showFreshness({ entry, stale }) {
@@ -228,64 +232,79 @@ class Editor {
     }
   }
 
-  async save(event) {
+  /** Enter and Ctrl+Enter save, but only the button resolves a conflict. */
+  onSubmit(event) {
     event.preventDefault();
-    try {
+    if (!this.isConflict) this.save();
+  }
+
+  onSaveClick({ target }) {
+    if (this.isConflict && target.form.reportValidity()) this.save();
+  }
+
+  save() {
+    this.change(() => {
       const value = this.draft.readForSaving();
       const error = this.base && inspectJson(decode(this.base.value)).isValid && jsonError(value);
-      const message = `The stored value is valid JSON, but your draft is not: ${error}`;
-      if (error && !(await confirmAction({ title: "Save invalid JSON?", message, action: "Save anyway" }))) return;
-      await this.put(value, "Saved");
-    } catch (error) {
-      this.report(error.message);
-    }
+      return {
+        title: error ? "Save invalid JSON?" : "Change a key that is in use?",
+        question: error && `The stored value is valid JSON, but your draft is not: ${error}`,
+        action: "Save anyway",
+        run: (post) => this.put(post, value, "Saved"),
+      };
+    });
   }
 
   /** Write the value of `entry`, an earlier version. It becomes the draft, so that a conflict shows it. */
-  async restore(entry) {
+  restore(entry) {
     if (!this.ttl.reportValidity()) return;
-    const removesLease = Boolean(this.base?.lease) && !entry.lease && !this.ttl.read(); // which undoes a TTL
-    const message = [
+    const [hasLease, hasTtl] = [Boolean(this.base?.lease), Boolean(this.ttl.read())];
+    const question = [
       `The value from revision ${count(entry.mod_revision)} will be saved as a new version.`,
       this.hasDraft() && " Your draft will be discarded.",
-      entry.lease && !this.base?.lease && !this.ttl.read() && " It had a lease, but will not expire without a TTL.",
-      removesLease && " It had no lease, so the key will no longer expire.",
+      hasTtl && " The key will expire after the TTL that you entered.",
+      !hasTtl && entry.lease && !hasLease && " It had a lease, but will not expire without a TTL.",
+      !hasTtl && !entry.lease && hasLease && " It had no lease, so the key will no longer expire.",
     ];
-    const title = `Restore version ${count(entry.version)}?`;
-    if (!(await confirmAction({ title, message, action: "Restore" }))) return;
-    this.draft.load(decode(entry.value));
-    await this.put(this.draft.read(), "Restored", removesLease);
+    const run = (post) => {
+      this.draft.load(decode(entry.value));
+      if (!entry.lease || !hasLease) this.ttl.setRemovesLease(true);
+      return this.put(post, this.draft.read(), "Restored");
+    };
+    this.change(() => ({ title: `Restore version ${count(entry.version)}?`, question, action: "Restore", run }));
   }
 
-  put(value, verb, removesLease = false) {
-    const body = { key: this.targetKey(), value: encode(value), ttl: this.ttl.read(), remove_lease: removesLease };
-    return this.write("/api/entry", body, verb);
+  remove() {
+    this.change(() => ({
+      title: "Delete this key?",
+      question: [h("bdi.mono", label(this.key)), " will be deleted."],
+      action: "Delete key",
+      run: (post) => this.write(post, "/api/entry/delete", { key: this.key }, "Deleted"),
+    }));
   }
 
-  async remove() {
-    const message = h("span", h("bdi.mono", label(this.key)), " will be deleted.");
-    if (await confirmAction({ title: "Delete this key?", message, action: "Delete key" })) {
-      await this.write("/api/entry/delete", { key: this.key }, "Deleted");
-    }
+  /** Act on the version on display. See `act` for the plan that `prepare` returns. */
+  change(prepare) {
+    const report = (text, tone) => (this.dialog.open ? this.report(text, tone) : toast(text, tone));
+    act(this, () => ({ ...prepare(), inUse: this.base?.in_use ?? [] }), report);
   }
 
-  async write(path, body, verb) {
-    if (this.busy) return;
+  put(post, value, verb) {
+    return this.write(post, "/api/entry", { key: this.targetKey(), value: encode(value), ...this.ttl.fields() }, verb);
+  }
+
+  async write(post, path, body, verb) {
     // Text typed during the request would be lost when the dialog closes.
     this.setBusy(true);
     try {
       const result = await post(path, { ...body, mod_revision: revisionOf(this.base) });
       if (result.succeeded) {
         this.dialog.close();
-        toast(`${verb} at revision ${count(result.revision)}.`);
-      } else {
-        const message = describeConflict(this.base, result.entry, body.value);
-        this.setBase(result.entry, true);
-        this.report(message, "warn");
+        return [`${verb} at revision ${count(result.revision)}.`, "ok"];
       }
-    } catch (error) {
-      if (isOutcomeUnknown(error)) this.report(OUTCOME_UNKNOWN, "warn");
-      else this.report(error.message);
+      const message = describeConflict(this.base, result.entry, body.value);
+      this.setBase(result.entry, true);
+      return [message, "warn"];
     } finally {
       this.setBusy(false);
     }
@@ -299,17 +318,19 @@ class Editor {
 
 function describeConflict(base, stored, draft) {
   if (!stored) return "Conflict: the key has been deleted. Create stores your draft as a new key, without its lease.";
-  if (stored.value === draft) return `The key already has this value, since revision ${count(stored.mod_revision)}.`;
+  if (stored.value === draft) {
+    return `Nothing was written: the key already has this value, since revision ${count(stored.mod_revision)}.`;
+  }
   const cause = base ? `was modified at revision ${count(stored.mod_revision)}` : "already exists";
   return `Conflict: the key ${cause}, so your change was not applied. Compare both versions before you continue.`;
 }
 
-function facts(entry, lease) {
+function facts(entry, secondsLeft) {
   return Object.entries({
     Version: count(entry.version),
     Created: `revision ${count(entry.create_revision)}`,
     Modified: `revision ${count(entry.mod_revision)}`,
     Lease: entry.lease ?? "none",
-    ...(lease && { "Expires unless renewed": timeIn(lease.left) }),
+    ...(secondsLeft > 0 && { "Expires unless renewed": timeIn(secondsLeft) }),
   }).map(([name, value]) => h("div", h("dt.muted", name), h("dd", value)));
 }

@@ -1,11 +1,12 @@
 // Renders the list of queues and the jobs of one, and requeues dead letters.
 
-import { get, isOutcomeUnknown, request } from "../api.js";
-import { confirmAction, toast } from "../dialogs.js";
+import { act } from "../actions.js";
+import { get } from "../api.js";
+import { toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { count, seconds, timeIn } from "../format.js";
+import { mayWrite } from "./access.js";
 import { decode, encode, escaped, unescaped } from "./bytes.js";
-import { isReadOnly } from "./editor.js";
 import { linkTo } from "./route.js";
 import { leaseButton, nameOf, table, valueOf } from "./tables.js";
 
@@ -75,7 +76,7 @@ export function queueHeading({ prefix, queue }) {
 export function queueItems({ prefix, queue, state }, page, open, previews, refresh) {
   const { counts, rows } = page;
   const name = encode(unescaped(queue));
-  const canRequeue = state === "dead" && !isReadOnly();
+  const canRequeue = state === "dead" && mayWrite(unescaped(`${queue}/`));
   const link = (target, title, total) => {
     const href = linkTo("queues", prefix, { queue, state: target });
     return h("a", { href, "aria-current": target === state ? "page" : null }, title, " ", h("strong", count(total)));
@@ -86,9 +87,9 @@ export function queueItems({ prefix, queue, state }, page, open, previews, refre
     link(null, "Queued", counts.waiting + counts.delayed + counts.claimed),
     Object.entries(STATES).map(([each, title]) => link(each, title, counts[each])),
   );
-  const onclick = () => requeueAll(name, counts.dead).then(refresh);
+  const onclick = () => requeueAll(name).then(refresh);
   const all = canRequeue && counts.dead > 0 && h("button.primary", { onclick }, "Requeue all");
-  const action = ({ id }) => h("button.small", { onclick: () => requeue({ name, id }).then(refresh) }, "Requeue");
+  const action = (row) => h("button.small", { onclick: () => requeueOne(name, row).then(refresh) }, "Requeue");
   const cells = (row) => [
     h("td.queue-id.optional", nameOf(row.id)),
     h("td.value", h("button.data-link", { onclick: () => open(row.key) }, valueOf(previews.of(row)) ?? "…")),
@@ -134,20 +135,32 @@ function claimOf({ state, claim, runningMs }, open) {
   return [holder, " ", h("bdi.muted", claim.owner)];
 }
 
-async function requeueAll(name, total) {
-  const message = [h("strong", letters(total)), " will move to the end of ", nameOf(name), ", and run again."];
-  if (await confirmAction({ title: "Requeue all dead letters?", message, action: `Requeue ${letters(total)}` })) {
-    toast("Requeuing…");
-    await requeue({ name, all: true });
-  }
+// A requeue breaks nothing that is in use, because it skips a dead letter that a worker holds.
+
+function requeueOne(name, { id, mod_revision: revision }) {
+  return act(`requeue ${name} ${id}`, () => ({ inUse: [], run: (post) => requeue(post, { name, id, revision }, 1) }));
 }
 
-async function requeue(body) {
-  try {
-    const { requeued, skipped } = await request("POST", "/api/queue/requeue", body, REQUEUE_TIMEOUT_MS);
-    const held = skipped ? ` Skipped ${letters(skipped)} held by a worker, delayed, or not written by a queue.` : "";
-    toast(`Requeued ${letters(requeued)}.${held}`, requeued && !skipped ? "ok" : "bad");
-  } catch (error) {
-    toast(isOutcomeUnknown(error) ? "The outcome is unknown. It is safe to requeue again." : error.message, "bad");
-  }
+function requeueAll(name) {
+  return act(`requeue ${name}`, async () => {
+    const { total, revision } = await get("/api/queue/dead", { name });
+    if (!total) return toast("This queue has no dead letters.", "info");
+    const run = (post) => {
+      toast("Requeuing…", "info");
+      return requeue(post, { name, all: true, revision }, total);
+    };
+    const question = [h("strong", letters(total)), " will move to the end of ", nameOf(name), ", and run again."];
+    return { title: "Requeue all dead letters?", question, action: `Requeue ${letters(total)}`, inUse: [], run };
+  });
+}
+
+async function requeue(post, body, total) {
+  const { requeued, skipped } = await post("/api/queue/requeue", body, REQUEUE_TIMEOUT_MS);
+  const gone = total - requeued - skipped;
+  const sentences = [
+    `Requeued ${letters(requeued)}.`,
+    skipped > 0 && `Skipped ${count(skipped)}: changed meanwhile, held, delayed, given a TTL, or not a job.`,
+    gone > 0 && `${count(gone)} had already left the dead letters.`,
+  ];
+  return [sentences.filter(Boolean).join(" "), requeued === total ? "ok" : "warn"];
 }

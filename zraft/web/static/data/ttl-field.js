@@ -11,14 +11,28 @@ export class TtlField {
     const options = Object.entries(UNITS).map(([name, value]) => h("option", { value }, name));
     this.amount = h("input", { type: "number", min: 1, max: 1e9, oninput: () => this.#explain() });
     this.unit = h("select", { "aria-label": "Unit" }, options);
+    this.permanent = h("input", { type: "checkbox", onchange: () => this.#explain() });
+    this.removal = h("label.row", this.permanent, "Remove the lease");
     this.effect = h("span.muted");
-    this.element = h("div.row.ttl-field", h("label.row", h("strong", "TTL"), this.amount), this.unit, this.effect);
+    const amount = h("label.row", h("strong", "TTL"), this.amount);
+    this.element = h("div.row.ttl-field", amount, this.unit, this.removal, this.effect);
   }
 
   /** Set the id of the lease that the key has now, if any. */
   setLease(lease) {
     this.#lease = lease;
     this.#explain();
+  }
+
+  /** Choose whether a write without a TTL removes the key's lease, including one that a conflict reveals later. */
+  setRemovesLease(removesLease) {
+    this.permanent.checked = removesLease;
+    this.#explain();
+  }
+
+  /** Return the fields of a write that has the effect on display. */
+  fields() {
+    return { ttl: this.read(), remove_lease: this.permanent.checked };
   }
 
   /** Return whether the field is empty or valid. If not, the browser says why. */
@@ -32,9 +46,11 @@ export class TtlField {
   }
 
   #explain() {
-    const [withTtl, without] = this.#lease
-      ? ["This replaces the key's lease, and is not renewed.", "Without one, the key keeps its lease."]
-      : ["The key will be deleted after this time.", "Without one, the key never expires."];
-    this.effect.textContent = this.amount.value ? withTtl : without;
+    const withTtl = this.#lease
+      ? "This replaces the key's lease, and is not renewed."
+      : "The key will be deleted after this time.";
+    const without = this.#lease && !this.permanent.checked ? "the key keeps its lease" : "the key never expires";
+    this.effect.textContent = this.amount.value ? withTtl : `Without a TTL, ${without}.`;
+    this.removal.hidden = !this.#lease || Boolean(this.amount.value);
   }
 }

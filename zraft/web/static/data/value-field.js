@@ -10,18 +10,20 @@ const MAX_VALUE_BYTES = 1536 * 1024;
 const LARGE_CHARACTERS = 100_000;
 const PREVIEW_CHARACTERS = 4000;
 
-/** Shows and edits bytes. `onError` receives a message about invalid input, and `fileName()` names a download. */
+/** Shows and edits bytes. `onError(message)` shows an error and returns its element. `fileName()` names a download. */
 export class ValueField {
   #loaded;
   #view;
   #edited = false;
+  #error = null;
 
   constructor(name, { readOnly, onError, fileName }) {
     const reporting = (action) => async () => {
       try {
+        this.#error?.remove();
         await action();
       } catch (error) {
-        onError(error.message);
+        this.#error = onError(error.message);
       }
     };
     const button = (text, action) => h("button.small", { type: "button", onclick: reporting(action) }, text);
@@ -81,6 +83,7 @@ export class ValueField {
 
   #onInput() {
     this.#edited = true;
+    this.#error?.remove();
     this.summary.textContent = `Edited · ${this.#view.format}`;
     this.#validate();
   }

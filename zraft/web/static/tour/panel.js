@@ -1,7 +1,7 @@
 // The guided tour. Steps run on the server, so closing the page cannot interrupt one before it has healed its faults.
 
-import { get, poll, post } from "../api.js";
-import { toast } from "../dialogs.js";
+import { act } from "../actions.js";
+import { get, poll } from "../api.js";
 import { h, loadStyles, patch } from "../dom.js";
 
 const POLL_MS = 500;
@@ -58,15 +58,14 @@ class TourPanel {
     this.root.querySelector(".tour-run")?.focus();
   }
 
-  async run(step) {
+  run(step) {
     location.hash = "#/cluster";
-    try {
+    const run = async (post) => {
       this.steps = (await post(`/api/tour/${step.id}`)).steps;
       document.querySelector(`#cluster .${document.body.dataset.spotlight}`)?.scrollIntoView({ block: "nearest" });
       this.render();
-    } catch (error) {
-      toast(error.message, "bad");
-    }
+    };
+    act("tour", () => ({ inUse: [], run })); // every step leaves a quorum running, which renews the leases
   }
 
   render() {
