@@ -1,10 +1,13 @@
 """If a connection ends between a poll and the read, ZeroMQ can discard the frame that the poll has announced."""
 
+import asyncio
+
 import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.eventually import eventually
+from zraft.client.core.core import ClientCore
 from zraft.net.dealer import Dealer
 
 pytestmark = pytest.mark.slow
@@ -38,3 +41,14 @@ async def test_an_async_client_keeps_working(node, restarted):
     async with zraft.AsyncClient([node.endpoint]) as client:
         await client.set("k", "v")
         assert await client.get("k") == b"v" and restarted
+
+
+async def test_an_async_client_tells_its_core_of_a_closed_connection(node, monkeypatch):
+    """The discarded frame may have been the redirect of a watch."""
+    closed = []
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        await client.set("k", "v")
+        monkeypatch.setattr(ClientCore, "on_unwritable", lambda core, endpoint: bool(closed.append(endpoint)))
+        node.stop()
+        await asyncio.to_thread(eventually, lambda: node.endpoint in closed)
+    assert set(closed) == {node.endpoint}

@@ -57,6 +57,15 @@ def test_a_client_asks_for_keepalives_only_where_its_watch_is_held(script, begin
     assert [item[1:] for item in unpack_requests(ping.frame)] == [(RequestKind.PING, body)]
 
 
+def test_a_socket_that_stops_being_writable_is_pinged_once_if_it_holds_a_watch(script):
+    assert not script.core.on_unwritable(A)
+    watch(script)
+    script.down = {A}
+    assert script.core.on_unwritable(A)
+    assert script.next_attempt(within=PING_AFTER_SECONDS).endpoint == B
+    assert not script.core.on_unwritable(A)
+
+
 def test_keepalives_replace_pings_until_they_stop(script):
     watch(script)
     assert (keep_alive(script, 4), script.pings) == ([], 0)
