@@ -3,12 +3,12 @@
 `outbox` packs calls into frames, `route` chooses their destination, `responses` handles what returns, and `failover`
 retries what is lost. `call` and `link` hold the state of a call and of a connection, and `calls` completes calls.
 
-`session` numbers writes, and `renumbering` frees one that cached results block.
-`carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are rotated.
-`streams` and `position` run the watches, `leases` renews leases, and `validity` decides when one is lost. `removals`
-deletes the keys of released locks after an outage. `requests`, `values` and `endpoints` define what the core shares
-with its callers, and `connection_log` logs failed, lost and regained connections. `responders` remembers which nodes
-have served the calls.
+`throttle` holds calls back under overload. `session` numbers writes, and `renumbering` frees one that cached results
+block. `carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are
+rotated. `streams` and `position` run the watches, `leases` renews leases, and `validity` decides when one is lost.
+`removals` deletes the keys of released locks after an outage. `requests`, `values` and `endpoints` define what the core
+shares with its callers, and `connection_log` logs failed, lost and regained connections. `responders` remembers which
+nodes have served the calls.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits

@@ -1,0 +1,176 @@
+"""The useful work of a cluster while a service offers twice its capacity, and its recovery at half of the capacity.
+
+The service starts a call for each request, whatever becomes of the others, and gives each 5 s. On one machine it would
+run out of CPU time before the nodes do, so these are paused for 95 % of every 20 ms. The capacity is measured first,
+with a fixed number of calls in flight. Each row uses a new cluster. Requires Linux.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import multiprocessing
+import os
+import random
+import signal
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from math import inf
+from statistics import median
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+import click
+from peers.etcd import Etcd
+from peers.zraft import Zraft
+from rounds import Benchmark, interleaved, list_option, log, rounds_option, running, subset_option
+
+from zraft import AsyncClient
+from zraft.cli.shared.program import Number
+
+TIMEOUT_SECONDS = 5
+RUN_SECONDS, PAUSE_SECONDS = 0.001, 0.019
+SCANNED_KEYS = 500
+SMALL, LARGE = os.urandom(256), os.urandom(20_000)
+
+
+class Load(NamedTuple):
+    """A call of either library, and how many must be in flight to reach the capacity."""
+
+    of_zraft: Callable[[Any], Awaitable[object]]
+    of_etcd: Callable[[Any], Awaitable[object]]
+    in_flight: int
+
+
+def _key() -> bytes:
+    return b"k%d" % random.randrange(50)
+
+
+LOADS = {
+    "large-writes": Load(lambda client: client.set(_key(), LARGE), lambda client: client.put(_key(), LARGE), 128),
+    "small-writes": Load(lambda client: client.set(_key(), SMALL), lambda client: client.put(_key(), SMALL), 1024),
+    "reads": Load(lambda client: client.get(b"s/0"), lambda client: client.get(b"s/0"), 1024),
+    "scans": Load(lambda client: client.range(b"s/"), lambda client: client.get_prefix(b"s/"), 64),
+}
+
+
+def _pause_forever(pids: Sequence[int]) -> None:
+    while True:
+        for number, seconds in (signal.SIGSTOP, PAUSE_SECONDS), (signal.SIGCONT, RUN_SECONDS):
+            for pid in pids:
+                os.kill(pid, number)
+            time.sleep(seconds)
+
+
+@contextmanager
+def slowed_down(pids: Sequence[int]) -> Iterator[None]:
+    pauser = multiprocessing.get_context("spawn").Process(target=_pause_forever, args=(pids,), daemon=True)
+    pauser.start()
+    try:
+        yield
+    finally:
+        pauser.kill()
+        pauser.join()
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+class Service:
+    """Makes calls through random clients, and records when the successful and the failed ones began and ended."""
+
+    def __init__(self, clients: Sequence[Any], call: Callable[[Any], Awaitable[object]]) -> None:
+        self._clients, self._call = clients, call
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._succeeded_at: list[float] = []
+        self.last_failure_began_at = -inf
+
+    async def call(self) -> None:
+        began = time.monotonic()
+        try:
+            await self._call(random.choice(self._clients))
+            self._succeeded_at.append(time.monotonic())
+        except Exception:  # each library has its own errors
+            self.last_failure_began_at = max(self.last_failure_began_at, began)
+
+    def successes_per_second(self, seconds: float) -> float:
+        since = time.monotonic() - seconds
+        return sum(at >= since for at in self._succeeded_at) / seconds
+
+    async def saturate(self, in_flight: int, seconds: float) -> None:
+        async def repeat() -> None:
+            while time.monotonic() < end:
+                await self.call()
+
+        end = time.monotonic() + seconds
+        self._tasks.update(asyncio.create_task(repeat()) for _ in range(in_flight))
+        await asyncio.sleep(seconds)
+
+    async def offer(self, per_second: float, seconds: float) -> None:
+        began, started = time.monotonic(), 0
+        while (elapsed := time.monotonic() - began) < seconds:
+            for _ in range(int(elapsed * per_second) - started):
+                self._tasks.add(task := asyncio.create_task(self.call()))
+                task.add_done_callback(self._tasks.discard)
+                started += 1
+            await asyncio.sleep(0.005)
+
+    async def finish(self) -> None:
+        await asyncio.gather(*self._tasks)
+
+
+async def connect(store: Zraft | Etcd, cleanup: AsyncExitStack) -> Any:
+    if isinstance(store, Zraft):
+        return await cleanup.enter_async_context(AsyncClient(store.cluster.endpoints, timeout=TIMEOUT_SECONDS))
+    import aetcd
+
+    leader, own_connection = urlsplit(store.leader), {"grpc.use_local_subchannel_pool": 1, "grpc.enable_http_proxy": 0}
+    client = aetcd.Client(leader.hostname, leader.port, timeout=TIMEOUT_SECONDS, options=own_connection)
+    return await cleanup.enter_async_context(client)
+
+
+async def measure(store: Zraft | Etcd, load: Load, clients: int, seconds: float) -> tuple[float, float, float]:
+    """Return the capacity, its useful share in the last third of the overload, and the time until no call fails."""
+    async with AsyncExitStack() as cleanup:
+        connected = [await connect(store, cleanup) for _ in range(clients)]
+        puts = [each.set if isinstance(store, Zraft) else each.put for each in connected]
+        await asyncio.gather(*(puts[number % clients](b"s/%d" % number, SMALL) for number in range(SCANNED_KEYS)))
+        service = Service(connected, load.of_zraft if isinstance(store, Zraft) else load.of_etcd)
+        with slowed_down(store.pids()):
+            await service.saturate(load.in_flight, seconds / 5)
+            capacity = service.successes_per_second(seconds / 8)
+            await service.finish()
+            await service.offer(2 * capacity, seconds)
+            share, ended = service.successes_per_second(seconds / 3) / capacity, time.monotonic()
+            await service.offer(capacity / 2, seconds / 3)
+            await service.finish()
+        recovery = max(0.0, service.last_failure_began_at - ended)
+        return capacity, share, inf if recovery > seconds / 3 - 1 else recovery
+
+
+@click.command(cls=Benchmark, help=__doc__)
+@subset_option("--stores", "zraft", "etcd")
+@subset_option("--loads", *LOADS)
+@list_option("--clients", click.IntRange(1), [1, 4, 40])
+@click.option("--seconds", type=Number(3), default=45.0, show_default=True, help="Length of the overload.")
+@rounds_option
+def main(stores: list[str], loads: list[str], clients: list[int], seconds: float, rounds: int) -> None:
+    logging.disable()
+    subjects = [{"zraft": Zraft, "etcd": Etcd}[name]() for name in stores]
+    click.echo("| load | clients | store | capacity, calls/s | used under overload, % | calls fail afterwards, s |")
+    click.echo("| --- | ---: | --- | ---: | ---: | ---: |")
+    for name in loads:
+        for count in clients:
+            samples: dict[str, list[tuple[float, float, float]]] = {each: [] for each in stores}
+            for store in interleaved(subjects, rounds):
+                with running(store):
+                    samples[store.name].append(asyncio.run(measure(store, LOADS[name], count, seconds)))
+                log(f"{name}, {count} clients, {store.name}: {samples[store.name][-1]}")
+            for store_name, rows in samples.items():
+                capacity, share, recovery = map(median, zip(*rows, strict=True))
+                failing = f"over {seconds / 3 - 1:.0f}" if recovery == inf else f"{recovery:.1f}"
+                click.echo(f"| {name} | {count} | {store_name} | {capacity:,.0f} | {100 * share:.0f} | {failing} |")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,180 @@
+"""A client keeps working under overload, and recovers as soon as it ends. The times are virtual."""
+
+from itertools import count
+
+import pytest
+
+from tests.unit.client.queueing_node import QueueingNode
+from zraft import OutcomeUnknown, Unavailable
+from zraft.client import requests
+from zraft.client.core.leases import renew
+from zraft.client.core.throttle import Throttle
+from zraft.flow import limits
+from zraft.protocol.kinds import RequestKind
+
+WRITE, READ = requests.set_key("k", "v"), requests.get_value(b"k")
+LOADS = {
+    "small writes": WRITE,
+    "large writes": requests.set_key("k", bytes(20_000)),
+    "reads": READ,
+    "stale reads": READ._replace(kind=RequestKind.READ_HERE),
+}
+
+
+def overloaded(request=WRITE, capacity=30, **options):
+    node = QueueingNode(capacity, **options)
+    node.offer(request, 0.5, 2)
+    node.offer(request, 2, 30)
+    return node
+
+
+def errors(node, since=0.0):
+    return [each.error for each in node.ended if each.error is not None and each.began >= since]
+
+
+@pytest.mark.parametrize(("clients", "capacity"), [(1, 30), (4, 30), (40, 60)])
+@pytest.mark.parametrize("load", LOADS)
+def test_the_capacity_is_used_and_the_backlog_ends_with_the_overload(load, clients, capacity):
+    node = overloaded(LOADS[load], capacity, clients=clients)
+    assert min(node.offer(LOADS[load], 2, 5) for _ in range(3)) > 0.8
+    calm_at = node.now + 5
+    node.offer(LOADS[load], 0.5, 20)
+    assert not errors(node, calm_at)
+    assert not any(throttle.is_on for core in node.cores for throttle in core._throttles)
+
+
+def test_a_queue_that_is_entirely_in_the_client_is_shortened(monkeypatch):
+    monkeypatch.setattr(limits, "MAX_IN_FLIGHT", 8)
+    assert overloaded().offer(WRITE, 2, 5) > 0.8
+
+
+@pytest.mark.parametrize("options", [{"round_trip": 0.3}, {"commit_seconds": 1.0}])
+def test_a_long_link_or_a_slow_disk_is_not_taken_for_a_queue(options):
+    assert overloaded(**options).offer(WRITE, 2, 15) > 0.7
+
+
+def test_a_short_timeout_keeps_the_queue_shorter():
+    node = QueueingNode(30, clients=4)
+    node.offer(WRITE, 2, 10, timeout=1)
+    assert node.offer(WRITE, 2, 10, timeout=1) > 0.8
+
+
+def test_a_dropped_write_is_never_applied_and_the_others_keep_their_order():
+    node, numbers, outcomes = QueueingNode(30), count(), {}
+
+    def write():
+        number = next(numbers)
+        node.submit(requests.set_key("k", str(number)), then=lambda error: outcomes.update({number: error}))
+
+    node.offer(write, 2, 40)
+    node.run(20)
+    applied = [int(command[1][1]) for command in node.executed]
+    assert applied == sorted(set(applied))
+    assert applied == [number for number, error in sorted(outcomes.items()) if not isinstance(error, Unavailable)]
+    unsent = {str(error) for error in outcomes.values() if isinstance(error, Unavailable)}
+    assert unsent and all("the cluster is overloaded" in text and "not applied" in text for text in unsent)
+
+
+def test_a_read_that_times_out_unsent_names_the_overload():
+    node = overloaded(READ)
+    assert all("before it was sent, because the cluster is overloaded" in str(each) for each in errors(node)[-50:])
+
+
+def test_renewals_pass_at_once():
+    node, outcomes = overloaded(), []
+    for _ in range(100):
+        node.submit(renew(1), timeout=0.01, then=outcomes.append)
+        node.offer(WRITE, 2, 0.05)
+    assert outcomes == [None] * 100
+
+
+def test_the_next_pages_of_a_read_do_not_wait_behind_older_reads():
+    node, outcomes = overloaded(READ), []
+
+    def read_pages(left, deadline):
+        def then(error):
+            outcomes.append(error) if error or left == 1 else read_pages(left - 1, deadline)
+
+        node.submit(READ, deadline - node.now, then=then)
+
+    for _ in range(20):
+        read_pages(3, node.now + 5)
+        node.run(0.02)
+        node.offer(READ, 2, 0.5)
+    node.offer(READ, 2, 5)
+    assert outcomes.count(None) >= 5
+
+
+def test_an_overload_of_reads_holds_back_no_write():
+    node = overloaded(READ)
+    began = node.now
+    for _ in range(20):
+        node.submit(WRITE)
+    node.run(1.5)
+    assert len(node.executed) == 20 and not errors(node, began)
+
+
+def test_calls_that_the_program_cancels_leave_no_backlog():
+    node = QueueingNode(30)
+
+    def write_and_cancel():
+        node.at(node.now + 2, node.cores[0].cancel, node.submit(WRITE))
+
+    node.offer(write_and_cancel, 2, 40)
+    calm_at = node.now + 5
+    node.offer(WRITE, 0.5, 15)
+    assert not errors(node, calm_at)
+
+
+def test_lost_responses_do_not_close_the_throttle():
+    node = overloaded()
+    node.loses_responses = True
+    node.offer(WRITE, 0.5, 8)
+    node.loses_responses = False
+    node.offer(WRITE, 0.5, 8)
+    began = node.now
+    node.offer(WRITE, 0.9, 10)
+    assert not errors(node, began)
+
+
+def test_a_cluster_that_needs_most_of_the_timeout_recovers_from_a_hang():
+    node = QueueingNode(30, commit_seconds=3)
+    node.offer(WRITE, 0.5, 6)
+    node.hang(6)
+    node.offer(WRITE, 0.5, 45)
+    assert node.offer(WRITE, 0.5, 10) > 0.49
+
+
+def test_a_hang_costs_at_most_twice_as_many_calls_as_without_a_throttle(monkeypatch):
+    def failures():
+        node = QueueingNode(30, clients=4)
+        node.offer(WRITE, 0.7, 2)
+        node.hang(8)
+        node.offer(WRITE, 0.7, 40)
+        return len(errors(node))
+
+    throttled = failures()
+    monkeypatch.setattr(Throttle, "on_timeout", lambda *_: None)
+    assert 0 < throttled <= 2 * failures()
+
+
+@pytest.mark.parametrize("had_timeout", [False, True])
+def test_a_burst_takes_one_round_trip_even_after_an_impatient_call(had_timeout):
+    node = QueueingNode(10_000, round_trip=0.3)
+    node.offer(WRITE, 0.0001, 3)
+    if had_timeout:
+        node.submit(WRITE, timeout=0.1)
+        node.run(0.2)
+        assert [type(each) for each in errors(node)] == [OutcomeUnknown]
+    began = node.now
+    for _ in range(500):
+        node.submit(WRITE)
+    node.run(0.4)
+    assert sum(each.began == began and each.error is None for each in node.ended) == 500
+
+
+def test_closing_fails_the_calls_that_wait():
+    node = overloaded()
+    core = node.cores[0]
+    core.close(node.now + 1, lambda: None)
+    assert len(node.ended) == 30 * (1 + 60)
