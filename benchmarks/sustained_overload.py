@@ -1,13 +1,14 @@
 """The useful work of a cluster while a service offers twice its capacity, and its recovery at half of the capacity.
 
 The service starts a call for each request, whatever becomes of the others, and gives each 5 s. On one machine it would
-run out of CPU time before the nodes do, so these are paused for 95 % of every 20 ms. The capacity is measured first,
+run out of CPU time before the nodes do, so these are paused for 39 of every 40 ms. The capacity is measured first,
 with a fixed number of calls in flight. Each row uses a new cluster. Requires Linux.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import multiprocessing
 import os
@@ -30,7 +31,7 @@ from zraft import AsyncClient
 from zraft.cli.shared.program import Number
 
 TIMEOUT_SECONDS = 5
-RUN_SECONDS, PAUSE_SECONDS = 0.001, 0.019
+RUN_SECONDS, PAUSE_SECONDS = 0.001, 0.039
 SCANNED_KEYS = 500
 SMALL, LARGE = os.urandom(256), os.urandom(20_000)
 
@@ -156,6 +157,7 @@ async def measure(store: Zraft | Etcd, load: Load, clients: int, seconds: float)
 @rounds_option
 def main(stores: list[str], loads: list[str], clients: list[int], seconds: float, rounds: int) -> None:
     logging.disable()
+    gc.disable()  # with tens of thousands of tasks, a collection would stall the service for seconds
     subjects = [{"zraft": Zraft, "etcd": Etcd}[name]() for name in stores]
     click.echo("| load | clients | store | capacity, calls/s | used under overload, % | calls fail afterwards, s |")
     click.echo("| --- | ---: | --- | ---: | ---: | ---: |")
@@ -165,6 +167,7 @@ def main(stores: list[str], loads: list[str], clients: list[int], seconds: float
             for store in interleaved(subjects, rounds):
                 with running(store):
                     samples[store.name].append(asyncio.run(measure(store, LOADS[name], count, seconds)))
+                gc.collect()
                 log(f"{name}, {count} clients, {store.name}: {samples[store.name][-1]}")
             for store_name, rows in samples.items():
                 capacity, share, recovery = map(median, zip(*rows, strict=True))

@@ -1,7 +1,7 @@
 """The client protocol, without sockets, clocks or threads. Start with `core`, which explains how to drive it.
 
 `outbox` packs calls into frames, `route` chooses their destination, `responses` handles what returns, and `failover`
-retries what is lost. `call` and `link` hold the state of a call and of a connection, and `calls` completes calls.
+retries what is lost. `call` has the attempts of a call, `link` the health of a connection, and `calls` ends calls.
 
 `throttle` holds calls back under overload. `session` numbers writes, and `renumbering` frees one that cached results
 block. `carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are
