@@ -230,3 +230,27 @@ def test_a_failed_purge_reports_its_progress(client, run, monkeypatch):
     monkeypatch.setattr(Purge, "remove_page", remove_then_fail)
     Queue(client, "app/jobs").put("job")
     assert "purged at least 1 job so far" in run("purge", "app/jobs", "--yes", status=3)
+
+
+def test_show_follows_one_job(client, run):
+    queue = Queue(client, "app/jobs", max_attempts=1)
+    done, dead = queue.put("1"), queue.put("\x1b[2J")
+    assert run("show", "app/jobs", done, credentials="reader").split()[5:] == [done, "waiting", "0", "-", "-"]
+    queue.work(lambda job: str(int(job.value) + 1), until_empty=True, keep_results=60)
+    expected = {"id": done, "state": "done", "attempts": 1, "error": None, "result": "2"}
+    assert json.loads(run("json", "queues", "show", "app/jobs", done, command="-o")) == expected
+    assert re.search(rf"{dead}\tdead\t1\t-\tValueError: invalid literal", run("show", "app/jobs", dead))
+    assert "not in the queue 'app/other'" in run("show", "app/other", done, status=1)
+    assert "finished or canceled" in run("cancel", "app/jobs", done, status=1)
+    assert "is not a job id" in run("show", "app/jobs", "42", status=2)
+    assert "either" in run("show", "app/jobs", done, "--state", "dead", status=2)
+
+
+def test_a_result_survives_an_export_with_its_ttl(client, run, tmp_path):
+    queue = Queue(client, "app/jobs")
+    job = queue.put("job")
+    queue.work(lambda job: b"\xff", until_empty=True, keep_results=600)
+    (path := tmp_path / "export.jsonl").write_text(run("app/", command="export").partition("\nexported")[0])
+    client.delete_prefix("app/")
+    run(str(path), command="import")
+    assert queue.result(job, 0) == b"\xff" and client.range("app/")[0].lease

@@ -104,18 +104,6 @@ def functions_of_example(name, **variables):
     return SimpleNamespace(**variables)
 
 
-def test_a_producer_waits_for_the_result_of_a_retried_job(cluster):
-    with cluster.client(timeout=15) as client, ThreadPoolExecutor() as pool:
-        example = functions_of_example("wait_for_result", client=client)
-        queue = Queue(client, "words")
-        job_id = queue.put("hello")
-        assert example.wait_for_result(job_id, timeout=0.1) is None
-        waiting = pool.submit(example.wait_for_result, job_id, timeout=30)
-        queue.take().give_back(delay=1)
-        queue.work(example.shout, until_empty=True)
-        assert waiting.result() == "HELLO"
-
-
 def test_producers_add_no_duplicate_until_the_job_has_started(cluster):
     def enqueue(page):
         with cluster.client(timeout=15) as own:
@@ -131,7 +119,7 @@ def test_producers_add_no_duplicate_until_the_job_has_started(cluster):
         assert queue.size() == 1
 
 
-def test_a_worker_that_has_lost_its_job_changes_neither_result_nor_marker(cluster):
+def test_a_worker_that_has_lost_its_job_changes_neither_revenue_nor_marker(cluster):
     with cluster.client(timeout=15) as root:
         client = root.namespace("late/")
         queue = Queue(client, "pages", max_attempts=1)
@@ -139,7 +127,7 @@ def test_a_worker_that_has_lost_its_job_changes_neither_result_nor_marker(cluste
         indexing.enqueue("home")
         job = queue.take()
         job.give_back()
-        for handler in (indexing.reindex, functions_of_example("shout", client=client).shout):
+        for handler in (indexing.reindex, functions_of_example("bill", client=client).bill):
             with pytest.raises(LockLost):
                 handler(job)
         indexing.enqueue("home")  # the dead letter's marker blocks it, as the page warns

@@ -64,7 +64,7 @@ TOPICS = (
         "Queues and counters API",
         "job queues and shared counters",
         "[queues guide](../../guides/queues.md)",
-        "Queue Item QueueCounts Counter",
+        "Queue Item JobStatus QueueCounts Counter",
     ),
     Topic(
         "replicated-objects.md",
@@ -108,7 +108,7 @@ TOPICS = (
         """
         ZraftError Unavailable OutcomeUnknown InvalidRequest PermissionDenied QuotaExceeded Unsupported Closed
         ConfigError DecodeError KeyNotFound Compacted RevisionCompacted FutureRevision LeaseNotFound LeaseExists
-        LockLost LockBroken LockTimeout Diverged ReplicaFailed ResultLost VersionMismatch
+        LockLost LockBroken LockTimeout JobFailed JobNotFound Diverged ReplicaFailed ResultLost VersionMismatch
         """,
     ),
 )

@@ -5,7 +5,7 @@ from zraft.protocol.rejections import Reason, with_reason
 
 
 class ResultLost(ZraftError):
-    """The command *was committed*, but this replica could not compute its result. Do not retry it."""
+    """A command *was committed*, or a job *is done*, but its result is not available. Do not retry it."""
 
 
 class ReplicaFailed(ZraftError):
