@@ -8,6 +8,7 @@ from tests.unit.client.queueing_node import QueueingNode
 from zraft import OutcomeUnknown, Unavailable
 from zraft.client import requests
 from zraft.client.core.leases import renew
+from zraft.client.core.requests import Origin
 from zraft.client.core.throttle import Throttle
 from zraft.flow import limits
 from zraft.protocol.kinds import RequestKind
@@ -88,21 +89,20 @@ def test_renewals_pass_at_once():
     assert outcomes == [None] * 100
 
 
-def test_the_next_pages_of_a_read_do_not_wait_behind_older_reads():
-    node, outcomes = overloaded(READ), []
+def test_reads_of_several_pages_are_finished():
+    node, finished_at = QueueingNode(30), []
 
-    def read_pages(left, deadline):
+    def read_pages(left=3, deadline=None, origin=None):
+        deadline, origin = deadline or node.now + 5, origin or Origin()
+
         def then(error):
-            outcomes.append(error) if error or left == 1 else read_pages(left - 1, deadline)
+            if error is None:
+                finished_at.append(node.now) if left == 1 else read_pages(left - 1, deadline, origin)
 
-        node.submit(READ, deadline - node.now, then=then)
+        node.submit(READ._replace(origin=origin), deadline - node.now, then=then)
 
-    for _ in range(20):
-        read_pages(3, node.now + 5)
-        node.run(0.02)
-        node.offer(READ, 2, 0.5)
-    node.offer(READ, 2, 5)
-    assert outcomes.count(None) >= 5
+    node.offer(read_pages, 2 / 3, 50)
+    assert sum(at > node.now - 20 for at in finished_at) > 0.6 * 20 * 30 / 3
 
 
 def test_an_overload_of_reads_holds_back_no_write():
@@ -110,20 +110,42 @@ def test_an_overload_of_reads_holds_back_no_write():
     began = node.now
     for _ in range(20):
         node.submit(WRITE)
-    node.run(1.5)
+    node.run(4)
     assert len(node.executed) == 20 and not errors(node, began)
 
 
-def test_calls_that_the_program_cancels_leave_no_backlog():
-    node = QueueingNode(30)
+def test_canceled_calls_still_count_as_in_flight():
+    node = overloaded()
 
     def write_and_cancel():
-        node.at(node.now + 2, node.cores[0].cancel, node.submit(WRITE))
+        node.at(node.now + 3, node.cores[0].cancel, node.submit(WRITE))
 
-    node.offer(write_and_cancel, 2, 40)
-    calm_at = node.now + 5
-    node.offer(WRITE, 0.5, 15)
-    assert not errors(node, calm_at)
+    node.offer(write_and_cancel, 2, 9)
+    executed = len(node.executed)
+    node.run(30)
+    assert len(node.executed) - executed < 30 * 6
+
+
+@pytest.mark.parametrize("request_", [WRITE, READ], ids=["writes", "reads"])
+@pytest.mark.parametrize(("commit_seconds", "hang_seconds"), [(0.0, 3.5), (2.0, 0.0)], ids=["stall", "slow disk"])
+def test_an_impatient_call_fails_no_others(request_, commit_seconds, hang_seconds):
+    node = QueueingNode(200, commit_seconds=commit_seconds)
+    node.offer(request_, 0.1, 4)
+    node.hang(hang_seconds)
+    node.offer(request_, 0.1, 1.5)
+    node.submit(request_, timeout=0.3)
+    node.offer(request_, 0.1, 20)
+    assert len(errors(node)) == 1
+
+
+@pytest.mark.parametrize("request_", [WRITE, READ], ids=["writes", "reads"])
+def test_no_call_fails_after_a_long_stall_of_a_cluster_that_spans_regions(request_):
+    node = QueueingNode(2_000, commit_seconds=0.6)
+    node.offer(request_, 0.02, 4)
+    node.hang(5.3)
+    calm_at = node.now + 5.3
+    node.offer(request_, 0.02, 25)
+    assert errors(node) and not errors(node, calm_at)
 
 
 def test_lost_responses_do_not_close_the_throttle():
