@@ -55,9 +55,9 @@ TOPICS = (
     Topic(
         "locks.md",
         "Locks API",
-        "locks, semaphores, elections and group membership",
+        "locks, semaphores, elections, group membership and partitioning",
         "[locks guide](../../guides/locks.md)",
-        "Lock ReadWriteLock Semaphore Election Leaders Party Holder Acquisition Fence",
+        "Lock ReadWriteLock Semaphore Election Leaders Party Partitioner Partition Holder Acquisition Fence",
     ),
     Topic(
         "queues.md",

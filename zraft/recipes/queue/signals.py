@@ -1,4 +1,4 @@
-"""Shares SIGTERM and SIGINT among the calls of `work` in a process.
+"""Shares SIGTERM and SIGINT among the calls of `Queue.work` and `Partitioner.run` in a process.
 
 A process has one handler for each signal, but it may work on several queues, which end in any order. So the first call
 with `handle_signals` installs the handlers, and the last one restores the previous ones. A forked child restores them
@@ -26,11 +26,11 @@ _previous: dict[int, Any] = {}
 
 
 @contextmanager
-def listening(listener: Callable[[int], None], installs_handlers: bool) -> Iterator[None]:
+def listening(listener: Callable[[int], None], installs_handlers: bool, call: str = "work") -> Iterator[None]:
     """Call `listener` with the number of each signal that this module handles during the block."""
     if installs_handlers and threading.current_thread() is not threading.main_thread():
         advice = "pass it only to the call there, whose signals stop this one too, or call stop()"
-        raise InvalidRequest(f"work: handle_signals requires the main thread; {advice}")
+        raise InvalidRequest(f"{call}: handle_signals requires the main thread; {advice}")
     _listeners[listener] = installs_handlers
     try:
         if installs_handlers and not _previous:
