@@ -42,6 +42,8 @@ def test_control_characters_are_escaped(client, fail):
         (Queue, "put", {"value": "x", "delay": 7}),
         (Queue, "take", {"timeout": 0}),
         (Queue, "cancel", {"id": "0000000000000001-0123abcd"}),
+        (Queue, "find", {"id": "0000000000000001-0123abcd"}),
+        (Queue, "result", {"id": "0000000000000001-0123abcd", "timeout": 0}),
         (Queue, "size", {}),
         (Queue, "counts", {}),
         (Counter, "add", {}),

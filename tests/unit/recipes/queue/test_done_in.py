@@ -1,6 +1,7 @@
 """`job.done_in`: a job's effect and its acknowledgment are one transaction."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -159,9 +160,8 @@ def handle(endpoint, prefix, job):
     if job.value == b"returns":
         return "returned"
     with zraft.Client([endpoint]) as own:
-        own.namespace(prefix.removeprefix(own.namespace_prefix)).transact(
-            lambda t: (t.set("effect", job.id), job.done_in(t, "committed"))
-        )
+        shop = own.namespace(prefix.removeprefix(own.namespace_prefix))
+        shop.transact(lambda t: (t.set("effect", job.id), job.done_in(t, "committed")))
     assert not job.lost
     return None
 
@@ -173,8 +173,10 @@ def test_threads_and_child_processes_keep_results(node, client, caplog, isolate)
     queue = Queue(shop, "jobs", max_attempts=1)
     commits, returns, unpicklable = map(queue.put, ["commits", "returns", "unpicklable"])
     handler = partial(handle, node.endpoint, shop.namespace_prefix)
-    queue.work(handler, isolate=isolate, until_empty=True, keep_results=60)
-    assert (queue.result(commits), queue.result(returns)) == (b"committed", b"returned")
+    with ThreadPoolExecutor() as pool:
+        results = pool.map(queue.result, [commits, returns])
+        queue.work(handler, isolate=isolate, until_empty=True, keep_results=60)
+        assert list(results) == [b"committed", b"returned"]
     with pytest.raises(ResultLost, match="not function"):
         queue.result(unpicklable)
     assert shop.get("effect") == commits.encode()
