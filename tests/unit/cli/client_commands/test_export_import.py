@@ -11,7 +11,9 @@ from tests.wording import mentions
 from zraft import txn
 from zraft.errors import InvalidRequest, Unavailable
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.raft import Address, Membership
 from zraft.recipes.queue.layout import Layout
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
 DAY = 86_400
 QUEUE = Layout(b"jobs")
@@ -50,6 +52,17 @@ def test_a_key_returns_with_the_time_that_it_had_left(store):
     store.advance(400)
     assert outcome(run_cli("import", stdin=export_and_delete(store))) == (0, "imported 2 keys\n", "")
     assert (left(store, "app/voucher"), left(store, "app/plain")) == (pytest.approx(600, abs=5), None)
+
+
+def test_an_export_of_a_backup_has_the_time_left_at_the_backup(store, tmp_path):
+    store.set("app/voucher", "1", ttl=1000)
+    store.advance(400)
+    members = Membership(1, {"n1": Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")})
+    encoder = SnapshotEncoder(SnapshotHeader(store.machine.last_applied, 1, members.encode()))
+    parts = [encoder.begin(), *map(encoder.add, iter(store.machine.freeze().next_chunk, None)), encoder.finish()]
+    (tmp_path / "backup").write_bytes(b"".join(parts))
+    record = json.loads(run_cli("export", "--backup", str(tmp_path / "backup")).stdout)
+    assert (record["ttl"], record["left"]) == (1000, pytest.approx(600, abs=5))
 
 
 def test_more_leases_than_are_looked_up_one_by_one(store):
@@ -125,8 +138,8 @@ def test_data_that_is_only_named_like_a_claim_returns(store):
     assert left(store, "app/claims/17") == pytest.approx(DAY, abs=5)
 
 
-@pytest.mark.parametrize("options", [[], ["--overwrite-leased"]])
-def test_a_repeated_import_leaves_jobs_claims_and_leases_alone(store, options):
+@pytest.mark.parametrize(("options", "written"), [([], []), (["--overwrite-leased"], [b"app/service"])])
+def test_a_repeated_import_leaves_jobs_and_claims_alone_and_leases_unless_told(store, options, written):
     name = put_job(store, DAY)
     lease = store.grant_lease(60).id
     store.set("app/service", "up", lease=lease)
@@ -134,8 +147,55 @@ def test_a_repeated_import_leaves_jobs_claims_and_leases_alone(store, options):
     text = run_cli("export").stdout + lines({"key": lock, "value": "other"})
     store.set(QUEUE.claims + name, "worker", lease=lease), store.set(lock, "holder", lease=lease)
     before = store.range("")
-    assert outcome(run_cli("import", *options, stdin=text)) == (0, "imported 0 keys\n", "")
-    assert store.range("").revision == before.revision
+    assert outcome(run_cli("import", *options, stdin=text)) == (0, f"imported {len(written)} keys\n", "")
+    assert [entry.key for entry in store.range("") if entry.mod_revision > before.revision] == written
+
+
+@pytest.mark.parametrize(("ttl", "elapsed"), [(3, 0), (400, 397), (400, 50), (DAY, 0)])
+def test_the_same_value_with_another_expiry_is_not_taken_for_imported(store, ttl, elapsed):
+    store.set("a", "1", ttl=ttl)
+    store.advance(elapsed)
+    text = lines({"key": "a", "value": "1", "ttl": 400})
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing ... 'a' ... --overwrite-leased")
+    assert outcome(run_cli("import", "--overwrite-leased", stdin=text)) == (0, "imported 1 keys\n", "")
+    assert left(store, "a") == pytest.approx(400, abs=5)
+
+
+def test_an_interrupted_import_continues_minutes_later(store):
+    first, second = ({"key": key, "value": "1", "ttl": 3600} for key in "ab")
+    run_cli("import", stdin=lines(first))
+    store.advance(300)
+    assert outcome(run_cli("import", stdin=lines(first, second))) == (0, "imported 1 keys\n", "")
+    assert [left(store, "a"), left(store, "b")] == pytest.approx([3300, 3600], abs=5)
+
+
+def test_the_last_record_of_a_key_decides(store):
+    store.set("a", "old", ttl=300)
+    text = lines(*({"key": "a", "value": value, "ttl": 300} for value in ("old", "new")))
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing ... 1 key ... --overwrite-leased")
+    assert run_cli("import", "--overwrite-leased", stdin=text).exit_code == 0 and store.get("a") == b"new"
+    assert outcome(run_cli("import", stdin=text)) == (0, "imported 0 keys\n", "")
+
+
+def test_the_last_record_of_a_job_decides(store):
+    key = QUEUE.items + put_job(store)
+    run_cli("import", stdin=lines(*({"key": key.decode(), "value": value} for value in ("job", "edited"))))
+    assert store.get(key) == b"edited"
+
+
+@pytest.mark.parametrize("key", ['quote"d', "backslash\\", '\\"}'])
+def test_an_export_of_base64_values_needs_no_option_whatever_the_key(store, key):
+    store.set(f"app/{key}", "aGVsbG8gd29ybGQ=")
+    assert outcome(run_cli("import", stdin=export_and_delete(store))) == (0, "imported 1 keys\n", "")
+    assert store.get(f"app/{key}") == b"aGVsbG8gd29ybGQ="
+
+
+@pytest.mark.parametrize("keys", [("app/a", "app/b"), ("app/b", "app/a"), ("app/a", "other"), ("app/ab", "app/a")])
+def test_a_lease_is_protected_wherever_its_key_is_in_the_file(store, keys):
+    store.set(keys[-1], "leased", ttl=60)
+    result = run_cli("import", stdin=lines(*({"key": key, "value": "new"} for key in keys)))
+    assert_error(result, 1, "zraft-cli: nothing ... --overwrite-leased")
+    assert [entry.value for entry in store.range("")] == [b"leased"]
 
 
 def test_an_edited_job_and_another_value_are_not_taken_for_imported(store):
