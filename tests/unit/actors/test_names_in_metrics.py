@@ -28,10 +28,10 @@ USAGE = {
 }
 
 
-def scrape(shows_names, report=REPORT):
+def scrape(shows_names, report=REPORT, usage=USAGE):
     scene = MonitorHarness(shows_names=shows_names)
     scene.get("/metrics")
-    scene.say(role="leader", leader="n1", **USAGE)
+    scene.say(role="leader", leader="n1", **usage)
     run_batch(scene.actor, ("applier", report))
     return scene.answer()[1]
 
@@ -47,6 +47,12 @@ def test_hidden_names_leave_the_totals_and_the_worst_values():
         'zraft_prefix_quota_bytes{prefix="(fullest prefix)"} 100',
         'zraft_owned_leases{owner="(largest owner)"} 9',
     } <= set(text.splitlines())
+
+
+def test_the_name_of_a_single_queue_prefix_or_owner_is_hidden_too():
+    usage = {**USAGE, "prefix_quotas": USAGE["prefix_quotas"][:1], "lease_owners": {"secret-only": 4}}
+    text = scrape(shows_names=False, report=QueueReport((STUCK,), (), 1, 5_000), usage=usage)
+    assert "secret" not in text and 'zraft_owned_leases{owner="(largest owner)"} 4' in text
 
 
 def test_a_store_without_queues_has_no_total():

@@ -112,6 +112,14 @@ def test_descendants_in_other_process_groups_end_with_the_job(script, number, st
 
 
 @on_linux
+def test_a_descendant_that_was_orphaned_earlier_ends_with_the_job():
+    process = start(f"({WORK} &); echo ready; exec sleep 60")
+    assert [process.stdout.readline() for _ in range(2)] == ["ready\n"] * 2
+    process.kill()
+    assert finish(process) == ("", -9)
+
+
+@on_linux
 def test_a_descendant_that_ignores_sigterm_is_killed_after_its_parent_has_ended():
     process = start("env -i timeout 60 sh -c 'trap \"\" TERM; echo ready; exec sleep 60'; true", "Lock.ttl = 3")
     assert process.stdout.readline() == "ready\n"
