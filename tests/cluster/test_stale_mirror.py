@@ -2,6 +2,7 @@
 
 import asyncio
 import multiprocessing
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -103,6 +104,12 @@ def test_it_starts_if_the_quorum_is_lost_during_the_read(cluster, monkeypatch):
             assert (flags["flags/a"], type(flags.error)) == (b"old", Unavailable)
 
 
+def test_a_link_so_slow_that_the_cluster_is_unknown_after_the_survey(cluster, monkeypatch):
+    monkeypatch.setattr(stale_copy, "_probe", AsyncMock(return_value=Unavailable("timed out")))
+    with cluster.client(3) as client, Mirror(client, "flags/", stale=True) as flags:
+        assert (flags["flags/a"], flags.error) == (b"old", None)
+
+
 def test_it_follows_a_restore(cluster, tmp_path):
     cluster.run("zraft-cli", "backup", str(tmp_path / "backup"))
     with cluster.client(SECONDS) as client:
@@ -146,8 +153,19 @@ def test_a_leader_with_a_snapshot_and_an_uncommitted_entry_does_not_count_as_res
             assert flags["flags/a"] == b"old"
 
 
-def test_a_damaged_node_has_no_usable_copy():
-    assert not stale_copy._has_usable_copy({"node": "n1", "role": "damaged", "revision": 0})
+def test_a_damaged_node_does_not_win(cluster):
+    cluster.expected_complaints.append("damage")
+    cluster.kill_node("n1"), cluster.kill_node("n2")
+    for path in (cluster.folder / "n1").rglob("*"):
+        if path.is_file():
+            path.write_bytes(b"\xff" * path.stat().st_size)
+    cluster.nodes["n1"].start()
+    eventually("n1 is damaged", lambda: cluster.statuses().get("n1", {}).get("role") == "damaged", SECONDS)
+    with cluster.client(SECONDS) as client, Mirror(client, "flags/", stale=True) as flags:
+        assert flags["flags/a"] == b"old" and str(flags.error).endswith("on n3")
+    cluster.kill_node("n3")
+    with cluster.client(2) as client, pytest.raises(Unavailable):
+        Mirror(client, "flags/", stale=True)
 
 
 def test_it_fails_if_no_node_runs(cluster):
