@@ -127,8 +127,8 @@ def test_it_fails_if_only_a_restarted_and_a_joining_node_run(cluster, has_snapsh
         if has_snapshot:
             client.snapshot(cluster.nodes["n3"].endpoint)
         client.set("later/a", "")
+    cluster.wait_converged()
     joining = cluster.start_joining("n4")
-    cluster.wait_following("n3")
     for name in ("n1", "n2", "n3"):
         cluster.kill_node(name)
     cluster.nodes["n3"].start()
