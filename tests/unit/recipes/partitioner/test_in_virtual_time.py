@@ -1,0 +1,312 @@
+"""`AsyncPartitioner` against one node: handlers, stops, losses, limits and cost."""
+
+import asyncio
+from collections import Counter
+from functools import partial
+
+import pytest
+
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft import InvalidRequest, LockLost, PermissionDenied, Unavailable
+from zraft.protocol.key_layout import MAX_NAME_BYTES
+from zraft.protocol.quotas import encode_quota_entry
+from zraft.recipes import AsyncLock, AsyncPartitioner
+from zraft.recipes.partitioner.member import Member
+
+
+class Process:
+    """Runs a partitioner until the test ends. `started` has the argument of each call of the handler."""
+
+    def __init__(self, node, count, handler=lambda partition: partition.wait(), *, name="a", ttl=15, grace=5):
+        self.started = []
+
+        async def serve(partition):
+            self.started.append(partition)
+            await handler(partition)
+
+        self.partitioner = AsyncPartitioner(node.client, name, count, ttl=ttl)
+        self.task = asyncio.create_task(self.partitioner.run(serve, grace=grace))
+        node.exits.push_async_callback(self.stop)
+
+    @property
+    def held(self):
+        return {each.number: each for each in self.started if not each.lost}
+
+    async def stop(self):
+        self.partitioner.stop()
+        await asyncio.wait([self.task])
+
+
+async def started(node, *arguments, **options):
+    process = Process(node, *arguments, **options)
+    await asyncio.sleep(0.5)
+    return process
+
+
+async def never_return(partition):
+    await asyncio.Event().wait()
+
+
+@in_virtual_time
+async def test_a_process_has_one_lease_and_leaves_nothing_behind(node):
+    process = await started(node, 200)
+    assert sorted(process.held) == list(range(200)) and node.store.machine.lease_count == 1
+    (holder,) = await AsyncLock(node.client, "a/.partitions/7").holders()
+    assert holder.token == process.held[7].token
+    await process.stop()
+    assert process.task.result() is None and not process.held
+    assert (await node.client.range("a"), node.store.machine.lease_count) == ([], 0)
+
+
+@in_virtual_time
+async def test_wait_lasts_for_its_time_or_until_the_handler_should_return(node):
+    process = await started(node, 1)
+    partition, began = process.held[0], node.now
+    assert [await partition.wait(0), await partition.wait(2)] == [False, False]
+    assert node.now - began == pytest.approx(2, abs=0.01)
+    asyncio.get_running_loop().call_later(1, process.partitioner.stop)
+    assert await asyncio.gather(partition.wait(), partition.wait(60)) == [True, True]
+    assert node.now - began == pytest.approx(3, abs=0.01)
+
+
+@in_virtual_time
+async def test_a_handler_can_write_until_it_returns_and_no_longer(node):
+    async def save_at_the_end(partition):
+        await partition.wait()
+        await asyncio.sleep(2)
+        await node.client.set("position", "saved", fence=partition)
+
+    first = await started(node, 2, save_at_the_end)
+    second = await started(node, 2)
+    assert not second.held and len(first.held) == 2
+    await asyncio.sleep(2)
+    ((number, new),) = second.held.items()
+    (old,) = (each for each in first.started if each.number == number)
+    assert await node.client.get("position") == b"saved" and new.token > old.token and len(first.started) == 2
+    with pytest.raises(LockLost):
+        await node.client.set("position", "late", fence=old)
+
+
+@in_virtual_time
+async def test_a_stop_hands_each_partition_over_when_its_handler_returns_or_after_the_grace(node, caplog):
+    stubborn = []
+
+    async def keep_one(partition):
+        await partition.wait()
+        if first.task in stopping and not stubborn:
+            stubborn.append(partition)
+            await never_return(partition)
+
+    stopping = []
+    first = await started(node, 8, keep_one, grace=3)
+    second = await started(node, 8)
+    stopping.append(first.task)
+    first.partitioner.stop()
+    await asyncio.sleep(0.5)
+    assert len(second.held) == 7
+    await asyncio.sleep(2.4)
+    assert list(first.held.values()) == stubborn and not first.task.done()
+    await asyncio.sleep(0.5)
+    assert len(second.held) == 8 and not first.held and first.task.result() is None
+    assert caplog.messages == [
+        f"the handler of partition {stubborn[0].number} of 'a' has not returned within its grace period, and loses it"
+    ]
+
+
+@in_virtual_time
+async def test_a_handler_that_ignores_a_move_loses_its_partition_after_the_grace(node):
+    first = await started(node, 2, never_return, grace=2)
+    second = await started(node, 2)
+    await asyncio.sleep(1.4)
+    assert (len(first.held), len(second.held)) == (2, 0)
+    await asyncio.sleep(0.4)
+    assert (len(first.held), len(second.held)) == (1, 1)
+
+
+@in_virtual_time
+async def test_canceling_run_releases_everything_without_a_grace(node):
+    process, began = await started(node, 4, never_return), node.now
+    process.task.cancel()
+    await asyncio.wait([process.task])
+    assert process.task.cancelled() and node.now - began < 0.1 and await node.client.range("a") == []
+
+
+@pytest.mark.parametrize("seconds", [0, 0.001, 0.003, 0.005, 0.007, 0.009, 0.012, 0.03, 0.05])
+@in_virtual_time
+async def test_a_stop_during_the_start_leaves_nothing_behind(node, seconds):
+    process = Process(node, 4)
+    await asyncio.sleep(seconds)
+    await process.stop()
+    assert process.task.result() is None and await node.client.range("a") == []
+
+
+@in_virtual_time
+async def test_a_stop_before_run_applies_to_one_call(node):
+    partitioner = AsyncPartitioner(node.client, "a", 1)
+    partitioner.stop()
+    await partitioner.run(never_return)
+    assert node.frames == 0
+
+    async def stop(partition):
+        await node.client.set("ran", "")
+        partitioner.stop()
+
+    await partitioner.run(stop)
+    assert await node.client.get("ran") == b""
+
+
+@pytest.mark.parametrize(
+    ("error", "pauses"),
+    [
+        (ValueError("bad"), [0, 1, 2, 4]),
+        (asyncio.CancelledError(), [0, 1, 2, 4]),
+        (LockLost("another lock"), [0, 1, 2, 4]),
+        (Unavailable("an outage"), [0, 1, 1, 1]),
+        (None, [1, 1, 1, 1]),
+    ],
+)
+@in_virtual_time
+async def test_a_handler_that_ends_early_is_restarted(node, caplog, error, pauses):
+    times = []
+
+    async def end_early(partition):
+        times.append(node.now)
+        if len(times) == 5:
+            await partition.wait()
+        elif error is not None:
+            raise error
+
+    process = await started(node, 1, end_early)
+    await asyncio.sleep(10)
+    assert [round(later - earlier, 1) for earlier, later in zip(times, times[1:], strict=False)] == pauses
+    assert len({each.token for each in process.started}) == 1
+    logged = [f"the handler of partition 0 of 'a' has failed, and restarts in {each} s: {error!r}" for each in pauses]
+    assert caplog.messages == (logged if error else [])
+
+
+@in_virtual_time
+async def test_a_handler_that_exits_ends_the_run(node):
+    async def leave(partition):
+        await partition.wait(1 if partition.number else None)
+        if partition.number:
+            raise SystemExit("fatal")
+
+    with pytest.raises(SystemExit, match="fatal"):
+        await AsyncPartitioner(node.client, "a", 2).run(leave)
+    assert await node.client.range("a") == []
+
+
+@in_virtual_time
+async def test_another_count_is_an_error_until_the_others_have_stopped(node):
+    first = await started(node, 4)
+    revision = await node.client.revision()
+    with pytest.raises(InvalidRequest, match="'a' has count=8 here, but count=4 in another process"):
+        await AsyncPartitioner(node.client, "a", 8).run(never_return)
+    assert await node.client.revision() == revision and len(first.held) == 4
+    await first.stop()
+    assert len((await started(node, 8)).held) == 8
+
+
+@in_virtual_time
+async def test_of_two_counts_that_start_together_only_one_gets_partitions(node):
+    processes = [Process(node, 4), Process(node, 8)]
+    await asyncio.sleep(1)
+    loser, winner = sorted(processes, key=lambda each: len(each.held))
+    assert isinstance(loser.task.exception(), InvalidRequest) and not loser.started
+    assert len(winner.held) == len(winner.started) == (4, 8)[processes.index(winner)]
+
+
+@pytest.mark.parametrize(("deleted", "restarted"), [("a/.partitions/1/", [1]), ("a/", [0, 1, 2])])
+@in_virtual_time
+async def test_a_partition_whose_key_is_deleted_is_lost_and_claimed_again(node, deleted, restarted):
+    process = await started(node, 3)
+    before = process.held
+    await node.client.delete_prefix(deleted)
+    await asyncio.sleep(0.5)
+    assert [number for number in range(3) if before[number].lost] == restarted
+    assert [number for number in range(3) if process.held[number].token > before[number].token] == restarted
+
+
+@in_virtual_time
+async def test_a_lock_on_a_partition_keeps_it_from_being_served(node):
+    async with AsyncLock(node.client, "a/.partitions/1"):
+        process = await started(node, 3)
+        assert sorted(process.held) == [0, 2]
+    await asyncio.sleep(0.5)
+    assert sorted(process.held) == [0, 1, 2]
+
+
+@in_virtual_time
+async def test_a_claim_skips_a_partition_that_was_taken_after_its_plan(node, monkeypatch):
+    write = Member._write
+
+    async def write_late(*arguments):
+        if not await node.client.range("a/.partitions/1/"):
+            await node.client.set("a/.partitions/1/other", "")
+        await write(*arguments)
+
+    monkeypatch.setattr(Member, "_write", write_late)
+    assert sorted((await started(node, 3)).held) == [0, 2]
+
+
+@in_virtual_time
+async def test_an_outage_ends_the_handlers_with_the_lease_and_moves_nothing(node):
+    processes = [await started(node, 200, ttl=3) for _ in range(2)]
+    before = [each.held for each in processes]
+    node.is_down = True
+    began = node.now
+    assert await next(iter(before[0].values())).wait() and 2 <= node.now - began <= 3
+    await asyncio.sleep(10)
+    assert not any(each.held for each in processes)
+    node.is_down = False
+    await asyncio.sleep(3)
+    assert [each.held.keys() for each in processes] == [each.keys() for each in before]
+
+
+@in_virtual_time
+async def test_a_stop_in_an_outage_takes_at_most_the_grace_and_one_timeout(node):
+    process = await started(node, 2, never_return, grace=1)
+    node.is_down, began = True, node.now
+    await process.stop()
+    assert process.task.result() is None and node.now - began == pytest.approx(1 + 2, abs=0.1)
+
+
+@in_virtual_time
+async def test_partitions_move_under_a_full_quota(node):
+    await node.client.set("a/data", "x" * 100)
+    node.store.write(encode_quota_entry(node.client.namespace_prefix + b"a/", 1))
+    processes = [await started(node, 100) for _ in range(2)]
+    assert [len(each.held) for each in processes] == [50, 50]
+
+
+@in_virtual_time
+async def test_rejected_credentials_end_the_run(node):
+    node.denies = True
+    with pytest.raises(PermissionDenied):
+        await AsyncPartitioner(node.client, "a", 1).run(never_return)
+
+
+@in_virtual_time
+async def test_the_longest_name_fits_the_largest_transactions(node):
+    name = b"a" * (MAX_NAME_BYTES - len(node.client.namespace_prefix))
+    assert len((await started(node, 70, name=name)).held) == 70
+    with pytest.raises(InvalidRequest, match=f"at most {len(name)} bytes"):
+        AsyncPartitioner(node.client, name + b"a", 1)
+
+
+@in_virtual_time
+async def test_a_join_writes_only_what_moves(node):
+    processes = [Process(node, 1000) for _ in range(9)]
+    await asyncio.sleep(3)
+    revision = await node.client.revision()
+    processes.append(await started(node, 1000))
+    assert Counter(len(each.held) for each in processes) == {100: 10} and len(processes[-1].started) == 100
+    assert await node.client.revision() - revision <= 25  # one join, and the batches of releases and claims
+
+
+@pytest.mark.parametrize("handler", [lambda partition: None, partial(print, end="")], ids=["seen", "called"])
+@in_virtual_time
+async def test_a_blocking_handler_is_an_error(node, handler):
+    with pytest.raises(TypeError, match="use Partitioner for blocking code"):
+        await AsyncPartitioner(node.client, "a", 1).run(handler)
+    assert await node.client.range("a") == []
