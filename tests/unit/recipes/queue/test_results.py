@@ -151,6 +151,22 @@ async def test_a_result_that_a_quota_rejects_finishes_its_job_once(node, caplog)
 
 
 @in_virtual_time
+async def test_workers_wait_for_space_once_small_results_have_used_up_the_reserve(node, monkeypatch):
+    monkeypatch.setattr("zraft.statemachine.quota.MIN_PREFIX_RESERVE_BYTES", 2000)
+    queue = AsyncQueue(node.client, "a/jobs")
+    for _ in range(20):
+        await queue.put("job")
+    limit_to_usage(node)
+    working = asyncio.create_task(finish_with(queue, b"x" * 200))
+    await asyncio.sleep(20)
+    assert 0 < await queue.size() < 20
+    while not working.done():
+        await expire(node, 70_000)
+        await asyncio.sleep(6)
+    assert await working == 20
+
+
+@in_virtual_time
 async def test_a_job_is_acknowledged_if_not_even_the_reason_can_be_stored(node, monkeypatch):
     queue = AsyncQueue(node.client, "jobs")
     job = await queue.put("payload")
