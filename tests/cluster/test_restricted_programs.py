@@ -116,6 +116,19 @@ async def party(first, second, name):
     assert [member.value for member in await call(one.members)] == [b"other"]
 
 
+async def partitioner(first, second, name):
+    both = [make("Partitioner", client, name, 1) for client in (first, second)]
+    owners = []
+
+    def run_once(each):
+        return call(each.run, lambda partition: owners.append(each) or each.stop() or partition.wait())
+
+    errors = await asyncio.gather(*map(run_once, both), return_exceptions=True)
+    for error in filter(None, errors):
+        raise error
+    assert set(owners) == set(both) and await call(first.range, f"{name}/") == []
+
+
 async def counter(first, second, name):
     assert [await call(make("Counter", client, name).add, 2) for client in (first, second)] == [2, 4]
 
@@ -141,7 +154,9 @@ async def mirror(first, second, name):
 
 
 @pytest.mark.parametrize("api", ["sync", "async"])
-@pytest.mark.parametrize("scenario", [lock, semaphore, read_write_lock, election, party, counter, queue, mirror])
+@pytest.mark.parametrize(
+    "scenario", [lock, semaphore, read_write_lock, election, party, partitioner, counter, queue, mirror]
+)
 def test_two_identities_share_a_recipe_only_inside_their_prefix(cluster, scenario, api):
     run(cluster, api, scenario, f"app/{api}-{scenario.__name__}")
     for prefix in ("other/", "config/"):
@@ -164,6 +179,7 @@ def test_waiting_recipes_raise_when_access_is_withdrawn(cluster, how, api):
             call(make("Queue", denied, f"{name}-queue").take),
             call(anext if api == "async" else next, make("Election", denied, f"{name}-election").observe()),
             call(copy.wait_for, 1 << 40),
+            call(make("Partitioner", denied, f"{name}-partitions", 2, ttl=3).run, lambda each: each.wait()),
             return_exceptions=True,
         )
         await until_count(first, f"{name}/", 2)
@@ -173,7 +189,7 @@ def test_waiting_recipes_raise_when_access_is_withdrawn(cluster, how, api):
             clients.write_text(
                 clients.read_text().replace(f"{identity} write prefix=app/", f"{identity} write prefix=x/")
             )
-        assert [type(error) for error in await waits] == [PermissionDenied] * 4
+        assert [type(error) for error in await waits] == [PermissionDenied] * 5
         # The client must not keep blocking those who still have access.
         assert await call(make("Lock", first, f"{name}-held").acquire)
         assert held.lost
