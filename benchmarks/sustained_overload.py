@@ -1,8 +1,9 @@
 """The useful work of a cluster while a service offers twice its capacity, and its recovery at half of the capacity.
 
 The service starts a call for each request, whatever becomes of the others, and gives each 5 s. On one machine it would
-run out of CPU time before the nodes do, so these are paused for 39 of every 40 ms. The capacity is measured first,
-with a fixed number of calls in flight. Each row uses a new cluster. Requires Linux.
+run out of CPU time before the nodes do, so their capacity is lowered: for writes by slow links between them, and for
+gets by pausing them. A scan compares 10,000 keys. The capacity is measured first, with a fixed number of calls in
+flight. Each row uses a new cluster. Requires Linux.
 """
 
 from __future__ import annotations
@@ -10,13 +11,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import multiprocessing
 import os
 import random
-import signal
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack, nullcontext
 from math import inf
 from statistics import median
 from typing import Any, NamedTuple
@@ -26,55 +25,40 @@ import click
 from peers.etcd import Etcd
 from peers.zraft import Zraft
 from rounds import Benchmark, interleaved, list_option, log, rounds_option, running, subset_option
+from slow_stores import mostly_paused, with_slow_links
 
-from zraft import AsyncClient
+from zraft import AsyncClient, txn
 from zraft.cli.shared.program import Number
 
 TIMEOUT_SECONDS = 5
-RUN_SECONDS, PAUSE_SECONDS = 0.001, 0.039
-SCANNED_KEYS = 500
+SCANNED_KEYS = 10_000
 SMALL, LARGE = os.urandom(256), os.urandom(20_000)
 
 
 class Load(NamedTuple):
-    """A call of either library, and how many must be in flight to reach the capacity."""
+    """A call of either library, and how many must be in flight to reach the capacity, and what limits that."""
 
     of_zraft: Callable[[Any], Awaitable[object]]
     of_etcd: Callable[[Any], Awaitable[object]]
     in_flight: int
+    link_bytes_per_second: float = 1e8
+    is_paused: bool = False
 
 
 def _key() -> bytes:
     return b"k%d" % random.randrange(50)
 
 
+async def _scan_etcd(client: Any) -> object:
+    return await client.transaction([client.transactions.version(b"s/", range_end=b"s0") > 0], [], [])
+
+
 LOADS = {
-    "large-writes": Load(lambda client: client.set(_key(), LARGE), lambda client: client.put(_key(), LARGE), 128),
-    "small-writes": Load(lambda client: client.set(_key(), SMALL), lambda client: client.put(_key(), SMALL), 1024),
-    "reads": Load(lambda client: client.get(b"s/0"), lambda client: client.get(b"s/0"), 1024),
-    "scans": Load(lambda client: client.range(b"s/"), lambda client: client.get_prefix(b"s/"), 64),
+    "large-writes": Load(lambda each: each.set(_key(), LARGE), lambda each: each.put(_key(), LARGE), 128, 2e6),
+    "small-writes": Load(lambda each: each.set(_key(), SMALL), lambda each: each.put(_key(), SMALL), 512, 2e5),
+    "gets": Load(lambda each: each.get(b"s/0"), lambda each: each.get(b"s/0"), 1024, is_paused=True),
+    "scans": Load(lambda each: each.txn([txn.prefix(b"s/").version > 0]), _scan_etcd, 16),
 }
-
-
-def _pause_forever(pids: Sequence[int]) -> None:
-    while True:
-        for number, seconds in (signal.SIGSTOP, PAUSE_SECONDS), (signal.SIGCONT, RUN_SECONDS):
-            for pid in pids:
-                os.kill(pid, number)
-            time.sleep(seconds)
-
-
-@contextmanager
-def slowed_down(pids: Sequence[int]) -> Iterator[None]:
-    pauser = multiprocessing.get_context("spawn").Process(target=_pause_forever, args=(pids,), daemon=True)
-    pauser.start()
-    try:
-        yield
-    finally:
-        pauser.kill()
-        pauser.join()
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
 
 class Service:
@@ -135,9 +119,10 @@ async def measure(store: Zraft | Etcd, load: Load, clients: int, seconds: float)
     async with AsyncExitStack() as cleanup:
         connected = [await connect(store, cleanup) for _ in range(clients)]
         puts = [each.set if isinstance(store, Zraft) else each.put for each in connected]
-        await asyncio.gather(*(puts[number % clients](b"s/%d" % number, SMALL) for number in range(SCANNED_KEYS)))
+        for first in range(0, SCANNED_KEYS if load.of_etcd is _scan_etcd else 1, 200):
+            await asyncio.gather(*(puts[at % clients](b"s/%d" % at, SMALL) for at in range(first, first + 200)))
         service = Service(connected, load.of_zraft if isinstance(store, Zraft) else load.of_etcd)
-        with slowed_down(store.pids()):
+        with mostly_paused(store.pids()) if load.is_paused else nullcontext():
             await service.saturate(load.in_flight, seconds / 5)
             capacity = service.successes_per_second(seconds / 8)
             await service.finish()
@@ -158,14 +143,15 @@ async def measure(store: Zraft | Etcd, load: Load, clients: int, seconds: float)
 def main(stores: list[str], loads: list[str], clients: list[int], seconds: float, rounds: int) -> None:
     logging.disable()
     gc.disable()  # with tens of thousands of tasks, a collection would stall the service for seconds
-    subjects = [{"zraft": Zraft, "etcd": Etcd}[name]() for name in stores]
     click.echo("| load | clients | store | capacity, calls/s | used under overload, % | calls fail afterwards, s |")
     click.echo("| --- | ---: | --- | ---: | ---: | ---: |")
     for name in loads:
         for count in clients:
             samples: dict[str, list[tuple[float, float, float]]] = {each: [] for each in stores}
-            for store in interleaved(subjects, rounds):
-                with running(store):
+            for store_name in interleaved(stores, rounds):
+                with ExitStack() as cleanup:
+                    store = with_slow_links(store_name, LOADS[name].link_bytes_per_second, cleanup)
+                    cleanup.enter_context(running(store))
                     samples[store.name].append(asyncio.run(measure(store, LOADS[name], count, seconds)))
                 gc.collect()
                 log(f"{name}, {count} clients, {store.name}: {samples[store.name][-1]}")

@@ -39,17 +39,17 @@ class Etcd(Peer):
     def launch(self) -> None:
         ports = free_ports(6)
         self._clients = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-        peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
+        peers = [f"http://127.0.0.1:{self.advertised_peer_port(port)}" for port in ports[3:]]
         names = ["e1", "e2", "e3"]
         members = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
         self._commands = {}
-        for name, client, peer in zip(names, self._clients, peers, strict=True):
+        for name, client, peer, port in zip(names, self._clients, peers, ports[3:], strict=True):
             options = {
                 "name": name,
                 "data-dir": self.directory / name,
                 "listen-client-urls": client,
                 "advertise-client-urls": client,
-                "listen-peer-urls": peer,
+                "listen-peer-urls": f"http://127.0.0.1:{port}",
                 "initial-advertise-peer-urls": peer,
                 "initial-cluster": members,
                 "initial-cluster-state": "new",
@@ -61,6 +61,10 @@ class Etcd(Peer):
             self._commands[name] = [self._etcd, *(f"--{key}={value}" for key, value in options.items())]
         self.relaunch()
         self.leader = eventually("etcd has a leader", self._find_leader)
+
+    def advertised_peer_port(self, port: int) -> int:
+        """Return the port at which the other members reach this one. A subclass can put a relay in between."""
+        return port
 
     def relaunch(self) -> None:
         """Start the members on their data directories, without waiting for them."""
