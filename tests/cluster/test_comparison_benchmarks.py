@@ -25,6 +25,7 @@ from tests.cluster.benchmark_scripts import BENCHMARKS, run_benchmark
         ),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
         ("idle_fleet.py", "--clients 3 --ramp-up 0 --seconds 1", "| 3 | zraft |"),
+        ("sustained_overload.py", "--seconds 3 --loads large-writes --clients 4", "| large-writes | 4 | zraft |"),
         ("footprint.py", "--keys 100", "| 100 | zraft |"),
     ],
 )

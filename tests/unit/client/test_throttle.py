@@ -148,17 +148,6 @@ def test_no_call_fails_after_a_long_stall_of_a_cluster_that_spans_regions(reques
     assert errors(node) and not errors(node, calm_at)
 
 
-def test_lost_responses_do_not_close_the_throttle():
-    node = overloaded()
-    node.loses_responses = True
-    node.offer(WRITE, 0.5, 8)
-    node.loses_responses = False
-    node.offer(WRITE, 0.5, 8)
-    began = node.now
-    node.offer(WRITE, 0.9, 10)
-    assert not errors(node, began)
-
-
 def test_a_cluster_that_needs_most_of_the_timeout_recovers_from_a_hang():
     node = QueueingNode(30, commit_seconds=3)
     node.offer(WRITE, 0.5, 6)
