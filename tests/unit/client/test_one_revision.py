@@ -89,6 +89,13 @@ def test_get_many_shows_the_state_at_one_revision():
         assert any(values == [state.get(key) for key in KEYS] for state in client.states.values()), seed
 
 
+def test_get_many_in_a_transaction_shows_the_snapshot_of_its_other_reads():
+    for seed in range(60):
+        client = Disturbed(at_random(seed))
+        values = client.transact(lambda t: [*t.get_many(KEYS[:5]), t.get(KEYS[5]), *t.get_many(KEYS[6:])])
+        assert any(values == [state.get(key) for key in KEYS] for state in client.states.values()), seed
+
+
 def test_a_range_is_finished_although_no_revision_lasts_for_all_its_pages():
     def disturb(client):
         if client.requests % 4 == 0:

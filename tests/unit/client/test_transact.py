@@ -80,9 +80,10 @@ def test_reads_see_a_snapshot_and_their_own_writes(client):
     ("read", "results"),
     [
         (lambda t: t.get("b"), [None, b"new"]),
+        (lambda t: t.get_many(["b", "d"]), [[None, None], [b"new", None]]),
         (lambda t: t.range("b"), [[], [(b"b", b"new")]]),
     ],
-    ids=["get", "range"],
+    ids=["get", "get_many", "range"],
 )
 def test_the_snapshot_of_a_store_that_was_never_written_stays_empty(client, read, results):
     """Its revision is 0."""
@@ -213,10 +214,47 @@ def test_get_many_and_set_many_share_frames(node, client):
         client.set_many({"1": "", "2": ""}, timeout=0.1)
 
 
-def test_reading_more_than_128_keys_is_rejected(client):
+@pytest.mark.parametrize("prefix", ["", "app/"])
+@pytest.mark.parametrize(("changed", "attempts"), [("present", 2), ("absent", 2), ("written", 1), ("unread", 1)])
+def test_get_many_sees_own_writes_and_conflicts_on_what_it_has_read(client, prefix, changed, attempts):
+    client.set_many({f"{prefix}{name}": "old" for name in ("present", "written", "deleted")})
+    seen = []
+
     def function(t):
-        for number in range(129):
-            t.get(f"{number}")
+        t.set("written", "own")
+        t.delete("deleted")
+        seen.append(t.get_many(iter(["present", "absent", "written", b"deleted", "present"])))
+        assert (t.get_many([]), t.get_many(["written"])) == ([], [b"own"])
+        if len(seen) == 1:
+            client.set(prefix + changed, "new")
+
+    (client.namespace(prefix) if prefix else client).transact(function)
+    assert seen[0] == [b"old", None, b"own", None, b"old"] and len(seen) == attempts
+
+
+@pytest.mark.usefixtures("stall_free_clock")
+@pytest.mark.parametrize("is_first_read", [True, False])
+async def test_get_many_in_a_transaction_sends_one_frame(node, is_first_read):
+    values = {f"{number}": b"%d" % number for number in range(100)}
+
+    async def function(t):
+        if not is_first_read:
+            await t.get("0")
+            await client.set_many({"99": "later", "absent": "later"})
+        frames = node.frames
+        return await t.get_many([*values, "absent"]), node.frames - frames
+
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        await client.set_many(values)
+        assert await client.transact(function) == ([*values.values(), None], 1)
+        with pytest.raises(TypeError, match=facts("list ... key")):
+            await client.transact(lambda t: t.get_many("12"))
+
+
+@pytest.mark.parametrize("read", [lambda t, keys: list(map(t.get, keys)), zraft.Transaction.get_many])
+def test_reading_more_than_128_keys_is_rejected(client, read):
+    def function(t):
+        read(t, map(str, range(129)))
         t.set("a", "")
 
     with pytest.raises(zraft.InvalidRequest, match="at most 128"):
