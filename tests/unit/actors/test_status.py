@@ -27,7 +27,7 @@ def status():
 
 @pytest.mark.slow
 def test_the_actors_report_exactly_the_declared_fields(status):
-    not_simulated = {"profile", "disk_busy", "repair", "old_keys"}.union(
+    not_simulated = {"profile", "disk_busy", "repair", "old_keys", "client_prefixes"}.union(
         *(part.__optional_keys__ for part in (ProcessStatus, JsonGatewayStatus, AuthenticatorStatus))
     )
     assert status.keys() - not_simulated == NodeStatus.__optional_keys__ - not_simulated

@@ -1,4 +1,4 @@
-"""The gateway warns of unsafe set-ups, once, and still serves them."""
+"""The gateway warns of secrets that every user can read, once, and still uses them."""
 
 import pytest
 
@@ -6,17 +6,7 @@ from tests.pki import Pki
 from tests.unit.etcd.password_rig import Rig
 from zraft.auth.passwords import write_password
 from zraft.etcd.auth.identities import CredentialsDirectory
-from zraft.etcd.gateway import Gateway
 from zraft.etcd.transport.certificates import Certificates
-
-
-@pytest.mark.parametrize("has_identities", [False, True])
-def test_client_certificates_without_identities(tmp_path, caplog, has_identities):
-    pki = Pki(tmp_path)
-    certificates = Certificates(pki.certificate, pki.key, pki.ca)
-    credentials = CredentialsDirectory(tmp_path, []) if has_identities else None
-    Gateway(None, "::1", 0, certificates=certificates, credentials=credentials)._warn_if_exposed(["::1"])
-    assert ("--credentials-dir" in caplog.text) != has_identities
 
 
 @pytest.mark.parametrize(("mode", "warnings"), [(0o640, 0), (0o644, 1)])

@@ -10,7 +10,7 @@ from zraft.client import leases, requests
 from zraft.errors import Compacted
 from zraft.messages import VACANT
 from zraft.node.offline import backups
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.levels import LEVEL_3, LOWEST_LEVEL
 from zraft.sim.checks.availability import leader_of, raft_of
 from zraft.sim.options import Options
 from zraft.sim.runner import SimPlan, run
@@ -287,13 +287,13 @@ def test_nodes_with_small_and_large_revisions_do_not_mix(scene):
     assert scene.settled_ids()[2] == 0
 
 
-@pytest.mark.parametrize(("small", "level"), [(None, LEVEL_3), (True, LEVEL_4)])
+@pytest.mark.parametrize("small", [None, True])
 @pytest.mark.thorough
-def test_a_restore_raises_the_level_only_as_far_as_necessary(scene, small, level):
+def test_a_backup_of_a_low_level_comes_up_at_the_lowest_one_in_use(scene, small):
     scene.backup.machine._store.level = LEVEL_3
     scene.restore_on(*ALL, small=small)
     scene.write()
-    assert scene.leader().membership.level == level
+    assert scene.leader().membership.level == LOWEST_LEVEL
 
 
 def test_an_advanced_revision_is_replicated_and_survives_restarts_and_restores(scene):
