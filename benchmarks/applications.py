@@ -7,8 +7,10 @@ work-1, work-16, work-64: the same with `Queue.work`, in the versions that have 
 
 ttl, lock: one blocking caller sets keys with a TTL, or acquires and releases a lock.
 
-compare-and-put, range-20, range-500: 64 tasks share a client. etcd's client creates the objects of a range only on
-access, and this load does not access them.
+compare-and-put, range-20, range-500: 64 tasks share a client. Each range starts at a random key, and its caller reads
+every value, because etcd's client creates the entries only then.
+
+same-range-20, same-range-500: the same, but all tasks read one range.
 
 A store that is not installed is skipped.
 """
@@ -76,6 +78,8 @@ LOADS = {
     "compare-and-put": Load("compare and put, 64 tasks", "compare-and-put", 64),
     "range-20": Load("range of 20 keys, 64 tasks", "range-20", 64),
     "range-500": Load("range of 500 keys, 64 tasks", "range-500", 64),
+    "same-range-20": Load("the same range of 20 keys, 64 tasks", "same-range-20", 64),
+    "same-range-500": Load("the same range of 500 keys, 64 tasks", "same-range-500", 64),
 }
 STORES = {"zraft": Zraft, "etcd": Etcd, "nats": Nats}
 

@@ -56,7 +56,7 @@ def sample(store: Etcd, cell: Cell) -> dict[str, Any]:
 @subset_option("--stores", *STORES)
 @against_option
 def main(rounds: int, seconds: float, connections: int, stores: list[str], against: Path | None) -> None:
-    """Print the medians of interleaved measurements of puts, linearizable gets and transactions."""
+    """Print the medians of interleaved measurements of puts, linearizable gets, transactions and lists of 500 keys."""
     subjects = [STORES[name]() for name in stores]
     if against is not None:
         subjects.append(OtherGateway(against))
@@ -66,7 +66,7 @@ def main(rounds: int, seconds: float, connections: int, stores: list[str], again
         with running(store):
             store.fill()
             store.client_options["connections"] = connections
-            for operation in ("put", "get", "txn"):
+            for operation in ("put", "get", "txn", "list-500"):
                 cell = Cell(operation, connections, seconds / 5, seconds)
                 results.add((operation, store.name), undisturbed(sample, store, cell))
     click.echo(results.table())

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import os
 import tempfile
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 QUIET_CORES = 0.25
-TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_seconds(pids: Iterable[int]) -> float:
     """Return the CPU seconds used by these processes, including threads that have exited."""
-    total = 0
+    total = 0.0
     for pid in pids:
         with suppress(OSError):
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            total += int(fields[11]) + int(fields[12])
-    return total / TICKS
+            total += time.clock_gettime(_cpu_clock(pid))
+    return total
+
+
+def _cpu_clock(pid: int) -> int:
+    """Return what `clock_getcpuclockid` does, which Python lacks. /proc would round the time to 10 ms."""
+    return ~pid << 3 | 2
 
 
 class Activity(NamedTuple):
@@ -29,7 +33,7 @@ class Activity(NamedTuple):
 
 
 def thread_activity(pid: int) -> dict[str, Activity]:
-    """Return the totals of each thread, by name and id. Unlike `cpu_seconds`, they are not rounded to clock ticks."""
+    """Return the totals of each thread, by name and id."""
     threads = {}
     for task in Path(f"/proc/{pid}/task").iterdir():
         with suppress(OSError):  # the thread has exited

@@ -6,8 +6,9 @@ import asyncio
 import json
 import random
 import sys
-from collections.abc import Awaitable, Callable, Sized
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractContextManager
+from typing import Any
 from urllib.parse import urlsplit
 
 from python_load import VALUE, Recorder
@@ -18,7 +19,7 @@ from zraft.bench.load import key_of
 from zraft.recipes import Lock
 
 TTL = 3600  # no lease may expire during a later measurement
-RANGE_SIZES = {"range-20": 20, "range-500": 500}
+RANGE_SIZES = {"range-20": 20, "range-500": 500, "same-range-20": 20, "same-range-500": 500}
 
 
 def in_one_thread(
@@ -39,12 +40,15 @@ def in_one_thread(
 
 
 async def in_tasks(
-    cell: Cell, compare_and_put: Callable[[bytes], Awaitable[bool]], read: Callable[[bytes, bytes], Awaitable[Sized]]
+    cell: Cell,
+    compare_and_put: Callable[[bytes], Awaitable[bool]],
+    read: Callable[[bytes, bytes], Awaitable[Iterable[Any]]],
 ) -> Loaded:
     async def call() -> None:
         if size := RANGE_SIZES.get(cell.operation):
-            first = random.randrange(KEYS - size)
-            if len(await read(key_of(first), key_of(first + size))) != size:
+            first = 0 if cell.operation.startswith("same") else random.randrange(KEYS - size)
+            entries = await read(key_of(first), key_of(first + size))
+            if sum([len(entry.value) for entry in entries]) != size * len(VALUE):
                 raise RuntimeError(f"a range did not return {size} keys")
         elif not await compare_and_put(key_of(random.randrange(KEYS))):
             raise RuntimeError("a comparison did not find a stored key")

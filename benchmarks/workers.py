@@ -1,6 +1,4 @@
-"""What `Queue.work` costs with and without `isolate`, and how fast it recovers.
-
-rate: one process drains a backlog of empty jobs, with a concurrency of 1 and 8.
+"""What a child process of `Queue.work` costs, and how fast workers recover.
 
 child: the time until a child process has done its first job, beyond what a thread takes, and the memory that the child
 shares with no other process.
@@ -25,7 +23,6 @@ from typing import Any
 
 import click
 from checkouts import against_option, cache_bytecode, others
-from machine import cpu_seconds
 from peers import HERE
 from peers.zraft import Zraft
 from rounds import (
@@ -36,7 +33,6 @@ from rounds import (
     interleaved,
     rounds_option,
     running,
-    seconds_option,
     subset_option,
 )
 
@@ -44,7 +40,6 @@ from zraft import Client
 from zraft.local.cluster import eventually
 from zraft.recipes import Queue
 
-BACKLOG_PER_SECOND = 3000
 TTL_SECONDS = 2
 INTERRUPTED_JOBS = 200
 PATIENCE_SECONDS = 60
@@ -86,23 +81,6 @@ def children_of(pid: int) -> list[int]:
     return [int(word) for each in Path(f"/proc/{pid}/task").glob("*/children") for word in each.read_text().split()]
 
 
-def rate(store: Zraft, client: Client, seconds: float, **options: Any) -> Sample:
-    backlog = round(BACKLOG_PER_SECOND * (seconds + 1))
-    scene = Scene(store, client, backlog)
-    with scene.worker("empty", **options) as worker:
-        eventually("all workers run", lambda: scene.queue.counts().claimed == options["concurrency"], PATIENCE_SECONDS)
-        groups = {"nodes": store.pids(), "worker": [worker.pid, *children_of(worker.pid)]}
-        used = {name: cpu_seconds(pids) for name, pids in groups.items()}
-        before, began = scene.queue.size(), time.monotonic()
-        time.sleep(seconds)
-        after, ended = scene.queue.size(), time.monotonic()
-        used = {name: cpu_seconds(pids) - used[name] for name, pids in groups.items()}
-    if not after:
-        raise RuntimeError("the queue ran empty; lower --seconds")
-    jobs = before - after
-    return {"value": jobs / (ended - began), **{name: total / max(jobs, 1) for name, total in used.items()}}
-
-
 def child(store: Zraft, client: Client) -> Sample:
     scene = Scene(store, client, 1)
     with scene.worker("empty"):
@@ -136,17 +114,14 @@ def recovery(store: Zraft, client: Client, fault: str, max_attempts: int | None)
 
 @click.command(cls=Benchmark, help=__doc__)
 @rounds_option
-@seconds_option
-@subset_option("--loads", "rate", "child", "recovery")
+@subset_option("--loads", "child", "recovery")
 @against_option
-def main(rounds: int, seconds: float, loads: list[str], against: Path | None) -> None:
+def main(rounds: int, loads: list[str], against: Path | None) -> None:
     cache_bytecode()
     stores = [Zraft(), *others(against)]
     baselines = tuple(store.name for store in stores[1:])
     memory = [Column("private memory, MiB", "private"), Column("resident memory, MiB", "resident")]
-    cpu = [Column("server CPU, µs/op", "nodes", 1e6), Column("client CPU, µs/op", "worker", 1e6)]
     tables = {
-        "rate": Results(("concurrency", "workers"), [Column("jobs/s", "value"), *cpu], (Zraft.name, *baselines)),
         "child": Results(("store",), [Column("start-up, ms", "value", 1000), *memory], ()),
         "recovery": Results(("fault", "max_attempts", "store"), [Column("seconds", "value", 1, 2)], baselines),
     }
@@ -158,13 +133,6 @@ def main(rounds: int, seconds: float, loads: list[str], against: Path | None) ->
                     tables["recovery"].add((fault, str(limit), store.name), recovery(store, client, fault, limit))
             if "child" in loads and is_current:
                 tables["child"].add((store.name,), child(store, client))
-            for concurrency in (1, 8) if "rate" in loads else ():
-                tables["rate"].add(
-                    (str(concurrency), store.name), rate(store, client, seconds, concurrency=concurrency)
-                )
-                if is_current:
-                    sample = rate(store, client, seconds, concurrency=concurrency, isolate=True)
-                    tables["rate"].add((str(concurrency), f"{store.name}, isolate"), sample)
     click.echo("\n\n".join(tables[load].table() for load in loads))
 
 
