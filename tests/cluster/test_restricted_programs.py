@@ -219,7 +219,8 @@ def test_waiting_recipes_raise_when_access_is_withdrawn(cluster, how, api):
 def test_commands_work_only_inside_the_prefix(environment, command, stdin):
     assert run_cli("set", "app/cli", "v").exit_code == 0
     inside, outside = (
-        run_cli(*command.replace("KEY", key).split(), stdin=stdin.replace("KEY", key)) for key in ("app/cli", "other/")
+        run_cli(*command.replace("KEY", key).split(), stdin=stdin.replace("KEY", key))
+        for key in ("app/cli", "other/cli")
     )
     assert inside.exit_code == 0, inside.stderr
     assert (outside.exit_code, outside.stdout) == (1, "")

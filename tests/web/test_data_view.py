@@ -459,8 +459,8 @@ def test_an_unknown_outcome_keeps_the_draft_and_is_safe_to_retry(page, make_clus
 
 def test_restricted_credentials(page, make_console, tmp_path):
     with Cluster(1, tmp_path / "cluster", auth=True) as cluster:
-        cluster.start()
         directory.add(cluster.folder / "keys", "app", Role.WRITE, [b"app/"], [b"cfg/"])
+        cluster.start()
         with cluster.client(15) as admin:
             admin.set("cfg/k", "v")
         console = make_console(cluster, credentials=cluster.folder / "keys" / "app.key")

@@ -66,7 +66,7 @@ class Machine(Host):
 
     def add_gateway(self):
         """Install the gateway's unit, edited for plain HTTP on this machine's address."""
-        options = f"--listen http://{self.address}:2379 --insecure --credentials {self.home}/auth/admin.key"
+        options = f"--listen http://{self.address}:2379 --credentials {self.home}/auth/admin.key"
         unit = (DEPLOY / "zraft-etcd.service").read_text().replace("\\\n", "")
         (self.root / "etc/systemd/system/zraft-etcd.service").write_text(re.sub(r"--listen .*", options, unit))
 

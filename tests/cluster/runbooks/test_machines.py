@@ -127,8 +127,9 @@ def test_backups(site, operator):
     site.expect_voters(n1=m1, n2=m2, n3=m3)
 
     operator.follow(site.own, undelete)
-    expected = {b"shop/added": b"new", b"shop/changed": b"old", b"shop/deleted": b"old"}
+    expected = {b"shop/added": b"new", b"shop/changed": b"old", b"shop/deleted": b"old", b"shop/leased": b"old"}
     assert {item.key: item.value for item in client.range("shop/")} == expected
+    assert 0 < client.show_lease(client.get_entry("shop/leased").lease).ttl <= 600
     assert client.get("mail/deleted") is None
     site.writer.verify()
 
