@@ -250,6 +250,31 @@ async def test_a_claim_skips_a_partition_that_was_taken_after_its_plan(node, mon
 
 
 @in_virtual_time
+async def test_a_partition_that_was_taken_after_the_plan_is_not_moved_to_the_new_lease(node, monkeypatch):
+    process, write = await started(node, 2), Member._write
+
+    async def write_late(*arguments):
+        if not await node.client.get_entry("a/.partitions/1/other"):
+            await node.client.delete_prefix("a/.partitions/1/")
+            await node.client.set("a/.partitions/1/other", "")
+        await write(*arguments)
+
+    monkeypatch.setattr(Member, "_write", write_late)
+    (member,) = await AsyncLock(node.client, "a/.partitions").holders()
+    await node.client.delete(member.key)  # the lease is lost, but its claims remain
+    await asyncio.sleep(3)
+    assert sorted(process.held) == [0] and len(process.started) == 3
+
+
+@in_virtual_time
+async def test_a_loss_without_a_grace_between_two_calls_of_the_handler_does_not_end_the_run(node):
+    process = await started(node, 1, lambda partition: asyncio.sleep(0), grace=0)
+    await node.client.delete_prefix("a/.partitions/0/")
+    await asyncio.sleep(0.3)
+    assert not process.task.done() and process.held[0].token > process.started[0].token
+
+
+@in_virtual_time
 async def test_an_outage_ends_the_handlers_with_the_lease_and_moves_nothing(node):
     processes = [await started(node, 200, ttl=3) for _ in range(2)]
     before = [each.held for each in processes]
