@@ -67,6 +67,40 @@ async def test_nothing_after_the_commit_runs_the_job_again(node, caplog, then):
     assert "dead letter" not in caplog.text
 
 
+@pytest.mark.parametrize("end", ["done", "done_in"])
+@in_virtual_time
+async def test_a_value_that_is_returned_after_the_acknowledgment_is_not_reported_as_none(node, end):
+    queue = AsyncQueue(node.client, "jobs")
+    job_id = await queue.put("job")
+
+    async def handler(job):
+        async def update(transaction):
+            job.done_in(transaction)
+
+        await (job.done() if end == "done" else node.client.transact(update))
+        return "too late"
+
+    await queue.work(handler, until_empty=True, keep_results=60)
+    with pytest.raises(ResultLost, match="is done, .* pass the result to `done_in`"):
+        await queue.result(job_id)
+    assert await queue.find(job_id) == JobStatus("done", 1, None)
+
+
+@pytest.mark.parametrize("result", [None, b"paid"])
+@in_virtual_time
+async def test_the_result_of_a_job_that_a_retry_has_moved_is_kept_under_its_id(node, result):
+    queue = AsyncQueue(node.client, "jobs", retry_delay=0)
+    job_id = await queue.put("job")
+
+    async def handler(job):
+        if job.attempts < 3:  # only the first retry keeps the position
+            raise ValueError("not yet")
+        await node.client.transact(partial(apply, job, result=result))
+
+    await queue.work(handler, until_empty=True, keep_results=60)
+    assert await queue.result(job_id) == result
+
+
 @pytest.mark.parametrize("is_applied", [False, True])
 @in_virtual_time
 async def test_an_unknown_outcome_applies_the_effect_once(node, is_applied):
