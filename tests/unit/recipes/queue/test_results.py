@@ -8,7 +8,7 @@ import zraft
 from tests.unit.recipes.queue.fleet import add, record_requests
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.protocol.kinds import RequestKind
-from zraft.recipes import AsyncQueue, JobFailed, JobNotFound, JobStatus, QueueCounts, ResultLost
+from zraft.recipes import AsyncLock, AsyncQueue, JobFailed, JobNotFound, JobStatus, QueueCounts, ResultLost
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin.purge import Purge
 from zraft.recipes.queue.admin.requeue import requeue
@@ -160,6 +160,8 @@ async def test_workers_wait_for_space_once_small_results_have_used_up_the_reserv
     working = asyncio.create_task(finish_with(queue, b"x" * 200))
     await asyncio.sleep(20)
     assert 0 < await queue.size() < 20
+    with pytest.raises(zraft.QuotaExceeded):
+        await AsyncLock(node.client, "a/" + "lock" * 50).acquire()
     while not working.done():
         await expire(node, 70_000)
         await asyncio.sleep(6)
@@ -177,6 +179,8 @@ async def test_a_job_is_acknowledged_if_not_even_the_reason_can_be_stored(node, 
     monkeypatch.setattr("zraft.recipes.queue.delays.Delays.write", reject)
     assert await finish_with(queue, "answer") == 1
     assert await queue.find(job) is None
+    with pytest.raises(JobNotFound, match="a full quota"):
+        await queue.result(job)
 
 
 @in_virtual_time
