@@ -9,6 +9,7 @@ from tests.unit.cli.programs import assert_error, outcome, run_cli
 from tests.unit.client.direct_client import DirectClient
 from tests.wording import mentions
 from zraft import txn
+from zraft.cli.client_commands import import_checks
 from zraft.errors import InvalidRequest, Unavailable
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.raft import Address, Membership
@@ -196,6 +197,46 @@ def test_a_lease_is_protected_wherever_its_key_is_in_the_file(store, keys):
     result = run_cli("import", stdin=lines(*({"key": key, "value": "new"} for key in keys)))
     assert_error(result, 1, "zraft-cli: nothing ... --overwrite-leased")
     assert [entry.value for entry in store.range("")] == [b"leased"]
+
+
+@pytest.mark.parametrize("limit", [None, "LISTED_KEYS_PER_RECORD", "MAX_PROTECTED_KEYS"])
+def test_leases_and_jobs_are_protected_however_the_existing_keys_are_found(store, monkeypatch, limit):
+    monkeypatch.setattr(import_checks, "PAGE_KEYS", 2)
+    if limit:
+        monkeypatch.setattr(import_checks, limit, 0)
+    job = QUEUE.items + put_job(store)
+    store.set_many(dict.fromkeys("abcxy", "old"))
+    text = run_cli("export").stdout.replace('"old"', '"new"')
+    for key in "acy":
+        store.set(key, "leased", ttl=60)
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing ... 3 keys ... --overwrite-leased")
+    assert store.get("b") == b"old"
+    assert run_cli("import", "--overwrite-leased", stdin=text).stdout == "imported 5 keys\n"
+    assert store.get_entry(job).version == 1
+
+
+@pytest.mark.parametrize(("others", "listed", "looked_up"), [(0, 4, [b"k/job"]), (100, 0, [b"k/a", b"k/b", b"k/job"])])
+def test_existing_keys_are_listed_unless_they_far_outnumber_the_input(store, monkeypatch, others, listed, looked_up):
+    def counting_range(*arguments, read=store.range, **options):
+        seen.extend(entries := read(*arguments, **options))
+        return entries
+
+    def existing(client, batch, look_up=import_checks._existing):
+        asked.extend(record.key for record in batch)
+        return look_up(client, batch)
+
+    seen, asked = [], []
+    store.set_many({"k/a": "", "k/b": "", **{f"k/other{number}": "" for number in range(others)}})
+    store.set("k/job", "", ttl=60), store.set("k/not-in-the-input", "", ttl=60)
+    monkeypatch.setattr(store, "range", counting_range)
+    monkeypatch.setattr(import_checks, "_existing", existing)
+    result = run_cli("import", "--overwrite-leased", stdin=json.dumps(dict.fromkeys(["k/a", "k/b", "k/job"], "new")))
+    assert (result.stdout, len(seen), asked) == ("imported 3 keys\n", listed, looked_up)
+
+
+def test_a_byte_order_mark_between_joined_files_is_named():
+    line = lines({"key": "a", "value": "1"})
+    assert_error(run_cli("import", stdin=f"{line}\ufeff{line}"), 2, "zraft-cli: stdin: line 2 ... byte order mark")
 
 
 def test_an_edited_job_and_another_value_are_not_taken_for_imported(store):
