@@ -59,3 +59,16 @@ def test_every_part_of_a_batch_is_fenced(store, monkeypatch):
     monkeypatch.setattr(store, "txn", txn)
     result = run_cli("import", "--fence", f"{token}:lock", stdin=TEXT)
     assert result.exit_code != 0 and imported(store) == KEYS[:2]
+
+
+@pytest.mark.parametrize("fields", [{}, {"ttl": 600}], ids=["permanent", "expiring"])
+@pytest.mark.parametrize(("count", "transactions"), [(128, 1), (129, 1), (2001, 3)])
+def test_a_fenced_transaction_writes_up_to_a_thousand_keys(store, count, transactions, fields):
+    values = {f"new/{number:04}": str(number) for number in range(count)}
+    text = "".join(json.dumps({"key": key, "value": value, **fields}) + "\n" for key, value in values.items())
+    result = run_cli("import", "--fence", f"{store.set('lock', '')}:lock", stdin=text)
+    assert result.stdout == f"imported {count} keys\n"
+    entries = store.range("new/")
+    assert {entry.key.decode(): entry.text for entry in entries} == values
+    assert len({entry.mod_revision for entry in entries}) == transactions
+    assert {bool(entry.lease) for entry in entries} == {bool(fields)}

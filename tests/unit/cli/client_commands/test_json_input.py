@@ -47,7 +47,7 @@ def test_an_interrupted_bulk_command_reports_its_progress(client, monkeypatch, c
 
     client.txn = txn
     client.data[b"k"] = b"v"
-    monkeypatch.setattr("zraft.cli.client_commands.import_plan.MAX_PUTS", 1)
+    monkeypatch.setattr("zraft.cli.client_commands.bulk.MAX_PUTS", 1)
     result = run_cli(*command, stdin='{"key": "a1", "value": "1"}\n{"key": "a2", "value": "1"}\n')
     assert result.exit_code in (3, 130)
     assert mentions(result.stderr, f"{command[0]} ... 1 key ... again")
