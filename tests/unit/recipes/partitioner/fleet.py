@@ -132,9 +132,9 @@ class Fleet:
             if value is None:
                 del self._claims[number]
                 return
-            assert number not in self._claims, ONE_OWNER
+            assert self._claims.setdefault(number, key) == key, ONE_OWNER  # a restart rewrites the key
             self.moves += self._members.get(number) != value
-            self._claims[number] = self._members[number] = value
+            self._members[number] = value
 
     def shares(self):
         """Count the partitions that each process is working on."""

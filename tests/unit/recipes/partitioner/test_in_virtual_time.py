@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft import InvalidRequest, LockLost, PermissionDenied, Unavailable
+from zraft import InvalidRequest, LockLost, OutcomeUnknown, PermissionDenied, Unavailable, txn
 from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.recipes import AsyncLock, AsyncPartitioner
@@ -179,9 +179,41 @@ async def test_a_handler_that_ends_early_is_restarted(node, caplog, error, pause
     process = await started(node, 1, end_early)
     await asyncio.sleep(10)
     assert [round(later - earlier, 1) for earlier, later in zip(times, times[1:], strict=False)] == pauses
-    assert len({each.token for each in process.started}) == 1
+    assert len({each.token for each in process.started}) == 5
     logged = [f"the handler of partition 0 of 'a' has failed, and restarts in {each} s: {error!r}" for each in pauses]
     assert caplog.messages == (logged if error else [])
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknown("timed out"), None])
+@in_virtual_time
+async def test_a_late_write_of_a_handler_cannot_commit_after_its_restart(node, error):
+    """The next call has read the partition's position, so that write would be applied twice."""
+    fences = []
+
+    async def end_once(partition):
+        fences.append(txn.Comparison(partition.held.keys, partition.held.condition))  # as it is in a sent request
+        if len(fences) > 1:
+            await partition.wait()
+        elif error is not None:
+            raise error
+
+    await started(node, 1, end_once)
+    await asyncio.sleep(2)
+    assert [(await node.client.txn([fence], [txn.put("k", "v")])).succeeded for fence in fences] == [False, True]
+
+
+@in_virtual_time
+async def test_a_restart_moves_no_partition(node):
+    async def fail(partition):
+        await partition.wait(1)
+        raise ValueError
+
+    processes = [await started(node, 5, fail) for _ in range(3)]
+    await asyncio.sleep(5)
+    for process in processes:
+        process.started.clear()
+    await asyncio.sleep(60)
+    assert sorted(len({each.number for each in process.started}) for process in processes) == [1, 2, 2]
 
 
 @in_virtual_time

@@ -72,7 +72,7 @@ def test_a_handler_that_raises_is_logged_and_restarted(client, caplog):
         partitioner.stop()
 
     partitioner.run(fail_once)
-    assert calls == [calls[0]] * 2 and [each.exc_info[0] for each in caplog.records] == [ValueError]
+    assert len(calls) == 2 and calls[0] < calls[1] and [each.exc_info[0] for each in caplog.records] == [ValueError]
 
 
 def test_a_signal_stops_the_run_and_a_second_interrupt_skips_the_grace(client):
