@@ -7,11 +7,11 @@ import threading
 import time
 
 from zraft import AsyncClient
-from zraft.chaos.checker.linearizability import Verdict, check
 from zraft.chaos.recorder import Recorder
-from zraft.chaos.statistics import is_write, longest_write_gap
 from zraft.chaos.verdict import FinalState, Holds, exactly_once
 from zraft.chaos.workload import ChaosWorker, WorkloadKeys
+from zraft.checker.linearizability import Verdict, check
+from zraft.reports.statistics import is_write, longest_write_gap
 
 TIMEOUT_SECONDS = 20.0
 THINK_SECONDS = 0.006

@@ -2,6 +2,7 @@
 
 `zraft-cli health`, `status` and `top` and the console diagnose the statuses of all nodes. Each node diagnoses its own
 status for `/readyz` and for the metric `zraft_problem`, on which the alerts rest. To add a problem, see `checks.py`.
+`rates.py` derives the rates and latencies that `top` and the console show.
 """
 
 from zraft.diagnosis.checks import CHECKS

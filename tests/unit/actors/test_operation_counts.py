@@ -4,12 +4,12 @@ import pytest
 
 from tests.unit.actors.frontend_harness import CLUSTER, COMMAND, OK, READ, WRITE, FrontendHarness
 from zraft.actors.monitor.metrics import expose
+from zraft.diagnosis.rates import Interval
 from zraft.messages import Endpoints, Responses
 from zraft.protocol.codec import Op, pack_batch, pack_command
 from zraft.protocol.limits import MAX_INTEGER
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.operations import count_operations
-from zraft.web.rates import Interval
 
 SET, RENEW = (Op.SET, b"k", b"v"), (Op.RENEW, (7,))
 BATCH = pack_batch(1, 1, 0, [SET] * 100)

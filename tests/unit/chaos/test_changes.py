@@ -3,8 +3,8 @@
 import pytest
 
 from zraft.chaos.changes import ChangeWatch, delivered_once
-from zraft.chaos.checker.history import RecordedOperation
 from zraft.chaos.verdict import FinalState, Holds, sum_holds
+from zraft.checker.history import RecordedOperation
 from zraft.client.values import Change
 
 FINALS = {"k": FinalState("c", 1), "account1": FinalState("4000", 2), "account2": FinalState("6000", 2)}

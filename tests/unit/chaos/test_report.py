@@ -10,8 +10,6 @@ from html.parser import HTMLParser
 import pytest
 
 from tests.wording import mentions
-from zraft.chaos.checker.history import RecordedOperation
-from zraft.chaos.checker.linearizability import check
 from zraft.chaos.injector import Injected
 from zraft.chaos.recorder import Recorder
 from zraft.chaos.report import render
@@ -19,6 +17,8 @@ from zraft.chaos.result import make_result
 from zraft.chaos.runner import ChaosPlan, Observations
 from zraft.chaos.schedule import KINDS
 from zraft.chaos.watch import Sample
+from zraft.checker.history import RecordedOperation
+from zraft.checker.linearizability import check
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 OPTIONS = (

@@ -4,7 +4,6 @@ import io
 
 import pytest
 
-from zraft.chaos.checker.linearizability import check
 from zraft.chaos.injector import Injected
 from zraft.chaos.recorder import Recorder
 from zraft.chaos.report import render
@@ -12,6 +11,7 @@ from zraft.chaos.result import make_result
 from zraft.chaos.runner import ChaosPlan, Observations
 from zraft.chaos.verdict import Holds
 from zraft.chaos.watch import Sample
+from zraft.checker.linearizability import check
 from zraft.cli.chaos_commands.run import _print
 
 

@@ -3,11 +3,12 @@
 import pytest
 
 from tests.wording import mentions
-from zraft.chaos import statistics, verdict
-from zraft.chaos.checker.history import RecordedOperation
-from zraft.chaos.checker.linearizability import Report, Verdict
+from zraft.chaos import verdict
 from zraft.chaos.repairs import Repair
 from zraft.chaos.verdict import CheckResult, FinalState, Holds, damage_repaired
+from zraft.checker.history import RecordedOperation
+from zraft.checker.linearizability import Report, Verdict
+from zraft.reports import statistics
 
 
 def write(key, outcome, op="set", result=None, ret=1.0):

@@ -13,7 +13,7 @@ from tests.wording import mentions
 from zraft.bus.latencies import Latencies
 from zraft.cli.client_commands.top import quantile, render
 from zraft.diagnosis import ClusterView
-from zraft.web.rates import LatencyCounts
+from zraft.diagnosis.rates import LatencyCounts
 
 HERE, THERE = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
 

@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.sampling import examples, sampled
-from tests.unit.chaos.checker.history_maker import execute, make_history
-from zraft.chaos.checker import search
-from zraft.chaos.checker.history import RecordedOperation
-from zraft.chaos.checker.linearizability import Verdict, check, explain
-from zraft.chaos.checker.moves import UNOBSERVED
+from tests.unit.checker.history_maker import execute, make_history
+from zraft.checker import search
+from zraft.checker.history import RecordedOperation
+from zraft.checker.linearizability import Verdict, check, explain
+from zraft.checker.moves import UNOBSERVED
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import random
 
-from zraft.chaos.checker.history import RecordedOperation
+from zraft.checker.history import RecordedOperation
 
 
 def make_history(

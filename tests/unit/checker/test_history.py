@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.unit.chaos.checker.history_maker import make_history
+from tests.unit.checker.history_maker import make_history
 from tests.wording import facts
-from zraft.chaos.checker.history import HistoryError, RecordedOperation, parse_line, read_lines, to_line
+from zraft.checker.history import HistoryError, RecordedOperation, parse_line, read_lines, to_line
 from zraft.errors import ZraftError
 
 LINE = {"client": 3, "op": "cas", "key": "a", "args": ["1", "2"], "result": True,
