@@ -72,6 +72,20 @@ def test_the_cost_of_a_batch_is_linear(examined, claimed):
     assert len(examined) <= claimed + 6 * 256
 
 
+def test_claimed_items_behind_an_available_one_are_examined_only_once(examined):
+    user = with_backlog(1000, 1)
+    user.do(Op.DELETE, b"q/claims/00000")
+    for _ in range(2):
+        examined.clear()
+        assert user.machine.available_items(b"q", 3) == [b"q/items/00000", b"q/items/01000"]
+    assert examined == [b"q/items/01000"]
+
+
+def test_a_claim_is_no_reason_to_examine_its_item_again(examined):
+    batch(with_backlog(0, 100), *[command(CLAIM)] * 100)
+    assert len(examined) <= 3 * 100  # in the store, before the claim, and before it leaves the candidates
+
+
 def test_only_a_queue_with_many_claims_takes_memory():
     user = with_backlog(queue_index.MIN_UNAVAILABLE - 1, 1)
     heads = user.machine._store.queues.heads
