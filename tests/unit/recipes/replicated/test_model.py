@@ -11,9 +11,10 @@ from functools import cached_property
 import pytest
 
 from zraft.recipes import command, query
+from zraft.recipes.replicated.errors import VersionMismatch
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.migration import check_upgrade
-from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.machine.model import MAX_SHAPES, Model
 from zraft.recipes.replicated.machine.values import is_extended
 
 
@@ -376,3 +377,42 @@ def code_of(source):
 def test_the_code_id_covers_what_commands_run(old, new, matters):
     assert old in SOURCE
     assert (code_of(SOURCE.replace(old, new)) != code_of(SOURCE)) is matters
+
+
+# ---- the shapes of calls -------------------------------------------------------------------------------------------
+
+
+@dataclass
+class Labels:
+    @command
+    def add(self, name: str, color: str = "red") -> None: ...
+
+    @command
+    def add_all(self, **colors: str) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("name", "args", "kwargs"),
+    [("add", [], {"color": "b"}), ("add", ["a"], {"name": "b"}), ("add_all", ["a"], {"color": "b"})],
+)
+def test_a_valid_call_does_not_admit_one_of_another_shape(name, args, kwargs):
+    model = Model(Labels)
+    for _ in range(2):
+        model.encode_call("add", ["a"], {"color": "b"})
+        with pytest.raises(TypeError, match=f"Labels.{name}"):
+            model.encode_call(name, args, kwargs)
+
+
+def test_a_valid_call_is_checked_again_under_a_stored_schema():
+    model = Model(Labels)
+    model.encode_call("add", ["a", "b"], {})
+    restricted = model.restricted_to(model.schema._replace(commands={"add": ["self", "name"]}))
+    with pytest.raises(VersionMismatch, match="color"):
+        restricted.encode_call("add", ["a", "b"], {})
+
+
+def test_arbitrary_keywords_take_bounded_memory():
+    model = Model(Labels)
+    for number in range(MAX_SHAPES + 1):
+        model.encode_call("add_all", [], {f"label{number}": "red"})
+    assert len(model._valid_shapes) == MAX_SHAPES
