@@ -1,0 +1,36 @@
+"""The request with which nearly every job of `work` ends: it deletes the item and its claim, and claims the next job.
+
+It is written in its wire form, because the builders in `zraft.txn` and the translation into a namespace would take a
+third of a worker's time. It equals what `Claimer.release_and_claim` sends for the deletion of the item.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from zraft.client.requests import Request
+from zraft.client.txn import TxnResult
+from zraft.client.values import key_value
+from zraft.protocol.codec import Op
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.txn_schema import Field, Operation, Operator
+
+_CREATE_REVISION, _LEASE, _EQUAL = int(Field.CREATE_REVISION), int(Field.LEASE), int(Operator.EQUAL)
+_DELETE, _CLAIM = int(Operation.DELETE), int(Operation.CLAIM)
+
+
+def handover_request(prefix: bytes, queue: bytes, item: bytes, claim: bytes, token: int, lease: int) -> Request:
+    """Return the request, with full keys. The only result in its response is that of the claim."""
+    item, claim = prefix + item, prefix + claim
+    after_claim = claim + b"\0"
+    compare = (claim, after_claim, _CREATE_REVISION, _EQUAL, token), (claim, after_claim, _LEASE, _EQUAL, lease)
+    deletes = (_DELETE, item, item + b"\0", False), (_DELETE, claim, after_claim, False)
+    arguments = compare, (*deletes, (_CLAIM, prefix + queue, lease, None)), ()
+    return Request("txn", RequestKind.COMMAND, partial(_to_result, len(prefix)), b"", Op.TRANSACTION, arguments)
+
+
+def _to_result(prefix_bytes: int, result: tuple[Any, ...]) -> TxnResult:
+    _, revision, holds, results = result
+    rows = results[-1] if holds else ()
+    return TxnResult(holds, [row and key_value((row[0][prefix_bytes:], *row[1:])) for row in rows], revision)
