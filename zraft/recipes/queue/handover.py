@@ -14,19 +14,12 @@ from zraft.client.txn import TxnResult
 from zraft.client.values import key_value
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.txn_schema import Field, Operation, Operator
-
-_CREATE_REVISION, _LEASE, _EQUAL = int(Field.CREATE_REVISION), int(Field.LEASE), int(Operator.EQUAL)
-_DELETE, _CLAIM = int(Operation.DELETE), int(Operation.CLAIM)
+from zraft.protocol.txn_schema import fields_of_handover
 
 
 def handover_request(prefix: bytes, queue: bytes, item: bytes, claim: bytes, token: int, lease: int) -> Request:
     """Return the request, with full keys. The only result in its response is that of the claim."""
-    item, claim = prefix + item, prefix + claim
-    after_claim = claim + b"\0"
-    compare = (claim, after_claim, _CREATE_REVISION, _EQUAL, token), (claim, after_claim, _LEASE, _EQUAL, lease)
-    deletes = (_DELETE, item, item + b"\0", False), (_DELETE, claim, after_claim, False)
-    arguments = compare, (*deletes, (_CLAIM, prefix + queue, lease, None)), ()
+    arguments = fields_of_handover(prefix + queue, prefix + item, prefix + claim, token, lease)
     return Request("txn", RequestKind.COMMAND, partial(_to_result, len(prefix)), b"", Op.TRANSACTION, arguments)
 
 
