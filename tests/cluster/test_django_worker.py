@@ -1,6 +1,5 @@
-"""The Django worker of docs/guides/queues.md, in a real project."""
+"""The Django worker of examples/queues/, in a real project."""
 
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -8,8 +7,11 @@ from pathlib import Path
 from zraft.local.cluster import eventually
 from zraft.recipes import Queue
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/queues.md").read_text("utf-8")
-MODULES = dict(re.findall(r"^```python\n# (shop/\S+)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE))
+EXAMPLES = Path(__file__).parents[2] / "examples/queues"
+MODULES = {
+    "shop/jobs.py": (EXAMPLES / "django_jobs.py").read_text("utf-8"),
+    "shop/management/commands/worker.py": (EXAMPLES / "django_worker.py").read_text("utf-8"),
+}
 
 SETTINGS = """
 SECRET_KEY = "test"

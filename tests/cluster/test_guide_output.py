@@ -40,7 +40,7 @@ def programs():
     for page in PAGES:
         for number, code in enumerate(blocks(page), 1):
             marks = [pytest.mark.essential] if (page, number) == (PAGES[0], 1) else []
-            if not code.startswith(("# shop/", "# /opt/")):
+            if not code.startswith("# shop/"):
                 yield pytest.param(code, id=f"{page}-{number}", marks=marks)
 
 
@@ -58,19 +58,6 @@ def test_the_minimal_client_of_the_protocol_finds_the_leader_without_zraft(clust
     code, count = re.subn(r"(?m)^NODES = .*", f"NODES = {followers_first}", code)
     assert count == 1 and "zraft" not in code and shown_output(code)
     run(cluster, code, "-c", code)
-
-
-@pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])
-def test_two_queues_stop_together(cluster, ending):
-    (code,) = (each for each in blocks("guides/queues") if "def serve(" in each)
-    code += f"""
-import os, signal, sys, zraft
-with zraft.Client() as client:
-    Queue(client, "emails").put("")
-    serve(client, lambda job: Queue(client, "reports").put(""), lambda job: {ending})
-"""
-    done = subprocess.run([sys.executable, "-c", code], env=cluster.environment, timeout=50)
-    assert done.returncode == (3 if "exit" in ending else 0)
 
 
 def test_a_replicated_object_is_opened_upgraded_and_checked(cluster, tmp_path):

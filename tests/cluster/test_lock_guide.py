@@ -1,4 +1,4 @@
-"""The services of docs/guides/locks.md, as real processes."""
+"""The services of docs/guides/locks.md and examples/locks/, as real processes."""
 
 import http.client
 import re
@@ -12,14 +12,16 @@ from pathlib import Path
 
 import pytest
 
+from bin.checkout_files import shipped
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 from zraft.recipes import Lock, Party
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/locks.md").read_text("utf-8")
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs/guides/locks.md").read_text("utf-8")
 SERVERS = {
-    "fastapi": "uvicorn shop.api:app --port {port}",
-    "flask": "gunicorn --threads 8 shop.views:app --bind 127.0.0.1:{port}",
+    "fastapi": "uvicorn shop.fastapi_app:app --port {port}",
+    "flask": "gunicorn --threads 8 shop.flask_app:app --bind 127.0.0.1:{port}",
 }
 
 
@@ -30,6 +32,8 @@ def start(cluster, tmp_path):
     for code in re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE):
         if code.startswith("# shop/"):
             (tmp_path / code.split()[1]).write_text(code.replace("ttl=15", "ttl=4"))
+    for example in shipped("examples/locks/*.py"):
+        (tmp_path / "shop" / example.name).write_text(example.read_text("utf-8").replace("ttl=15", "ttl=4"))
 
     def run(command, **variables):
         log = tmp_path / f"{len(list(tmp_path.glob('*.log')))}.log"

@@ -1,4 +1,4 @@
-"""The systemd worker and the recipes of docs/guides/queues.md."""
+"""The systemd worker and the recipes of docs/guides/queues.md and examples/queues/."""
 
 import re
 import shutil
@@ -14,11 +14,13 @@ from zraft import LockLost
 from zraft.local.cluster import eventually
 from zraft.recipes import Queue
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/queues.md").read_text("utf-8")
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs/guides/queues.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-WORKER, UNIT, SCHEDULER = (
-    next(block for block in BLOCKS if text in block) for text in ("# /opt/reports/", "[Service]", "def schedule(")
-)
+SCHEDULER = next(block for block in BLOCKS if "def schedule(" in block)
+EXAMPLES = ROOT / "examples/queues"
+WORKER = (EXAMPLES / "report_worker.py").read_text("utf-8")
+UNIT = (EXAMPLES / "reports.service").read_text("utf-8")
 
 MAKE_REPORT = """#!/bin/sh
 touch "started-$1"
@@ -132,3 +134,44 @@ def test_a_worker_that_has_lost_its_job_changes_neither_revenue_nor_marker(clust
                 handler(job)
         indexing.enqueue("home")  # the dead letter's marker blocks it, as the page warns
         assert (queue.size(), queue.dead_letters.size()) == (0, 1)
+
+
+@pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])
+def test_two_queues_stop_together(cluster, ending):
+    code = (EXAMPLES / "two_queues.py").read_text("utf-8")
+    code += f"""
+import os, signal, sys, zraft
+with zraft.Client() as client:
+    Queue(client, "emails").put("")
+    serve(client, lambda job: Queue(client, "reports").put(""), lambda job: {ending})
+"""
+    done = subprocess.run([sys.executable, "-c", code], env=cluster.environment, timeout=50)
+    assert done.returncode == (3 if "exit" in ending else 0)
+
+
+RECYCLING_WORKER = """
+import os, zraft, recycling
+from zraft.recipes import Queue
+
+def handle(job):
+    print(os.getpid(), job.attempts, flush=True)
+    recycling.handle(job)
+
+if __name__ == "__main__":
+    with zraft.Client(timeout=30) as client:
+        queue = Queue(client, "recycled")
+        for _ in range(4):
+            queue.put("")
+        queue.work(handle, isolate=True, until_empty=True)
+"""
+
+
+def test_a_child_is_recycled_without_using_up_an_attempt(cluster, tmp_path):
+    code = (EXAMPLES / "recycling.py").read_text("utf-8")
+    (tmp_path / "recycling.py").write_text(code.replace(">= 1000", ">= 2"))
+    (script := tmp_path / "worker.py").write_text(RECYCLING_WORKER)
+    done = subprocess.run([sys.executable, script], env=cluster.environment, capture_output=True, text=True, timeout=50)
+    assert done.returncode == 0, done.stderr
+    children, attempts = zip(*map(str.split, done.stdout.splitlines()), strict=True)
+    assert children[0] == children[1] != children[2] == children[3]
+    assert attempts == ("1",) * 4

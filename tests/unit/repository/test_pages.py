@@ -101,7 +101,7 @@ def test_guides_name_no_version_before_0_8_0(name):
 
 
 def test_queues_in_examples_retry_for_ten_minutes():
-    texts = [*PAGES.values(), *(path.read_text("utf-8") for path in (ROOT / "examples").glob("job_*.py"))]
+    texts = [*PAGES.values(), *(path.read_text("utf-8") for path in shipped("examples/**/*.py"))]
     limits = [int(limit) for text in texts for limit in re.findall(r"Queue\(.*max_attempts=(\d+)", text)]
     assert sum(map(exponential_backoff, range(1, min(limits)))) > 600
 
