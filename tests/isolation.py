@@ -4,6 +4,10 @@
 
 The namespace's default route leads to a tunnel device that only this program reads, so nothing leaves the machine. The
 command runs as the same user, and without capabilities, except the one that root needs to nest namespaces.
+
+The namespace needs Linux, unprivileged user namespaces, `/dev/net/tun`, util-linux and iproute2. Without them,
+`bin/test` says that it skips the check, and the slow-link tests are skipped too. The check cannot see a lookup that the
+C library passes to a daemon through a Unix socket, as with nscd or `nss-resolve`.
 """
 
 import fcntl

@@ -1,4 +1,10 @@
-"""A real Kubernetes API server keeps its objects in zraft."""
+"""A real Kubernetes API server keeps its objects in zraft.
+
+The tests need `kube-apiserver`, and listen only on loopback:
+
+    micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server=1.34
+    PATH=$PATH:~/kubernetes/bin bin/test --long tests/interop/test_kubernetes.py
+"""
 
 import base64
 import json

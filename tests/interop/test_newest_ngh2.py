@@ -1,4 +1,7 @@
-"""Only the newest ngh2 gets security fixes, so a release must know whether its pin can move there."""
+"""Only the newest ngh2 gets security fixes, so a release must know whether its pin can move there.
+
+`bin/test --long` runs the gateway's HTTP/2 tests with it. If they pass, move its pin in `setup.cfg`.
+"""
 
 import os
 import subprocess

@@ -1,4 +1,20 @@
-"""Runs default-tier tests against a seeded random sample of mutants, in a temporary copy of the checkout."""
+"""Runs default-tier tests against a seeded random sample of mutants, in a temporary copy of the checkout.
+
+This checks how many small bugs the default tier detects. Unlike the simulator's handwritten mutants, these are
+generated: each deletes a statement, drops part of a condition, or changes an operator or a constant. `scope` lists the
+mutated files and their tests.
+
+    .venv/bin/python -m tests.mutation /tmp/first.jsonl --seed 4 --count 25            a uniform sample
+    .venv/bin/python -m tests.mutation /tmp/one.jsonl --files '*/rotation.py'          a sample from one file
+    .venv/bin/python -m tests.mutation /tmp/again.jsonl --survivors /tmp/first.jsonl   after adding tests
+
+The mutants, about 6,600, are applied one at a time. A mutant counts as detected
+("killed") if a test fails, or if the tests exceed a CPU limit: twice their usual time plus 10 s. The others are
+survivors. An interrupted run continues from its results file.
+
+Read each survivor: some do not change behavior. To compute a score, use a new seed and `--exclude` earlier results
+files. Otherwise, the tests that you wrote for earlier survivors would inflate it.
+"""
 
 import json
 import os
@@ -83,7 +99,7 @@ def try_mutant(copy: Path, mutant: Mutant, tests: tuple[str, ...], cpu_seconds: 
     return {"name": mutant.name, "place": place, "change": mutant.change, "outcome": outcome, "test": test}
 
 
-@click.command(help=__doc__)
+@click.command(help=__doc__.splitlines()[0])
 @click.argument("results", type=Path)
 @click.option("--seed", default=1, show_default=True)
 @click.option("--count", default=50, show_default=True, help="The size of the sample.")

@@ -1,6 +1,10 @@
 """Runs mutants with their profiles from `mutants.yaml`. As a program, prints how many seeds detect each mutant:
 
 .venv/bin/python -m tests.simulation.detection [MUTANT...]
+
+A mutant's test tries up to 60 seeds until one detects it, so there is no recorded seed that a code change could
+invalidate. It then runs that seed without the mutant, with faults up to the same time. At least a fifth of the seeds
+should detect a mutant. If fewer do, adjust or add a profile.
 """
 
 import sys

@@ -1,4 +1,8 @@
-"""A harness for the frontend, in which the test plays the clients and the other actors."""
+"""A harness for the frontend, in which the test plays the clients and the other actors.
+
+After each test, its clients are disconnected. The actor's dictionaries and counters must then be empty again, except
+those that `KEPT` lists.
+"""
 
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from tests.unit.leftovers import leftovers

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import zraft.net
 from bin.checkout_files import shipped
 from zraft.node.config import load_config, reader
 from zraft.recipes.queue import exponential_backoff
@@ -168,9 +169,8 @@ def test_messages_to_operators_are_in_the_code(message):
 
 
 def test_each_reliance_on_libzmq_names_a_test():
-    section = PAGES["docs/internals/architecture.md"].split("### What zraft relies on in libzmq")[1].split("\n#")[0]
-    rows = [line for line in section.splitlines() if line.startswith("|")][2:]
-    named = [re.findall(r"`([\w/]+\.py)::(\w+)`", row) for row in rows]
+    rows = zraft.net.__doc__.split("\n- ")[1:]
+    named = [re.findall(r"([\w/]+\.py)::(\w+)", row) for row in rows]
     assert rows and all(named)
     for path, name in (each for row in named for each in row):
         assert f"def {name}(" in (ROOT / "tests/unit" / path).read_text("utf-8")

@@ -1,4 +1,9 @@
-"""The type checkers and editors of zraft's users understand its API. The programs are in public_types/."""
+"""The type checkers and editors of zraft's users understand its API. The programs are in public_types/.
+
+mypy, Pyright, ty and Pyrefly must accept a program that uses every method of the clients and recipes, and find every
+marked mistake in another. Jedi must show each method's parameters and docstring. Only `--all` and `--long` run these
+tools. They install the versions in public_types/requirements.txt into a temporary directory (350 MB).
+"""
 
 import ast
 import inspect
