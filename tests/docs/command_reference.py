@@ -18,12 +18,15 @@ TRIVIAL_EXAMPLES = ("Example: zraft-chaos", "Example: zraft-bench")
 """These one-line examples only fill in the usage, so they are left to `--help`."""
 EXAMPLES_IN_GUIDES = {
     "zraft-cli elect", "zraft-cli get", "zraft-cli lock", "zraft-cli objects", "zraft-cli quota",
-    "zraft-cli export", "zraft-cli watch", "zraft-chaos damage", "zraft-chaos partition",
+    "zraft-cli export", "zraft-cli watch",
 }  # fmt: skip
 """A guide has the same examples as these commands."""
+SUMMARIZED = ("zraft-chaos ", "zraft-bench ")
+"""The commands of these test tools get their summary, exit statuses and options. Their details are left to `--help`."""
 INTRODUCTION = """\
 Every program and command accepts `-h` or `--help`. The options that select the cluster, credentials, timeout and output
-format may come before or after the command name."""
+format may come before or after the command name. For the commands of `zraft-chaos` and `zraft-bench`, `--help` has more
+details than this page."""
 
 
 def visible_commands(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
@@ -64,7 +67,10 @@ def _section(path: str, command: click.Command, described_under: dict[str, str])
     yield f"{'#' * (1 + len(path.split()))} {path}"
     if arguments:
         yield _code(" ".join([path, *arguments]))
-    for paragraph in inspect.cleandoc(command.help).split("\n\n"):
+    summary, *details = inspect.cleandoc(command.help).split("\n\n")
+    if path.startswith(SUMMARIZED):
+        details = [paragraph for paragraph in details if paragraph.startswith("Exit status")]
+    for paragraph in [summary, *details]:
         if paragraph == f"Example: {path}" or paragraph.startswith(TRIVIAL_EXAMPLES):
             continue
         if not paragraph.startswith(("\b", "Example:")):

@@ -6,7 +6,17 @@ from importlib import import_module
 import pytest
 
 from tests.docs import api_reference
-from tests.docs.api_reference import DIRECTORY, INDEX, MODULES, described, entries, members, render, render_doc
+from tests.docs.api_reference import (
+    DIRECTORY,
+    INDEX,
+    MODULES,
+    described,
+    entries,
+    members,
+    render,
+    render_doc,
+    without_items,
+)
 from tests.docs.api_topics import TOPICS
 from tests.docs.markdown import COMMAND, anchor
 
@@ -38,12 +48,17 @@ def test_every_name_has_exactly_one_section_or_is_linked_to_an_identical_one():
 def test_a_common_parameter_is_omitted_only_where_it_has_its_usual_meaning():
     usual = "timeout: The limit."
     doc = "Get.\n\nArgs:\n    {}\n\nReturns:\n    The value."
-    assert api_reference.without_parameters(doc.format(usual), [usual]) == "Get.\n\nReturns:\n    The value."
-    assert api_reference.without_parameters(doc.format(f"key: A key.\n    {usual}"), [usual]) == doc.format(
-        "key: A key."
-    )
+    assert without_items(doc.format(usual), "Args", [usual]) == "Get.\n\nReturns:\n    The value."
+    assert without_items(doc.format(f"key: A key.\n    {usual}"), "Args", [usual]) == doc.format("key: A key.")
     other = doc.format(f"{usual}\n        It applies to each page.")
-    assert api_reference.without_parameters(other, [usual]) == other
+    assert without_items(other, "Args", [usual]) == other
+
+
+def test_an_error_or_a_result_is_omitted_only_if_it_says_nothing_else():
+    doc = "Get.\n\nReturns:\n    The value.\n\nRaises:\n    Closed: It is closed.\n    Unavailable: It timed out."
+    assert without_items(doc, "Raises", ["Unavailable: It timed out."]) == doc.rpartition("\n")[0]
+    assert without_items(doc, "Returns", ["The value."]) == doc.replace("Returns:\n    The value.\n\n", "")
+    assert without_items(doc, "Returns", ["The"]) == without_items(doc, "Raises", ["Closed: It is"]) == doc
 
 
 def test_a_name_without_a_topic_is_an_error(monkeypatch):
