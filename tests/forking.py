@@ -3,6 +3,10 @@
 Imports take most of the CPU time of a short cluster test. A start with another command or import path runs the real
 program. There are three fork servers for each version, so that the hash seed differs between the nodes of a cluster,
 and changes with a restart, as it does in production.
+
+The runbooks run the real program, and so do all tests marked `unforked`, `exclusive` or `long`. A test needs `unforked`
+if it depends on a node's real command line, memory use or network namespace. `zraft-chaos kill-node`, `pause` and
+`damage` find a node by its command line.
 """
 
 import json

@@ -1,6 +1,13 @@
-"""Checks the facts in a message without depending on the words between them (see docs/internals/testing.md).
+"""Checks the facts in a message without depending on the words between them.
 
 In a template, ` ... ` stands for any text on the same line: "heartbeat_ms: ... integer ... 2.5".
+
+Only contracts may be compared word for word: replicated error texts, texts that clients parse, output lines that
+scripts wait for, and the released interface in tests/compatibility/. For any other message, assert the exception type,
+its attributes, the exit status, and the names and values that the message must mention. Assert enough that a different
+error would fail the test:
+
+    with pytest.raises(WrongNode, match=facts("node 'n1' ... 'n2'")):
 """
 
 import re

@@ -52,7 +52,7 @@ def test_a_program_prints_what_it_shows(cluster, code, tmp_path):
 
 
 def test_the_minimal_client_of_the_protocol_finds_the_leader_without_zraft(cluster):
-    (code,) = blocks("internals/protocol")
+    code = (DOCS.parent / "examples/protocol/minimal_client.py").read_text("utf-8")
     leader = cluster.leader().endpoint
     followers_first = sorted(cluster.endpoints, key=lambda endpoint: endpoint == leader)
     code, count = re.subn(r"(?m)^NODES = .*", f"NODES = {followers_first}", code)
