@@ -1,0 +1,16 @@
+"""zraft's own tests. docs/internals/testing.md says how to run and write them.
+
+- `unit/`: mirrors `zraft/`; the tests in `raft/` are named after sections of the Raft paper.
+- `unit/repository/`: import rules, the manual and its site, and the deployment files.
+- `simulation/`: whole clusters in virtual time, and scenarios.
+- `cluster/`: real processes, including the commands and examples of the manual.
+- `cluster/runbooks/`: the commands of the operators' guides; each step runs twice, because an operator may repeat it,
+  and `--long` also interrupts it.
+- `cluster/tutorials/`: the tutorials; each is followed twice on one cluster, because a reader may start over.
+- `docs/`: the generators of the API and command references.
+- `web/`: the web console; its browser tests run with `--all`, and need Chromium; one with `--long` needs Firefox and
+  geckodriver.
+- `interop/`: etcd clients and Prometheus; skipped if they are not installed.
+- `compatibility/`: the stored data of every release, and the programs and nodes of the previous one; skipped without
+  the git history.
+"""

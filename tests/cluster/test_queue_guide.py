@@ -17,8 +17,8 @@ from zraft.recipes import Queue
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/queues.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-SCHEDULER = next(block for block in BLOCKS if "def schedule(" in block)
 EXAMPLES = ROOT / "examples/queues"
+SCHEDULER = (EXAMPLES / "scheduler.py").read_text("utf-8")
 WORKER = (EXAMPLES / "report_worker.py").read_text("utf-8")
 UNIT = (EXAMPLES / "reports.service").read_text("utf-8")
 

@@ -21,12 +21,11 @@ EXAMPLES_IN_GUIDES = {
     "zraft-cli export", "zraft-cli watch",
 }  # fmt: skip
 """A guide has the same examples as these commands."""
-SUMMARIZED = ("zraft-chaos ", "zraft-bench ")
-"""The commands of these test tools get their summary, exit statuses and options. Their details are left to `--help`."""
+LISTED = {"zraft-chaos"}
+"""These programs have many small commands, which the page only lists."""
 INTRODUCTION = """\
 Every program and command accepts `-h` or `--help`. The options that select the cluster, credentials, timeout and output
-format may come before or after the command name. For the commands of `zraft-chaos` and `zraft-bench`, `--help` has more
-details than this page."""
+format may come before or after the command name. An option that is only named links to its description."""
 
 
 def visible_commands(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
@@ -45,8 +44,11 @@ def render() -> str:
     blocks = ["# Command reference", notice("the help texts in zraft/cli/"), INTRODUCTION, "\n".join(index)]
     described_under: dict[str, str] = {}
     for program in PROGRAMS:
-        for path, command in visible_commands(program.PROGRAM, program.cli):
-            blocks += _section(path, command, described_under)
+        commands = list(visible_commands(program.PROGRAM, program.cli))
+        if program.PROGRAM in LISTED:
+            blocks += [*_section(*commands[0], described_under), *_list(commands[1:])]
+        else:
+            blocks += [block for path, command in commands for block in _section(path, command, described_under)]
     return page(blocks)
 
 
@@ -56,9 +58,24 @@ def _sections(command: click.Command) -> Mapping[str, str]:
 
 def _index(program: str, command: click.Command) -> Iterator[str]:
     yield f"- [{program}](#{program})"
+    if program in LISTED:
+        return
     for task, names in _sections(command).items():
         links = [f"[{name}](#{anchor(f'{program} {name}')})" for name in names.split()]
         yield wrap(f"- {task.lower()}: {', '.join(links)}", indent="  ")
+
+
+def _list(commands: list[tuple[str, click.Command]]) -> Iterator[str]:
+    """Give each command a line with its usage and the first sentence of its help."""
+    yield "The `--help` of each command describes its exact effect and its options."
+    lines = []
+    for path, command in commands:
+        arguments = [_argument(each) for each in command.params if isinstance(each, click.Argument)]
+        required = [each for each in command.params if isinstance(each, click.Option) and each.required]
+        arguments += [f"{each.opts[-1]} {each.metavar}" for each in required]
+        summary = " ".join(command.help.split()).partition(". ")[0].removesuffix(".")
+        lines.append(wrap(f"- `{' '.join([*path.split()[1:], *arguments])}`: {summary}."))
+    yield "\n".join(lines)
 
 
 def _section(path: str, command: click.Command, described_under: dict[str, str]) -> Iterator[str]:
@@ -67,10 +84,7 @@ def _section(path: str, command: click.Command, described_under: dict[str, str])
     yield f"{'#' * (1 + len(path.split()))} {path}"
     if arguments:
         yield _code(" ".join([path, *arguments]))
-    summary, *details = inspect.cleandoc(command.help).split("\n\n")
-    if path.startswith(SUMMARIZED):
-        details = [paragraph for paragraph in details if paragraph.startswith("Exit status")]
-    for paragraph in [summary, *details]:
+    for paragraph in inspect.cleandoc(command.help).split("\n\n"):
         if paragraph == f"Example: {path}" or paragraph.startswith(TRIVIAL_EXAMPLES):
             continue
         if not paragraph.startswith(("\b", "Example:")):
@@ -86,8 +100,7 @@ def _options(path: str, options: list[click.Option], described_under: dict[str, 
         if first == path:
             yield from map(_option, group)
         else:
-            names = ", ".join(f"`{option.opts[-1]}`" for option in group)
-            yield wrap(f"- {names}: See [{first}](#{anchor(first)}).")
+            yield wrap("- " + ", ".join(f"[`{option.opts[-1]}`](#{anchor(first)})" for option in group))
 
 
 def _argument(argument: click.Argument) -> str:

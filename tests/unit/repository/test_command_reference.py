@@ -5,8 +5,8 @@ import re
 import pytest
 
 from bin.checkout_files import shipped
-from tests.docs.command_reference import PAGE, PROGRAMS, render, visible_commands
-from tests.docs.markdown import COMMAND
+from tests.docs.command_reference import LISTED, PAGE, PROGRAMS, render, visible_commands
+from tests.docs.markdown import COMMAND, anchor
 from tests.unit.cli.programs import run
 from zraft.cli import chaos, main
 
@@ -39,11 +39,13 @@ def documented_options(page, path):
     """Return the options that a command's section describes, or that it links to a description of."""
     section = page.split(f"# {path}\n")[1].split("\n#")[0].replace("\n  ", " ")
     found = []
-    for usage, text in re.findall(r"^- (`-.*?`): (?!None)(.*)", section, re.MULTILINE):
-        names = re.findall(r"--[\w-]+", usage)
-        if link := re.match(r"See \[(.*?)\]", text):
-            assert set(names) <= set(documented_options(page, link[1])), path
-        found += names
+    for line in re.findall(r"^- (\[?`-.*)", section, re.MULTILINE):
+        if described := re.match(r"(`-.*?`): (?!None)", line):
+            found += re.findall(r"--[\w-]+", described[1])
+        for name, target in re.findall(r"\[`(--[\w-]+)`\]\(#(.*?)\)", line):
+            [heading] = [each for each in re.findall(r"^#+ (.*)", page, re.MULTILINE) if anchor(each) == target]
+            assert name in documented_options(page, heading), path
+            found.append(name)
     return found
 
 
@@ -52,6 +54,9 @@ def documented_options(page, path):
 def test_every_option_in_the_help_is_documented(program):
     page = PAGE.read_text("utf-8")
     for path, _ in visible_commands(program.PROGRAM, program.cli):
+        if program.PROGRAM in LISTED and path != program.PROGRAM:
+            assert re.search(rf"^- `{path.split()[1]}[ `]", page, re.MULTILINE), path
+            continue
         options = run(program, *path.split()[1:], "--help").stdout.split("\nOptions:\n")[1].split("\n\n")[0]
         documented = documented_options(page, path)
         assert re.findall(r"(?:^  (?:-\w, )?| / )(--[\w-]+)", options, re.MULTILINE) == [*documented, "--help"], path
