@@ -124,6 +124,7 @@ def test_producers_add_no_duplicate_until_the_job_has_started(cluster):
 def test_a_worker_that_has_lost_its_job_changes_neither_revenue_nor_marker(cluster):
     with cluster.client(timeout=15) as root:
         client = root.namespace("late/")
+        client.set_json("revenue", 0)
         queue = Queue(client, "pages", max_attempts=1)
         indexing = functions_of_example("reindex", client=client, queue=queue)
         indexing.enqueue("home")
@@ -132,6 +133,7 @@ def test_a_worker_that_has_lost_its_job_changes_neither_revenue_nor_marker(clust
         for handler in (indexing.reindex, functions_of_example("bill", client=client).bill):
             with pytest.raises(LockLost):
                 handler(job)
+        assert client.get_json("revenue") == 0
         indexing.enqueue("home")  # the dead letter's marker blocks it, as the page warns
         assert (queue.size(), queue.dead_letters.size()) == (0, 1)
 
