@@ -95,6 +95,18 @@ def test_named_files_exist(name):
     assert [path for path in sorted(named) if not any((folder / path).is_file() for folder in folders)] == []
 
 
+@pytest.mark.slow
+def test_the_files_that_module_docstrings_name_exist():
+    """The manual sends contributors to them. A path is relative to the module or to a directory above it."""
+    missing = []
+    for path in (ROOT / "zraft").rglob("*.py"):
+        docstring = re.match(r'(?:""".*?""")?', path.read_text("utf-8"), re.DOTALL)[0]
+        folders = [folder for folder in path.parents if folder.is_relative_to(ROOT)]
+        named = re.findall(r"`(\w+/[\w/]+\.(?:py|js))`", docstring)
+        missing += [(path, name) for name in named if not any((folder / name).is_file() for folder in folders)]
+    assert missing == []
+
+
 @pytest.mark.parametrize("name", [name for name in PAGES if name.startswith("docs/guides/")])
 def test_guides_name_no_version_before_0_8_0(name):
     """Those were never published, so a guide only links to their upgrade notes. IP addresses must not match."""
