@@ -6,11 +6,11 @@ import pytest
 
 from tests.unit.etcd.memory_client import call, with_api
 from tests.unit.etcd.password_rig import OK, with_rig
-from zraft import Entries
 from zraft.client import pages
 from zraft.errors import Unavailable
 from zraft.etcd import lists, load, reader
 from zraft.etcd.errors import EtcdError
+from zraft.etcd.rows import Rows
 from zraft.etcd.rpc_pb2 import RangeRequest
 from zraft.etcd.transport import web
 
@@ -35,10 +35,10 @@ class Link:
 
     async def answer(self, step, *_):
         response = await self._execute(step)
-        if isinstance(response, Entries) and response:
+        if isinstance(response, Rows) and response:
             self.entries += len(response)
             self.most_bytes = max(self.most_bytes, self.queue.held_bytes)
-            if response[0].key >= b"k10":
+            if response[0][0] >= b"k10":
                 self.stalled += 1
                 await self.is_open.wait()
         return response

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.unit.etcd.memory_client import call, with_api
-from zraft import Entries
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied
 from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.rows import Rows
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_NESTING, MAX_RESPONSE_BYTES
 from zraft.protocol.permissions import Permissions
@@ -39,8 +39,8 @@ def record_values(client):
     sizes = []
 
     async def around(execute, step):
-        if isinstance(result := await execute(step), Entries):
-            sizes.extend(len(each.value) for each in result)
+        if isinstance(result := await execute(step), Rows):
+            sizes.extend(len(value or b"") for _, value, *_ in result)
         return result
 
     intercept(client, around)

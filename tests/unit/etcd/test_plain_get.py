@@ -2,8 +2,8 @@
 
 import pytest
 
-from zraft.client.pages import page_request
 from zraft.etcd.ranges import plain_get, range_response, read_of
+from zraft.etcd.rows import rows_request
 from zraft.etcd.rpc_pb2 import RangeRequest, ResponseHeader
 from zraft.protocol.limits import MAX_KEY_BYTES
 
@@ -14,7 +14,7 @@ OPTIONS = [field for field in RangeRequest.DESCRIPTOR.fields if field.name not i
 @pytest.mark.parametrize("revision", [-1, 0, 7])
 def test_the_query_and_the_response_are_those_of_a_range(rows, revision):
     request = RangeRequest(key=b"a", limit=1, revision=revision)
-    short, general = plain_get(request, 100), page_request(read_of(request), max(0, revision), 100, 0, False)
+    short, general = plain_get(request, 100), rows_request(read_of(request), max(0, revision), 100, 0, False)
     assert short._replace(convert=None) == general._replace(convert=None)
     result = (0, rows, len(rows), False, 9)
     assert short.convert(result) == range_response(request, general.convert(result), ResponseHeader(revision=9))
