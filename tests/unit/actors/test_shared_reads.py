@@ -67,7 +67,7 @@ def test_a_later_read_sees_a_write_while_earlier_ones_still_wait(scene, query, i
     scene.say(group(query, range(HEAVY, HEAVY + 50)))
     while not scene.responses():
         scene.wake()
-    scene.say(entries(101, 101), group(query, [LIGHT], index))
+    scene.say(entries(101, 101), group(query, [LIGHT, LIGHT + 1], index))
     assert results(scene)[LIGHT] == decode_result(machine_after(101).query(query))
 
 
@@ -94,14 +94,14 @@ def test_a_later_read_sees_that_a_lease_has_expired(scene, user):
     assert len(decode_result(scene.responses()[0][2])[1]) == 1
     user.time_ms += 60_000
     user.skip(HIGHEST_LEVEL)
-    scene.say(group(LONG, [LIGHT], user.machine.last_applied))
+    scene.say(group(LONG, [LIGHT, LIGHT + 1], user.machine.last_applied))
     assert results(scene)[LIGHT][1] == ()
 
 
 def test_a_later_read_sees_the_time_that_a_lease_has_left(scene, user):
     query = encode_query(Query.LEASE, 1)
-    scene.say(group(query, [1], 1, time_ms=2_000), group(query, [2], 1, time_ms=3_000))
-    assert [result[2] for result in results(scene).values()] == [4_000, 3_000]
+    scene.say(group(query, [1, 2], 1, time_ms=2_000), group(query, [3, 4], 1, time_ms=3_000))
+    assert [result[2] for result in results(scene).values()] == [4_000, 4_000, 3_000, 3_000]
 
 
 def test_a_canceled_read_leaves_the_others_their_result(scene):
@@ -123,7 +123,7 @@ def test_shared_results_neither_fill_a_batch_nor_delay_another_connection(scene,
 
 def test_the_results_take_bounded_memory(scene, monkeypatch):
     monkeypatch.setattr(shared_results, "MAX_BYTES", 10_000)
-    scene.say(ReadAt(100, tuple((token, range_of(b"key %06d" % token, 2)) for token in range(90))))
+    scene.say(ReadAt(100, tuple((token, range_of(b"key %06d" % (token // 2), 2)) for token in range(90))))
     sizes = []
     while scene.applier.reads.next_ms is not None:
         sizes.append(sum(map(len, scene.applier.reads._shared.values())))
