@@ -1,4 +1,4 @@
-"""A large result of a read is decoded by its caller, after the core has completed the call."""
+"""A page is decoded by its caller, after the core has completed the call."""
 
 import asyncio
 import threading
@@ -40,13 +40,32 @@ def events(monkeypatch):
 
 @pytest.mark.parametrize("stale", [False, True])
 async def test_each_task_uses_its_entries_before_the_next_are_built(node, events, stale):
-    async def read():
-        events.append(await client.range("", stale=stale))
+    async def read(prefix):
+        events.append(await client.range(prefix, stale=stale))
+
+    async with zraft.AsyncClient(node.endpoint) as client:
+        await client.set_many({"a": VALUE, "b": VALUE})
+        await asyncio.gather(read("a"), read("b"))
+    assert events == [threading.get_ident(), [(b"a", VALUE)], threading.get_ident(), [(b"b", VALUE)]]
+
+
+async def test_equal_pages_are_decoded_once_and_each_caller_gets_its_own_list(node, events):
+    async def take():
+        found = await client.range("")
+        return found.pop(), found.total, found.revision, type(found)
 
     async with zraft.AsyncClient(node.endpoint) as client:
         await client.set("k", VALUE)
-        await asyncio.gather(*(read() for _ in range(5)))
-    assert events == [threading.get_ident(), [(b"k", VALUE)]] * 5
+        assert await asyncio.gather(take(), take(), take()) == [((b"k", VALUE), 1, 1, zraft.Entries)] * 3
+        assert len(events) == 1
+        assert client._runner._core._responses._deferred.latest is None
+
+
+async def test_a_namespace_does_not_share_the_entries_of_an_equal_page(node):
+    async with zraft.AsyncClient(node.endpoint) as client:
+        await client.set("app/k", VALUE)
+        found = await asyncio.gather(client.range("app/"), client.namespace("app/").range(""))
+    assert found == [[(b"app/k", VALUE)], [(b"k", VALUE)]]
 
 
 def test_a_blocking_caller_builds_its_entries_in_its_own_thread(node, events):
@@ -83,7 +102,7 @@ async def test_a_large_rejection_is_not_taken_for_a_result(node):
             await client.range("")
 
 
-async def test_a_task_that_is_canceled_after_its_response_builds_no_entries(node, events):
+async def test_a_task_that_is_canceled_after_its_response_does_not_affect_one_with_the_same_page(node, events):
     async def read_and_cancel():
         found = await client.range("")
         second.cancel()
@@ -104,4 +123,4 @@ async def test_callbacks_and_groups_of_requests_get_decoded_results(node):
         request = pages.page_request(Read(b"", None), 0, 1, 0, False)
         AsyncAdapter(client).start(one_step(request), lambda *response: done.set_result(response))
         assert await done == ([(b"k", VALUE)], None)
-        assert await client.get_many(["k", "k"]) == [VALUE, VALUE]
+        assert await AsyncAdapter(client).send([request, request]) == [[(b"k", VALUE)]] * 2
