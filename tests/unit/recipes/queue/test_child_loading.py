@@ -144,92 +144,32 @@ def test_a_worker_in_a_thread_without_a_guard_gets_advice_and_does_not_multiply(
     assert 'if __name__ == "__main__":' in advice and result == "ran"
 
 
-def test_a_job_that_imports_an_unguarded_module_starts_no_worker(run):
-    module = f"import threading\nmain = print\n{WORK}(thread := threading.Thread(target=work)).start()"
-    script = "def main(job):\n    import unguarded\n    unguarded.thread.join(30)\n"
-    assert 'if __name__ == "__main__":' in run({"worker.py": script + IN_A_THREAD, "unguarded.py": module}, "worker.py")
-
-
-@pytest.mark.parametrize("depth", [pytest.param(0, marks=pytest.mark.thorough), 2])
-def test_a_handler_runs_a_nested_worker_in_its_threads(run, depth):
-    script = f"""
-import concurrent.futures, sys, threading, zraft.recipes
-class Patched(threading.Thread):  # as with gevent and Sentry together
-    start = threading.Thread.start
-threading.Thread = Patched
+NESTED = """
+import concurrent.futures, sys, zraft.recipes
 def part(job):
     print("ran")
-def main(job, depth={depth}):
-    if depth:
-        return concurrent.futures.ThreadPoolExecutor().submit(main, job, depth - 1).result()
+def nest():
     with zraft.Client(sys.argv[1], 30) as client:
         parts = zraft.recipes.Queue(client, "parts")
         parts.put("")
         parts.work(part, isolate=True, until_empty=True)
 """
-    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
+
+
+@pytest.mark.parametrize("start", [GUARDED, IN_A_THREAD], ids=["main", "thread"])
+def test_a_handler_runs_a_nested_worker(run, start):
+    assert run({"worker.py": f"{NESTED}def main(job):\n    nest()\n{start}"}, "worker.py") == "ran\n"
+
+
+def test_another_thread_of_a_job_cannot_run_a_nested_worker(run):
+    handler = "def main(job):\n    print(repr(concurrent.futures.ThreadPoolExecutor().submit(nest).exception()))\n"
+    warning, error = run({"worker.py": NESTED + handler + GUARDED}, "worker.py").splitlines()
+    assert "only the handler's own thread" in warning and error == repr(RuntimeError(warning))
 
 
 @pytest.mark.thorough
-def test_a_nested_worker_may_use_any_thread_if_the_outer_one_uses_the_main_thread(run):
-    script = """
-import concurrent.futures, sys, zraft.recipes
-pool = concurrent.futures.ThreadPoolExecutor(1)
-pool.submit(int)
-def main(job):
-    with zraft.Client(sys.argv[1], 30) as client:
-        pool.submit(zraft.recipes.Queue(client, "parts").work, print, isolate=True, until_empty=True).result()
-    print("ran")
-"""
-    assert run({"worker.py": script + GUARDED}, "worker.py") == "ran\n"
-
-
-def test_nested_workers_run_in_a_pool_that_the_import_has_used(run):
-    script = """
-import concurrent.futures, sys, zraft.recipes
-pool = concurrent.futures.ThreadPoolExecutor(1)
-pool.submit(int)
-def main(job):
-    if job.value == b"II":
-        return print("ran")
-    with zraft.Client(sys.argv[1], 30) as client:
-        parts = zraft.recipes.Queue(client, job.value + b"I", max_attempts=1)
-        parts.put(job.value + b"I")
-        pool.submit(parts.work, main, isolate=True, until_empty=True).result()
-"""
-    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
-
-
-@pytest.mark.thorough
-def test_a_nested_worker_in_a_pool_may_serve_the_same_name_in_another_namespace(run):
-    script = """
-import concurrent.futures, sys, zraft.recipes
-pool = concurrent.futures.ThreadPoolExecutor(1)
-pool.submit(int)
-def main(job):
-    with zraft.Client(sys.argv[1], 30) as client:
-        parts = zraft.recipes.Queue(client.namespace("parts/"), "jobs")
-        pool.submit(parts.work, print, isolate=True, until_empty=True).result()
-    print("ran")
-"""
-    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
-
-
-@pytest.mark.thorough
-def test_a_thread_of_a_job_may_serve_the_queue_of_the_outer_worker(run):
-    script = """
-import concurrent.futures
-def main(job):
-    job.done()
-    concurrent.futures.ThreadPoolExecutor().submit(work).result()
-    print("ran")
-"""
-    assert run({"worker.py": script + IN_A_THREAD}, "worker.py") == "ran\n"
-
-
-@pytest.mark.thorough
-@pytest.mark.parametrize(("waits_for_a_job", "workers"), [(False, 1), (True, 3)])
-def test_an_unguarded_script_with_a_new_queue_in_each_process_stops_multiplying(run, waits_for_a_job, workers):
+@pytest.mark.parametrize("waits_for_a_job", [False, True])
+def test_an_unguarded_script_with_a_new_queue_in_each_process_does_not_multiply(run, waits_for_a_job):
     script = f"""
 import contextlib, os, sys, threading, zraft.recipes
 generation = os.environ["GENERATION"] = os.environ.get("GENERATION", "") + "I"
@@ -250,7 +190,7 @@ if generation == "I" or not {waits_for_a_job}:
     thread.join()
 """
     advice, *results = run({"worker.py": script}, "worker.py").splitlines()
-    assert 'if __name__ == "__main__":' in advice and results == ["ran"] * workers
+    assert 'if __name__ == "__main__":' in advice and results == ["ran"]
 
 
 def test_a_forkserver_preloads_a_module_beside_the_script(run):
