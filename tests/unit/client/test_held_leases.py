@@ -11,7 +11,7 @@ import pytest
 
 import zraft
 from tests.patience import PATIENT_SECONDS
-from zraft.client import adapters
+from zraft.client.recipe_lease import RecipeLease
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import RequestKind
 
@@ -50,7 +50,7 @@ def test_a_dropped_async_client_renews_its_lease_and_stops_once_that_is_lost(nod
 
 def test_the_lease_of_a_dropped_job_does_not_keep_a_dropped_client_running(node):
     dropped = zraft.Client(node.endpoint)
-    adapters.abandon_when_dropped(dropped.lease(3600))
+    RecipeLease(dropped.lease(3600)).abandon_when_dropped()
     (thread,) = dropped._thread._threads
     del dropped
     gc.collect()

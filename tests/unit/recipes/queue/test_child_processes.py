@@ -183,7 +183,7 @@ def test_a_job_is_a_fence_for_the_client_of_its_child(client, jobs):
 
 
 def test_a_rejected_fence_loses_the_job_before_the_worker_has_noticed(client, jobs, monkeypatch):
-    monkeypatch.setattr("zraft.client.adapters.GUARD_STEP_SECONDS", 1000)
+    monkeypatch.setattr("zraft.client.recipe_lease.GUARD_STEP_SECONDS", 1000)
     queue = filled(client, "waits_and_writes")
     with working(queue, jobs, grace=30):
         eventually(lambda: jobs.notes("started"))

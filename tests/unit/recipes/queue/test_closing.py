@@ -14,6 +14,7 @@ from tests.unit.recipes.queue.working import Handler, filled, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.long_poll import long_poll
 from zraft.client.operations import OPERATIONS
+from zraft.client.recipe_lease import RecipeLease
 from zraft.client.waiting import finish
 from zraft.recipes import Queue
 from zraft.recipes.queue import claimer
@@ -102,7 +103,7 @@ def test_close_itself_revokes_a_claim_in_flight(client, other, monkeypatch):
             is_claimed.set()
             is_woken.wait(60)
 
-    async def revoke(lease, timeout, original=claimer.revoke):
+    async def revoke(lease, timeout, original=RecipeLease.revoke):
         if not has_reacted.is_set():
             has_reacted.set()
             is_closed.wait(60)
@@ -111,7 +112,7 @@ def test_close_itself_revokes_a_claim_in_flight(client, other, monkeypatch):
     queue = Queue(client, "jobs", ttl=3600)
     queue.put("job")
     monkeypatch.setattr(claimer, "long_poll", respond_late)
-    monkeypatch.setattr(claimer, "revoke", revoke)
+    monkeypatch.setattr(RecipeLease, "revoke", revoke)
     with ThreadPoolExecutor(1) as pool:
         take = pool.submit(queue.take)
         take.add_done_callback(lambda _: has_reacted.set())

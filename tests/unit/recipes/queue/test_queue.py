@@ -244,5 +244,5 @@ def test_held_is_marked_as_a_fence_so_that_a_restore_voids_it(client):
     item = filled(client, "x").take()
     [fence] = txn([item.held]).fences
     assert (fence.position, fence.is_lost()) == (0, False)
-    item._delivery._claim.lease.revoke()
+    item._delivery._claim.lease._lease.revoke()
     assert fence.is_lost()
