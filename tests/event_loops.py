@@ -2,6 +2,8 @@
 
 That covers the `async def` tests, and the unit tests that start a loop themselves. Tests in virtual time have no real
 loop. Cluster tests that start one mostly use it to generate load, and take too long to repeat.
+
+`bin/test -k uvloop` runs only the repetitions.
 """
 
 import asyncio

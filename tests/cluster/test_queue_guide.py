@@ -1,6 +1,8 @@
 """The systemd worker and the recipes of docs/guides/queues.md and examples/queues/."""
 
+import asyncio
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -177,3 +179,16 @@ def test_a_child_is_recycled_without_using_up_an_attempt(cluster, tmp_path):
     children, attempts = zip(*map(str.split, done.stdout.splitlines()), strict=True)
     assert children[0] == children[1] != children[2] == children[3]
     assert attempts == ("1",) * 4
+
+
+def test_a_lifespan_does_jobs_and_stops_its_worker(cluster, monkeypatch):
+    async def serve():
+        async with runpy.run_path(str(EXAMPLES / "fastapi_worker.py"))["lifespan"](None) as state:
+            await state["queue"].put("alice")
+            while await state["queue"].size():
+                assert not state["worker"].done()
+                await asyncio.sleep(0.05)
+        assert state["worker"].result() is None
+
+    monkeypatch.setenv("ZRAFT_ENDPOINTS", ",".join(cluster.endpoints))
+    asyncio.run(asyncio.wait_for(serve(), 50))

@@ -88,7 +88,7 @@ def test_json_lines(cluster):
 def test_every_field_of_the_status_is_explained(cluster):
     text = section(read("reference/monitoring"), "Status fields")
     explained = set(re.findall(r"`([a-z_]+)`", text))
-    schema = (ROOT / "zraft/protocol/status.py").read_text("utf-8")
+    schema = "".join((ROOT / f"zraft/protocol/{name}.py").read_text("utf-8") for name in ("status", "quotas"))
     explained |= set(re.findall(r"^    (\w+): .*  # ", schema, re.MULTILINE))
     with cluster.client() as client:
         fields = {name for report in client.status() for name in report}

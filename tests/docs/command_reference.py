@@ -23,6 +23,8 @@ EXAMPLES_IN_GUIDES = {
 """A guide has the same examples as these commands."""
 LISTED = {"zraft-chaos"}
 """These programs have many small commands, which the page only lists."""
+FOR_CONTRIBUTORS = {"zraft-sim"}
+"""These programs only test zraft itself, so their options are left to `--help`."""
 INTRODUCTION = """\
 Every program and command accepts `-h` or `--help`. The options that select the cluster, credentials, timeout and output
 format may come before or after the command name. An option that is only named links to its description."""
@@ -91,7 +93,10 @@ def _section(path: str, command: click.Command, described_under: dict[str, str])
             yield wrap(paragraph)
         elif path not in EXAMPLES_IN_GUIDES:
             yield _code(paragraph.removeprefix("\b\n"))
-    yield "\n".join(_options(path, options, described_under))
+    if path in FOR_CONTRIBUTORS:
+        yield "`--help` describes its options."
+    else:
+        yield "\n".join(_options(path, options, described_under))
 
 
 def _options(path: str, options: list[click.Option], described_under: dict[str, str]) -> Iterator[str]:

@@ -46,4 +46,13 @@ These files make the decisions about one `client.set`:
 
 8. `frontend`
    - `actors/frontend/responses.py`: sends one frame of responses to each client.
+
+Where to find other mechanisms:
+
+- The phases of `consensus`: `actors/consensus/actor.py`.
+- Replacing damaged files from memory: `LogDamaged` and `NeedSnapshot` in `messages.py`.
+- Repairs and safety stops: `actors/consensus/repair.py`, `raft/follower.py`.
+- Waking idle workers: `actors/applier/queue_waiters.py`.
+- Changed and wrong addresses: `actors/consensus/addresses.py`, `diagnosis/links.py`, `diagnosis/mismatches.py`.
+- Starting a restored cluster: `actors/consensus/restore_guard.py`.
 """

@@ -2,6 +2,11 @@
 
 `node` holds the state common to all roles; `follower`, `election` and `leader` implement the roles. Names follow the
 paper (Ongaro and Ousterhout 2014) and Ongaro's dissertation.
+
+Where to find other mechanisms:
+
+- Membership changes, which apply once logged, committed or not: `raft/reconfiguration.py`.
+- Logging a new cluster's id and start time, its epoch: `raft/bootstrap.py`.
 """
 
 from zraft.raft.interface import NOTHING, Annotator, Durable, Output, RaftRole, SavedSnapshot, Settings, Write

@@ -16,4 +16,8 @@ A data directory has these files. `volume` divides the volume between them, and 
 - `before-recovery-N/`, `before-restore-N/`, `set-aside-N/`: the files that a recovery or restore replaced, or that an
   operator set aside.
 - `force-new-cluster.used`: disables `--force-new-cluster`.
+
+Where to find other mechanisms:
+
+- Telling an unsynced tail from damage: `storage/log/scan.py`.
 """

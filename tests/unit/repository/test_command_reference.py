@@ -5,7 +5,7 @@ import re
 import pytest
 
 from bin.checkout_files import shipped
-from tests.docs.command_reference import LISTED, PAGE, PROGRAMS, render, visible_commands
+from tests.docs.command_reference import FOR_CONTRIBUTORS, LISTED, PAGE, PROGRAMS, render, visible_commands
 from tests.docs.markdown import COMMAND, anchor
 from tests.unit.cli.programs import run
 from zraft.cli import chaos, main
@@ -50,7 +50,9 @@ def documented_options(page, path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.PROGRAM)
+@pytest.mark.parametrize(
+    "program", [each for each in PROGRAMS if each.PROGRAM not in FOR_CONTRIBUTORS], ids=lambda program: program.PROGRAM
+)
 def test_every_option_in_the_help_is_documented(program):
     page = PAGE.read_text("utf-8")
     for path, _ in visible_commands(program.PROGRAM, program.cli):
