@@ -56,7 +56,7 @@ def test_missing_dependencies_produce_an_install_hint(monkeypatch):
     monkeypatch.delitem(sys.modules, "zraft.etcd.gateway", raising=False)
     result = CliRunner().invoke(cli, [], prog_name="zraft-etcd")
     assert "the Python package aiohttp is missing" in result.output
-    assert "pip install 'zraft[etcd]'" in result.output
+    assert "install zraft again as zraft[etcd]" in result.output
     assert result.exit_code == 2
 
 
