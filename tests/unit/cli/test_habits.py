@@ -133,7 +133,7 @@ def test_no_habit_is_a_valid_command():
         words = ["KEYS"] if habit == "keys" else words  # in lowercase, it is an alias of `auth`
         if words[0] == "set" and not words[1].startswith("-"):
             words[1:1] = ["k", "v"]
-        assert advice in re.sub(r"`\S*/bin/|`bin/", "`", run_cli(*words).stderr), habit
+        assert advice in run_cli(*words).stderr, habit
 
 
 def test_all_advice_names_existing_commands_and_options():

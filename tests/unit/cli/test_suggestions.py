@@ -1,4 +1,4 @@
-"""Suggested commands run in the shell in which they are printed, and reach the same cluster."""
+"""Suggested commands reach the same cluster as the command that prints them."""
 
 import re
 import shlex
@@ -38,16 +38,10 @@ def test_completion_warns_unless_the_program_is_on_the_path(installed, monkeypat
     assert run_cli("completion", "bash").stderr == ""
 
 
-def test_the_absolute_paths_in_a_command_from_a_node_are_shortened(client, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    client.error = InvalidRequest(f"run `{tmp_path}/bin/zraft-node {tmp_path}/configs/n1.yaml`")
-    assert run_cli("get", "k").stderr.endswith(" run `bin/zraft-node configs/n1.yaml`\n")
-
-
 def suggested(text):
-    """Return the arguments of each command in backticks, which must run the installed script."""
+    """Return the arguments of each command in backticks."""
     commands = [shlex.split(command) for command in re.findall("`([^`]*)`", text)]
-    assert {command[0] for command in commands} == {"my env/bin/zraft-cli"}, text
+    assert {command[0] for command in commands} == {"zraft-cli"}, text
     return [command[1:] for command in commands]
 
 
@@ -77,8 +71,8 @@ def test_notes_and_results_are_rewritten_but_json_is_not(installed, client):
     options = ["-e", client.reports[0]["endpoint"]]
     assert suggested(run_cli(*options, "status").stderr) == [[*options, "finalize-upgrade"]]
     client.reports[:] = [{**client.reports[0], "faults": {"disk": {"full": True}}}, silent(2)]
-    assert "`'my env/bin/zraft-chaos' heal`" in run_cli("health").stdout
-    assert "`zraft-chaos heal`" in run_cli("health", "-o", "json").stdout
+    assert f"`zraft-chaos {shlex.join(options)} heal`" in run_cli(*options, "health").stdout
+    assert "`zraft-chaos heal`" in run_cli(*options, "health", "-o", "json").stdout
 
 
 def test_the_end_of_a_pipeline_and_a_repeated_recovery_get_the_options(installed, client, monkeypatch):
@@ -89,5 +83,5 @@ def test_the_end_of_a_pipeline_and_a_repeated_recovery_get_the_options(installed
 
     monkeypatch.setattr("zraft.cli.client_commands.restore.load_config", fail)
     options = ["-c", "my env/app.key"]
-    pipeline = ["inspect", "FILE", "|", "my env/bin/zraft-cli", *options, "import"]
+    pipeline = ["inspect", "FILE", "|", "zraft-cli", *options, "import"]
     assert suggested(run_cli("recover", *options).stderr) == [pipeline, [*options, "recover"]]

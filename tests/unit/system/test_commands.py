@@ -1,13 +1,11 @@
 """Suggested commands run in the shell of the user who reads them."""
 
-import logging
 import sys
 
 import pytest
 
-from zraft.node.logs import Formatter
 from zraft.system import commands
-from zraft.system.commands import how_to_run, runnable
+from zraft.system.commands import how_to_run
 
 
 def install(directory):
@@ -50,7 +48,7 @@ def test_a_deleted_working_directory(home, monkeypatch):
     (home / "gone").mkdir()
     monkeypatch.chdir(home / "gone")
     (home / "gone").rmdir()
-    assert runnable("`zraft-cli health`") == f"`{script} health`"
+    assert how_to_run("zraft-cli") == str(script)
 
 
 def test_a_virtualenv_needs_its_path_unless_it_is_activated(home, monkeypatch):
@@ -73,22 +71,3 @@ def test_scripts_of_a_user_installation_are_next_to_the_running_one(home, monkey
     assert how_to_run("zraft-cli") == "zraft-cli"
     monkeypatch.setattr(sys, "argv", [str(install(home / "my programs").with_name("zraft-node"))])
     assert how_to_run("zraft-cli") == "'my programs/zraft-cli'"
-
-
-@pytest.mark.parametrize(
-    ("text", "shown"),
-    [
-        ("run `zraft-cli health`, or `zraft-cli`", "run `env/bin/zraft-cli health`, or `env/bin/zraft-cli`"),
-        ("`zraft-cli export | zraft-cli import`", "`env/bin/zraft-cli export | env/bin/zraft-cli import`"),
-        ("`HOME/bin/zraft-node HOME/configs/n1.yaml`", "`bin/zraft-node configs/n1.yaml`"),
-        ("zraft-cli: `zraft-client` in HOME/data", "zraft-cli: `zraft-client` in HOME/data"),
-    ],
-)
-def test_only_commands_in_backticks_are_rewritten(home, text, shown):
-    install(home / "env/bin")
-    assert runnable(text.replace("HOME", str(home))) == shown.replace("HOME", str(home))
-
-
-def test_the_log_of_a_node_has_runnable_commands(home):
-    install(home / "env/bin")
-    assert Formatter().format(logging.makeLogRecord({"msg": "`zraft-cli health`"})) == "`env/bin/zraft-cli health`"
