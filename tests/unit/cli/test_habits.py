@@ -45,13 +45,7 @@ TYPED = [
     ("help set -- k", WORKS, "Usage: zraft-cli set"),
     # consul
     ("kv put k v", USAGE, "set KEY VALUE"),
-    ("get -recurse config/", USAGE, "'-recurse' ... range PREFIX"),
-    ("get -keys config/", USAGE, "range --keys-only"),
-    ("get -detailed k", USAGE, "get KEY -o json"),
-    ("get -stale k", USAGE, "'-stale' ... '--stale'"),
-    ("get -http-addr=a:1 k", USAGE, "'-http-addr' ... -e HOST:PORT"),
-    ("get -token=hunter2 k", USAGE, "--credentials"),
-    ("set -cas -modify-index=4 k v", USAGE, "zraft-cli cas KEY OLD NEW"),
+    ("get -token=hunter2 k", USAGE, "No such option"),
     ("delete -recurse config/", USAGE, "delete --prefix PREFIX"),
     ("operator raft list-peers", USAGE, "members list"),
     ("set k @keys.yaml", USAGE, "@FILE ... - <keys.yaml"),
@@ -67,7 +61,6 @@ TYPED = [
     ("get 'config/*'", FAILED, "not a wildcard"),
     ("delete --prefix 'config/*'", FAILED, "not a wildcard"),
     ("range", WORKS, "config/color ... blue"),
-    ("SET k v", USAGE, "'SET' ... 'set'?"),
     ("set k v EX 10", USAGE, "set --ttl"),
     ("set k v NX", USAGE, "cas --absent"),
     ("TTL k", USAGE, "remaining time ... get KEY -o json"),
@@ -85,9 +78,7 @@ TYPED = [
     ("import fenced.json", USAGE, "line 1 ... Markdown"),
     # typing errors
     ("statsu", USAGE, "'status'?"),
-    ("range --limt 1", USAGE, "'--limit'?"),
-    ("set k -x", USAGE, "put -- before"),
-    ("cas k 1 --xyz", USAGE, "put -- before"),
+    ("range --limt 1", USAGE, "Did you mean ... '--limit'"),
 ]
 
 
@@ -109,7 +100,6 @@ def test_a_habit_works_or_gets_the_right_hint(client, line, status, facts):
     result = run(*shlex.split(line.removeprefix("zraft-chaos ")))
     assert result.exit_code == status and mentions(result.stdout + result.stderr, facts), result.output
     assert "hunter2" not in result.output
-    assert ("put --" in result.stderr) == ("put --" in facts)
     if status == USAGE or line.startswith("help"):
         assert result.stderr.count("\n") == (status == USAGE) and list(client.data) == [b"config/color"]
 

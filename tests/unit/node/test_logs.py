@@ -139,7 +139,7 @@ while writer.is_alive():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_no_level_repetition_or_reload_drops_or_rewrites_an_audit_record(tmp_path, form):
+def test_no_level_repetition_or_reload_drops_an_audit_record(tmp_path, form):
     with open(tmp_path / "log", "w") as file:
         subprocess.run([sys.executable, "-c", WHILE_RELOADING, form], stderr=file, env={"PATH": ""}, check=True)
     numbers = re.findall(r"audit: (\d+) `zraft-cli status`", (tmp_path / "log").read_text())
