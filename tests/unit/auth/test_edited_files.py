@@ -13,6 +13,8 @@ from zraft.protocol.kinds import Role
 
 SAVED = {
     "UTF-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "UTF-16-LE": lambda text: text.encode("utf-16-le"),
+    "UTF-16-BE": lambda text: text.encode("utf-16-be"),
     "indentation": lambda text: textwrap.indent(text, "  ").encode(),
 }
 
@@ -37,8 +39,15 @@ def test_credentials_are_read(clients, monkeypatch, form):
 @pytest.mark.parametrize("form", SAVED)
 def test_a_list_that_released_nodes_reject_is_rejected_with_the_cause(clients, form):
     clients.write_bytes(SAVED[form](clients.read_text()))
-    with pytest.raises(ConfigError, match=f"clients:.*{form}"):
+    with pytest.raises(ConfigError, match=f"clients:.*{form.removesuffix('-LE').removesuffix('-BE')}"):
         directory.read_clients(clients.parent)
+
+
+def test_a_list_in_utf_16_is_not_edited(clients):
+    clients.write_bytes(saved := SAVED["UTF-16"](clients.read_text()))
+    with pytest.raises(ConfigError, match="UTF-16"):
+        directory.remove(clients.parent, "web")
+    assert clients.read_bytes() == saved
 
 
 def test_a_mistake_in_one_line_does_not_block_revocation(clients):
@@ -59,8 +68,6 @@ def test_revocation_does_not_leave_the_key_valid_under_another_name(clients):
 @pytest.mark.parametrize(
     ("save", "cause"),
     [
-        (lambda text: text.encode("utf-16-le"), "UTF-16"),
-        (lambda text: text.encode("utf-16-be"), "UTF-16"),
         (lambda text: textwrap.indent(text, "\x1b[37m").encode(), "color codes"),
         (lambda text: text.replace("cluster ", "\x1b[31mcluster\x1b[m ").encode(), "color codes"),
     ],

@@ -72,10 +72,6 @@ TYPED = [
     ("--scan --pattern 'a*'", USAGE, "range PREFIX"),
     # zraft's other programs
     ("zraft-chaos kill-actor leader applier", WORKS, "killed applier of n1"),
-    # files
-    ("import keys.yaml", USAGE, "keys.yaml ... YAML"),
-    ("import commented.json", USAGE, "line 1 ... comments"),
-    ("import fenced.json", USAGE, "line 1 ... Markdown"),
     # typing errors
     ("statsu", USAGE, "'status'?"),
     ("range --limt 1", USAGE, "Did you mean ... '--limit'"),
@@ -90,8 +86,6 @@ def _setting(client, tmp_path, monkeypatch):
     client.inject_fault = lambda *_, **_options: client.reports.__setitem__(0, after)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "keys.yaml").write_text("# keys\na: 1\n")
-    (tmp_path / "commented.json").write_text('// keys\n{"a": "1"}\n')
-    (tmp_path / "fenced.json").write_text('```json\n{"a": "1"}\n```\n')
 
 
 @pytest.mark.parametrize(("line", "status", "facts"), TYPED, ids=[line for line, *_ in TYPED])

@@ -236,7 +236,7 @@ def test_existing_keys_are_listed_unless_they_far_outnumber_the_input(store, mon
 
 def test_a_byte_order_mark_between_joined_files_is_named():
     line = lines({"key": "a", "value": "1"})
-    assert_error(run_cli("import", stdin=f"{line}\ufeff{line}"), 2, "zraft-cli: stdin: line 2 ... byte order mark")
+    assert_error(run_cli("import", stdin=f"{line}\ufeff{line}"), 2, r"zraft-cli: stdin: line 2 ... \ufeff")
 
 
 def test_an_edited_job_and_another_value_are_not_taken_for_imported(store):

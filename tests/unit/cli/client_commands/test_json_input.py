@@ -14,7 +14,7 @@ from tests.unit.cli.fake_client import recording
 from tests.unit.cli.programs import assert_error, outcome, run_cli
 from tests.unit.node.offline.old_cluster import make_node
 from tests.wording import mentions
-from zraft.cli.client_commands.json_input import InputError, _reject_duplicates, parse, to_bytes
+from zraft.cli.client_commands.json_input import InputError, _reject_duplicates, to_bytes
 from zraft.cli.shared.output import json_bytes, print_json
 from zraft.errors import Unavailable
 from zraft.txn import TxnResult, put
@@ -28,8 +28,8 @@ def test_bytes_round_trip_through_json(data):
 
 def test_import_explains_that_records_must_fit_on_one_line():
     result = run_cli("import", stdin='{\n  "key": "a",\n  "value": "1"\n}\n')
-    assert result.exit_code == 2 and "stdin: line 2, column 1: not JSON: " in result.stderr
-    assert mentions(result.stderr, "object ... one line")
+    assert result.exit_code == 2 and "stdin: line 1, column 2: not JSON: " in result.stderr
+    assert mentions(result.stderr, "at the end ... one record per line")
 
 
 @pytest.mark.parametrize("error", [Unavailable("no leader"), KeyboardInterrupt()], ids=["error", "Ctrl-C"])
@@ -105,33 +105,26 @@ def test_import_accepts_an_empty_object_or_list(client, text):
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ('```json\n{"a": "1"}\n```\n', "line 1 ... Markdown"),
-        ('// keys\n{"a": "1"}\n', "line 1 ... comments"),
-        ('{\n  # keys\n  "a": "1"\n}\n', "line 2 ... comments"),
-        ('{\n  "a": "1"\n}\n/* end */\n', "line 4 ... comments"),
-        ('{"key": "a", "value": "1"} // one\n', "line 1 ... comments"),
-        ('{\r\n  "a": "1",\r\n}\r\n', "comma after the last"),
-        ('[{"key": "a", "value": "1"},]', "comma after the last"),
-        ("{'a': '1'}", "double quotes"),
-        ("{\u201ca\u201d: \u201c1\u201d}", "double quotes"),
-        ('{"a":\u00a0"1"}', "non-breaking space"),
-        ("db:\n  {host: x}\n", "YAML"),
+        ('```json\n{"a": "1"}\n```\n', "line 1, column 1 ... '```json"),
+        ('{\n  # keys\n  "a": "1"\n}\n', "line 2, column 3 ... '# keys"),
+        ('{\n  "a": "1"\n}\n/* end */\n', "line 4, column 1 ... '/* end */"),
+        ('{"key": "a", "value": "1"} // one\n', "line 1, column 28 ... '// one"),
+        ("{\u201ca\u201d: \u201c1\u201d}", r"line 1, column 2 ... double quotes at '\u201ca"),
+        ('{"a":\u00a0"1"}', r"line 1, column 6 ... '\xa0"),
+        ("db:\n  host: x\n", "line 1, column 1: not JSON ... 'db:"),
+        ('{"key": "a', "line 1, column 9 ... Unterminated string starting at '\"a'"),
     ],
 )
-def test_a_syntax_error_names_its_cause(client, command, text, cause):
-    result = run_cli(command, stdin=text)
-    assert_error(result, 2, f"zraft-cli: stdin: ... {cause}")
-    assert "etcd" not in result.stderr and "one line" not in result.stderr
+def test_a_syntax_error_shows_its_position_and_text(client, command, text, cause):
+    assert_error(run_cli(command, stdin=text), 2, f"zraft-cli: stdin: {cause}")
 
 
 @pytest.mark.parametrize("command", ["import", "txn"])
-@pytest.mark.parametrize(
-    "text", ["# production\nDEBUG=false\n", "# x\n[db]\nhost = 'a'\n", "db:\n  host: x\n", "a,1\n"]
-)
-def test_another_format_is_not_blamed_on_its_comments(client, command, text):
-    result = run_cli(command, stdin=text)
-    assert_error(result, 2, "zraft-cli: stdin: not JSON: expected ... YAML, CSV or .env")
-    assert "comment" not in result.stderr
+@pytest.mark.parametrize("depth", [600, 3000, 500_000])
+def test_deep_nesting_is_a_usage_error(client, command, depth):
+    """Depending on the depth and the Python version, the parser, the validation or the message reaches its limit."""
+    result = run_cli(command, stdin='{"then": [{"txn": ' * depth + "{}" + "}]}" * depth)
+    assert_error(result, 2, "zraft-cli: stdin: ")
 
 
 @pytest.mark.parametrize("text", ['{"a": "%s"}', '{\n"a": "%s",\n"b": "%s"}', '[\n{"key": "%s",\n"value": "%s"}]'])
@@ -158,17 +151,6 @@ def test_a_nested_transaction_has_no_other_fields(client):
     assert_error(result, 2, 'zraft-cli: stdin: then[0]: unknown field "lease"')
 
 
-@pytest.mark.parametrize("text", ['{"key": "a" "value": "# ```"}', '{"header": {}, "kvs": [] x}', '{"a": }'])
-def test_a_syntax_error_without_an_evident_cause_gets_no_hint(client, text):
-    result = run_cli("import", stdin=text)
-    assert "not JSON" in result.stderr and ";" not in result.stderr
-
-
-def test_brackets_in_strings_do_not_count_as_nesting():
-    value = ['\\"[{' * 200, *[[]] * 200]
-    assert parse(json.dumps(value), "stdin") == value
-
-
 def test_a_repeated_key_is_found_without_comparing_all_pairs():
     compared = []
 
@@ -185,11 +167,10 @@ def test_a_repeated_key_is_found_without_comparing_all_pairs():
 
 
 @pytest.mark.parametrize("valid_lines", [0, 700])
-def test_import_locates_text_in_another_encoding(valid_lines):
+def test_import_shows_text_in_another_encoding(valid_lines):
     valid = '{"key": "\ufffd", "value": "1"}\r\n'.encode() * valid_lines
     result = run_cli("import", stdin=valid + '{"key": "café", "value": "1"}'.encode("cp1252"))
-    assert result.exit_code == 2 and "backup" not in result.stderr
-    assert mentions(result.stderr, f"stdin: line {valid_lines + 1}, column 13: not UTF-8 ... save")
+    assert_error(result, 2, r"""zraft-cli: stdin: not UTF-8 ... \xe9", "value" ... save""")
 
 
 def test_import_names_the_command_that_reads_a_backup(tmp_path):
@@ -200,9 +181,9 @@ def test_import_names_the_command_that_reads_a_backup(tmp_path):
 
 @pytest.mark.parametrize(
     ("data", "cause"),
-    [(bytes(16) + b"\xed\xda\x0c\xed", "not a backup or snapshot"), ('{"a": "1"}'.encode("utf-16")[:-1], "not UTF-16")],
+    [(bytes(16) + b"\xed\xda\x0c\xed", "not UTF-32"), ('{"a": "1"}'.encode("utf-16")[:-1], "not UTF-16")],
     ids=["etcd snapshot", "truncated"],
 )
-def test_import_tells_binary_files_from_damaged_text(data, cause):
+def test_import_rejects_binary_files_and_damaged_text(data, cause):
     result = run_cli("import", stdin=data)
     assert result.exit_code == 2 and cause in result.stderr

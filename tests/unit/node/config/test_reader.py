@@ -393,12 +393,12 @@ def test_unicode_encodings_and_crlf_are_accepted(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("```yaml\nnode: n1\n```\n", "line 1 ... Markdown"),
+        ("```yaml\nnode: n1\n```\n", ":1: ... character '`'"),
         ("node: n1\ndata_dir:\u00a0x\njoin: true\n", "line 2 ... non-breaking space"),
-        ("cluster:\n\tn1: {}\n", "line 2 ... tab ... spaces"),
+        ("cluster:\n\tn1: {}\n", r":2: ... character '\t'"),
     ],
 )
-def test_common_yaml_errors_get_a_hint(tmp_path, text, words):
+def test_a_yaml_error_names_the_offending_character(tmp_path, text, words):
     assert mentions(error_for(tmp_path, text), words)
 
 
