@@ -18,8 +18,8 @@ pytestmark = pytest.mark.unforked  # zraft-chaos finds a node by its command lin
 PAGE = (ROOT / "docs/tutorials/raft.md").read_text("utf-8")
 # With the page's 150 to 300 ms, a busy machine would cause elections. Longer timeouts only lengthen the reader's waits.
 ELECTION_TIMEOUT_MS = [400, 800]
-# `status` abbreviates its table on a terminal, which is what the page shows.
-CLI_ON_A_TERMINAL = "import sys; sys.stdout.isatty = lambda: True; from zraft.cli.main import main; main()"
+# `status` abbreviates its table on a terminal, which is what the page shows. The import may replace sys.stdout.
+CLI_ON_A_TERMINAL = "import sys; from zraft.cli.main import main; sys.stdout.isatty = lambda: True; main()"
 
 
 def split_status(output):
