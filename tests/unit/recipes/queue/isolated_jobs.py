@@ -85,8 +85,20 @@ class Jobs:
         self.note("subprocess", int(subprocess.check_output("sleep 60 >/dev/null & echo $!", shell=True)))
         self.raises(job)
 
-    def runs_a_subprocess(self, job):
-        subprocess.run(["true"])
+    def fails_after_done(self, job):
+        job.done()
+        self.fails_with_an_orphan(job)
+
+    def leaves_a_zombie(self, job):
+        os.waitid(os.P_PID, os.spawnlp(os.P_NOWAIT, "true", "true"), os.WEXITED | os.WNOWAIT)
+
+    def uses_a_pool(self, job):
+        with multiprocessing.get_context("forkserver").Pool(1) as pool:
+            pool.apply(os.getpid)
+
+    def leaves_a_session(self, job):
+        self.reader = subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True)
+        self.note("subprocess", self.reader.pid)
 
     def recycles(self, job):
         job.done()

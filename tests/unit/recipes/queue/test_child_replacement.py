@@ -1,6 +1,8 @@
 """What happens to a child process and its subprocesses after a job has failed, and what the log says."""
 
 import logging
+import os
+import sys
 
 import pytest
 
@@ -9,7 +11,7 @@ from tests.unit.recipes.queue.children import dead_letters, eventually, filled, 
 from zraft.recipes.queue.delivery import Delivery
 from zraft.recipes.queue.isolation import parent, process, replacement
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 jobs, store = children.jobs, children.store
 
 
@@ -25,10 +27,10 @@ def child_numbers(client, jobs, *values):
     return list(map(jobs.notes("loading").index, jobs.notes("started")))
 
 
-@pytest.mark.parametrize("on_load", [None, "runs_a_subprocess"])
+@pytest.mark.parametrize("on_load", [None, "leaves_a_subprocess"])
 def test_a_child_is_replaced_if_that_is_affordable_or_it_keeps_failing(client, jobs, on_load):
     jobs.on_load = on_load
-    first, second = ["registers_an_exit_handler", "healthy", "raises"], ["raises", "healthy"] * 3
+    first, second = ["registers_an_exit_handler", "leaves_a_zombie", "raises"], ["raises", "healthy"] * 3
     assert child_numbers(client, jobs, *first, *second, *["raises"] * 3, "healthy") == [0] * 3 + [1] * 9 + [2]
     assert jobs.notes("exited") == [True]
 
@@ -59,10 +61,30 @@ def test_some_failures_end_the_child_before_the_retry_whatever_that_costs(client
     assert child_numbers(client, jobs, "raises", job, "healthy") == [0, 1, 2]
 
 
-def test_a_failure_also_ends_the_processes_of_earlier_jobs(client, jobs):
-    with working(filled(client, "raises", "leaves_a_subprocess", "raises", "healthy"), jobs):
+@pytest.mark.parametrize("first", ["leaves_a_subprocess", "leaves_a_session", "fails_after_done"])
+def test_the_processes_of_successful_jobs_are_spared(client, jobs, first):
+    with working(filled(client, first, "raises", "fails_with_an_orphan", "healthy"), jobs):
         eventually(lambda: jobs.notes("healthy"))
+        assert list(map(is_running, jobs.notes("subprocess"))) == [True, True]
+
+
+def test_a_child_is_replaced_again_once_the_processes_of_earlier_jobs_have_ended(client, jobs):
+    queue = filled(client, "leaves_a_subprocess", "healthy")
+    with working(queue, jobs):
+        eventually(lambda: jobs.notes("healthy"))
+        os.kill(*jobs.notes("subprocess"), 9)
         eventually(lambda: not is_running(*jobs.notes("subprocess")))
+        queue.put("fails_with_an_orphan")
+        eventually(lambda: len(jobs.notes("loading")) == 2)
+
+
+def test_a_pool_that_has_ended_does_not_keep_the_child(client, jobs):
+    assert child_numbers(client, jobs, "uses_a_pool", "raises", "healthy") == [0, 0, 1]
+
+
+def test_a_child_stays_if_its_processes_cannot_be_listed(client, jobs, monkeypatch):
+    monkeypatch.setattr(replacement, "_read", lambda path: b"")
+    assert child_numbers(client, jobs, "raises", "healthy") == [0, 0]
 
 
 @pytest.mark.parametrize(("job", "timeout"), [("raises", None), ("waits", 0.1)])
