@@ -1,6 +1,6 @@
 """The query WAITERS, which the protocol has for other clients. zraft's own commands use QUEUES."""
 
-from zraft.client.core.requests import query
+from zraft.client.core.request_types import query
 from zraft.protocol.query_schema import MAX_QUEUE_NAMES, Query
 
 

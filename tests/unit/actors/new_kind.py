@@ -24,7 +24,7 @@ def main():
     import_edited("zraft.actors.frontend.handlers", lambda source: source + HANDLER)
 
     from tests.unit.actors.frontend_harness import FORBIDDEN, OK, UNKNOWN, FrontendHarness
-    from zraft.client.core.requests import Request, failure
+    from zraft.client.core.request_types import Request, failure
     from zraft.errors import OutcomeUnknown
     from zraft.messages import AccessListUpdate, ClientRights, Responses, TransferLeadership
     from zraft.protocol.kinds import LimitClass, RequestKind, Role

@@ -2,7 +2,7 @@
 
 from tests.unit.client.machine_session import MachineSession
 from zraft import Client
-from zraft.client.core.requests import rejection
+from zraft.client.core.request_types import rejection
 from zraft.errors import OutcomeUnknown
 from zraft.protocol.kinds import RequestKind
 

@@ -6,7 +6,7 @@ from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, ok
 from tests.unit.client.two_clusters import NEXT, Clusters
 from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS, ASK_STRAY_SECONDS, ELECTION_SECONDS
 from zraft.client.core.cluster_round import RESPONSE_SECONDS
-from zraft.client.core.requests import READ_ANYTHING
+from zraft.client.core.request_types import READ_ANYTHING
 from zraft.errors import Unavailable
 from zraft.protocol.kinds import RequestKind
 

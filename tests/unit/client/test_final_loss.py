@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from zraft.client.core.leases import KeptLease, KeptLeases
+from zraft.client.core.renewals import KeptLease, KeptLeases
 from zraft.client.core.validity import Loss
 from zraft.client.leases import HeldLease
 

@@ -7,7 +7,7 @@ from math import inf
 import zraft
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.core import removals
-from zraft.client.core.leases import GuardedKey, KeptLease, revoke
+from zraft.client.core.renewals import GuardedKey, KeptLease, revoke
 from zraft.protocol.limits import SESSION_TIMEOUT_MS
 from zraft.recipes import AsyncLock, AsyncQueue
 

@@ -7,7 +7,7 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.client.scripted_cluster import BUSY, UNKNOWN, A, Script, ok
 from zraft import txn
-from zraft.client.core.leases import renew
+from zraft.client.core.renewals import renew
 from zraft.client.core.renumbering import PLACEHOLDER, PLACEHOLDER_RESULT
 from zraft.client.txn import transaction
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable

@@ -7,8 +7,8 @@ import pytest
 from tests.unit.client.queueing_node import QueueingNode
 from zraft import OutcomeUnknown, Unavailable
 from zraft.client import requests
-from zraft.client.core.leases import renew
-from zraft.client.core.requests import Origin
+from zraft.client.core.renewals import renew
+from zraft.client.core.request_types import Origin
 from zraft.client.core.throttle import Throttle
 from zraft.flow import limits
 from zraft.protocol.kinds import RequestKind
