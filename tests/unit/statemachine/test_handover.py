@@ -11,7 +11,7 @@ from zraft.protocol.key_layout import claimed_item
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.protocol.txn_schema import fields_of_handover
-from zraft.statemachine import capacity, machine, write_set
+from zraft.statemachine import capacity, machine, quota, write_set
 from zraft.statemachine.handover import as_handover
 
 LEASES = [1, 2, 3]
@@ -79,6 +79,22 @@ def test_a_handover_needs_level_5():
     user = with_items(b"a", b"b", level=4)
     user.do(Op.TRANSACTION, (), ((1, b"q/claims/a", b"", LEASE, False),), ())
     assert user.do(Op.TRANSACTION, *handovers(user)[0])[1] == "unknown operation 6 in a transaction"
+
+
+@pytest.mark.parametrize("scope", ["store", "prefix"])
+def test_a_full_reserve_rejects_a_handover_whose_next_claim_is_larger(recognized, monkeypatch, scope):
+    monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 0)
+    monkeypatch.setattr(quota, "MIN_PREFIX_RESERVE_BYTES", 0)
+    user = with_items(b"a", b"b" * 2000)
+    take(user)
+    if scope == "store":
+        user.machine.set_quota(1)
+    else:
+        user.raw(encode_quota_entry(b"q/", 1))
+    before = user.values()
+    result = user.do(Op.TRANSACTION, *handovers(user)[0])
+    assert result[0] == ResultCode.BAD_COMMAND and result[1].startswith(f"quota exceeded: the {scope}")
+    assert len(recognized) == 1 and user.values() == before
 
 
 def random_command(rng, held):
