@@ -1,7 +1,6 @@
 """Concurrent range reads of several pages: their order, their memory, and the requests beside them."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
@@ -188,37 +187,19 @@ async def test_a_json_list_counts_while_it_is_encoded_and_is_not_dropped_afterwa
 
 
 @with_api
-async def test_first_pages_are_large_only_while_lists_arrive_fast(client, api, monkeypatch):
-    async def small_first_pages(count, seconds=0.0):
-        """Read lists at the same time, and return how many of them needed a second page."""
-        joined.clear()
-        clock.step = seconds
-        await assert_complete([start_list(api) for _ in range(count)])
-        return len(joined)
+async def test_first_pages_stay_small_after_fast_lists(client, api, monkeypatch):
+    """They do not queue and have a short timeout, so large ones would fail as soon as the link slows down."""
 
-    def now():
-        clock.now += clock.step
-        return clock.now
+    async def record(step, *arguments):
+        response = await execute(step, *arguments)
+        if isinstance(response, Rows) and response and response[0][0] == b"k00":
+            first_page_keys.append(len(response))
+        return response
 
-    clock, joined, join = SimpleNamespace(now=0.0, step=0.0), [], reader.RangeReader._join
-    monkeypatch.setattr(reader, "monotonic", now)
-    monkeypatch.setattr(reader.RangeReader, "_join", lambda *args: joined.append(None) or join(*args))
     monkeypatch.setattr(reader, "FIRST_PAGE_BYTES", ENTRY_BYTES)
     monkeypatch.setattr(pages, "PAGE_ENTRIES", KEYS)
-    monkeypatch.setattr(lists, "MAX_LARGE_FIRST_PAGES", 4)
     (await filled(client, api)).is_open.set()
-    assert [await small_first_pages(1) for _ in range(3)] == [1, 0, 0]
-    assert [await small_first_pages(6) for _ in range(2)] == [5, 2]
-    assert [await small_first_pages(1, seconds) for seconds in (0.6, 0.2, 0.0, 0.0)] == [0, 1, 1, 0]
-
-
-@with_api
-async def test_a_canceled_list_leaves_the_window_of_first_pages(client, api, monkeypatch):
-    link, window = await filled(client, api), api._load.large_first_pages
-    window.size = 1
-    task = call(api, "kv/range", key=b"k10", range_end=b"l")
-    await until(lambda: link.stalled)
-    assert not window.has_room
-    task.cancel()
-    await asyncio.wait([task])
-    assert window.in_flight == 0
+    first_page_keys, execute, client._execute = [], client._execute, record
+    for _ in range(2):
+        await assert_complete([start_list(api) for _ in range(10)])
+    assert first_page_keys == [1] * 20
