@@ -178,7 +178,8 @@ def test_a_double_click_acts_once(scene, page, action):
     for click_count in (1, 2):  # the page has changed by the second click
         page.mouse.down(click_count=click_count)
         page.mouse.up(click_count=click_count)
-        expect(page.get_by_text(action.success)).to_be_visible()
+        # A closed dialog with the same text stays in the page until its `close` event.
+        expect(page.get_by_text(action.success).locator("visible=true")).to_be_visible()
         scene.settle()
     assert len(scene.posts) == 1
 
