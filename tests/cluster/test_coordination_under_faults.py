@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from tests.cluster.faults import LONG_SECONDS, all_faults
-from zraft import AsyncClient, LeaseNotFound, LockLost, OutcomeUnknown, Unavailable, ZraftError
+from zraft import AsyncClient, LeaseNotFound, LockBroken, LockLost, OutcomeUnknown, Unavailable, ZraftError
 from zraft.recipes import AsyncLock, AsyncQueue
 
 TTL_SECONDS = 2.0
@@ -26,6 +26,7 @@ class Workload:
         self.over = False
         self.holders = 0
         self.fenced_off = 0
+        self.broken = 0
         self.tokens = []  # in the order in which the writes took effect
         self.leases = {}  # key -> (request time, response time)
         self.ended = {}
@@ -34,14 +35,16 @@ class Workload:
         self.perhaps_confirmed = set()
 
     async def hold_locks(self, client):
-        async with AsyncLock(client, "guard", ttl=TTL_SECONDS) as lock:
-            self.holders += 1
-            try:
+        try:
+            async with AsyncLock(client, "guard", ttl=TTL_SECONDS) as lock:
+                self.holders += 1
                 for _ in range(3):
                     await client.set("guarded", str(lock.token), fence=lock)
                     await asyncio.sleep(0.02)
-            except LockLost:
-                self.fenced_off += 1
+        except LockLost:
+            self.fenced_off += 1
+        except LockBroken:  # lost after the last write was sent, so that only the release can report it
+            self.broken += 1
 
     async def watch_guarded(self, client):
         async for change in await client.watch("guarded", since=0):
@@ -145,8 +148,9 @@ def test_nothing_is_held_twice_or_lost(make_cluster, seed, seconds):
     workload = asyncio.run(run(cluster, seed, seconds))
     cluster.wait_converged()
     print(
-        f"\n{workload.holders} holders, {workload.fenced_off} fenced off; {len(workload.ended)} leases ended; "
-        f"{len(workload.added)} jobs, {len(workload.perhaps_confirmed)} of unknown outcome"
+        f"\n{workload.holders} holders, {workload.fenced_off} fenced off, {workload.broken} broken; "
+        f"{len(workload.ended)} leases ended; {len(workload.added)} jobs, "
+        f"{len(workload.perhaps_confirmed)} of unknown outcome"
     )
     assert workload.tokens == sorted(workload.tokens), "a write with an older token took effect after one with a newer"
     for key, (asked, answered) in workload.leases.items():
