@@ -142,7 +142,7 @@ def test_a_worker_that_has_lost_its_job_changes_neither_revenue_nor_marker(clust
 
 @pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])
 def test_two_queues_stop_together(cluster, ending):
-    code = (EXAMPLES / "two_queues.py").read_text("utf-8")
+    [code] = [block for block in BLOCKS if "def serve" in block]
     code += f"""
 import os, signal, sys, zraft
 with zraft.Client() as client:
