@@ -8,12 +8,13 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.compatibility.released import WITHOUT_ARCHIVES, releases_since, unpack_released_code
+from tests.compatibility.released import PREVIOUS, WITHOUT_ARCHIVES, releases_since, unpack_released_code
 
 
-def archives_since(first: str, name: str) -> dict[str, Path]:
-    """Return the path of an archive for each release from `first` on that has its own."""
-    versions = [version for version in releases_since(first) if version not in WITHOUT_ARCHIVES]
+def archives_since(first: str, name: str, last: str = PREVIOUS) -> dict[str, Path]:
+    """Return the path of an archive for each release from `first` to `last` that has its own."""
+    omitted = WITHOUT_ARCHIVES.union(releases_since(last)[1:])
+    versions = [version for version in releases_since(first) if version not in omitted]
     return {version: Path(__file__).parent / "data" / f"{name}-{version}.tar.gz" for version in versions}
 
 

@@ -1,4 +1,4 @@
-"""Generates the stored data of a release from 0.4.0 on, by running warehouse.py with its client, nodes and gateway.
+"""Generates the stored data of 0.4.0 to 0.8.0, by running warehouse.py with their clients, nodes and gateways.
 
 `data/warehouse_data-VERSION.tar.gz` contains:
 
@@ -30,7 +30,8 @@ from tests.compatibility.released import Cluster, cli, interpreter, using
 from tests.interop.gateways import Gateways
 from zraft.local.cluster import eventually
 
-ARCHIVES = archives_since("0.4.0", "warehouse_data")
+ARCHIVES = archives_since("0.4.0", "warehouse_data", last="0.14.0")
+"""Later releases open a `Stock`, but do not create one, because it has sets."""
 
 PREFIXES = ("warehouse/in-snapshot", "warehouse/in-log")
 QUOTA_BYTES = 1 << 20
