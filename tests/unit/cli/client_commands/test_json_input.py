@@ -120,6 +120,15 @@ def test_a_syntax_error_shows_its_position_and_text(client, command, text, cause
 
 
 @pytest.mark.parametrize("command", ["import", "txn"])
+@pytest.mark.parametrize("text", ["%s\n", "secret %s\n", "7%s\n", '{"a": %s}'])
+def test_a_syntax_error_shows_no_part_of_a_secret_key(client, command, text):
+    secret = "Qw-9{*QiTwu/wv/5*>aC7]v?]G+.fSko3M?A}9va"
+    result = run_cli(command, stdin=text % secret)
+    assert_error(result, 2, "zraft-cli: stdin: line 1")
+    assert secret[:4] not in result.stderr
+
+
+@pytest.mark.parametrize("command", ["import", "txn"])
 @pytest.mark.parametrize("depth", [600, 3000, 500_000])
 def test_deep_nesting_is_a_usage_error(client, command, depth):
     """Depending on the depth and the Python version, the parser, the validation or the message reaches its limit."""
