@@ -92,6 +92,13 @@ def test_an_unknown_time_left_needs_a_choice(store, fields):
     assert (left(store, "a"), left(store, "b")) == (None, pytest.approx(3600, abs=5))
 
 
+def test_skip_leased_omits_keys_whose_time_left_is_known(store):
+    leased = {"key": "session", "value": "1", "lease": 7, "ttl": 60, "left": 30}
+    result = run_cli("import", "--skip-leased", "-o", "json", stdin=lines({"key": "a", "value": "1"}, leased))
+    assert json.loads(result.stdout) == {"imported": 1, "skipped": 1}
+    assert dict(store.range("")) == {b"a": b"1"}
+
+
 def test_keys_that_end_or_change_during_an_export_can_be_imported(store, monkeypatch):
     def show_lease(lease, show=store.show_lease, **options):
         if store.delete("app/ended"):
