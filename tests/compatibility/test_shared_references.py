@@ -1,4 +1,4 @@
-"""The previous release shares an object until its state holds a mutable object twice. Then that release stops."""
+"""0.14.0 shares an object until its state holds a mutable object twice. Then that release stops."""
 
 import pytest
 
@@ -47,11 +47,11 @@ class Seen:
 
 
 @pytest.fixture(scope="module")
-def programs(released_code, tmp_path_factory):
+def programs(releases, tmp_path_factory):
     (folder := tmp_path_factory.mktemp("application")).joinpath("orders.py").write_text(SOURCE)
     with Cluster(CURRENT_CODE, nodes=1) as cluster:
         cluster.start()
-        with interpreter(released_code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+        with interpreter(releases["0.14.0"], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             for program in (old, new):
                 program(f"import_module('sys').path.append({str(folder)!r}), (app := import_module('orders')).__name__")
             yield old, new
@@ -134,14 +134,14 @@ def test_a_log_and_a_checksum_after_a_split_checkpoint_open(pair, is_published):
     assert (new("replica.call.unpaid()"), error_of(new)) == (4, None)
 
 
-def test_an_object_with_sets_that_the_previous_release_has_created_works_in_both(pair):
+def test_an_object_with_sets_that_the_old_release_has_created_works_in_both(pair):
     for number, program in enumerate(pair, 1):
         open_in(program, cls="Seen")
         assert program(f"replica.call.add({{'a', 'b{number}'}}), replica.checkpoint()") == [number + 1, None]
     assert list(map(error_of, pair)) == [None, None]
 
 
-def test_the_previous_release_may_pass_a_set_to_an_object_that_refuses_them(pair):
+def test_the_old_release_may_pass_a_set_to_an_object_that_refuses_them(pair):
     old, new = pair
     for program in (new, old):
         open_in(program)
