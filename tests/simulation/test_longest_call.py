@@ -45,6 +45,9 @@ BOUNDS = {  # in seconds, in the order of ROUTES
 
 # What a distant client needs in addition, in the order of ROUTES: a handshake takes three, and each attempt takes one.
 ROUND_TRIPS = (6, 6, 10, 10)
+# A former leader that hears its successor redirects to it. The client allows nine for a handshake with that address,
+# and needs six more for two rejections, a new connection to the load balancer, and the call.
+REDIRECTED_ROUND_TRIPS = 15
 ROUND_TRIP_MS = (0, 100, 300)
 
 USUAL = [
@@ -67,6 +70,7 @@ USUAL = [
     ("hang election_timer+transport", "load balancer", None, 0),
     ("hang applier", "load balancer", None, 0),
     ("hang frontend", "forwarded", None, 0),
+    ("hang frontend", "health checks", "stale reads", 0),
 ]
 OTHERS = [cell for cell in product(FAULTS, ROUTES, (None, *LOADS), ROUND_TRIP_MS) if cell not in USUAL]
 
@@ -90,7 +94,9 @@ def bound(fault, route, load, round_trip_ms):
     # A large write could explain a silence, so the client waits longer before it reconnects.
     is_exempt = row is None or (load == "upload" and route == "load balancer" and row in (FREEZE, FRONTEND, FOLLOWER))
     published = inf if is_exempt else BOUNDS[row][column]
-    return min(published, FAULT_SECONDS + FAILOVER) + ROUND_TRIPS[column] * round_trip_ms / 1000
+    is_redirected = (fault, route) == ("cut outward", "load balancer")
+    round_trips = REDIRECTED_ROUND_TRIPS if is_redirected else ROUND_TRIPS[column]
+    return min(published, FAULT_SECONDS + FAILOVER) + round_trips * round_trip_ms / 1000
 
 
 def as_text(seconds):
@@ -146,3 +152,4 @@ def test_the_cluster_reference_has_these_bounds():
     rows = [[row, *map(as_text, bounds)] for row, bounds in BOUNDS.items()]
     rows.append(["*plus this many round trips of the client*", *map(str, ROUND_TRIPS)])
     assert "\n".join(f"| {' | '.join(row)} |" for row in rows) in page
+    assert f"costs {REDIRECTED_ROUND_TRIPS} round trips" in " ".join(page.split())
