@@ -98,7 +98,11 @@ class Trial(ExitStack):
     def console(self):
         url = f"http://127.0.0.1:{self.ports.take()}"
         log = self.start(PROGRAMS / "zraft-web", "-e", self.other.endpoint, *self.credentials, "--listen", url)
-        (token,) = eventually("the console starts", lambda: re.findall(r"token=([\w-]+)", log()), PATIENT_SECONDS)
+        [console] = self.processes
+        eventually("the console starts or exits", lambda: "token=" in log() or console.poll(), PATIENT_SECONDS)
+        if console.poll():
+            return log
+        (token,) = re.findall(r"token=([\w-]+)", log())
         return lambda: fetch(f"{url}/api/cluster", None, {"Authorization": f"Bearer {token}"})
 
     def peer(self):
@@ -151,6 +155,10 @@ def check(trial, kind, name):
     expected = f"{trial.other.endpoint}[^;]*({CLEAR})" if name != "silence" else UNREACHED
     if kind is Trial.link_to_the_leader:
         expected = '"ok": ?true'  # the follower forwards the request instead
+    if kind is Trial.console and trial.auth and name == "echo" and trial.processes[0].poll():
+        # An echo looks like a node without authentication, and a console exits if it learns that as it starts.
+        assert trial.processes[0].returncode == 2 and re.fullmatch(f"zraft-web: {expected}.*\n", report())
+        return
 
     def is_reported():
         text = report()
