@@ -1,10 +1,12 @@
 """Each runbook runs twice: with every step repeated, and with every step interrupted."""
 
+import shutil
 import sys
 from contextlib import ExitStack
 
 import pytest
 
+from tests.cluster.runbooks.manual import ROOT
 from tests.cluster.runbooks.terminal import Operator
 from tests.cluster.runbooks.three_machines import Site
 from tests.compatibility.released import PREVIOUS, unpack_released_code
@@ -38,3 +40,12 @@ def site(tmp_path, operator, cleanup):
 def previous_release(tmp_path_factory):
     """A checkout of the release that rolling upgrades start from."""
     return unpack_released_code(PREVIOUS, tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="session")
+def next_release(tmp_path_factory):
+    """A checkout of the current code, and a version of its own. Just after a release, it would report that one's."""
+    folder, version = tmp_path_factory.mktemp("next"), "99.0.0"
+    shutil.copytree(ROOT / "zraft", folder / "zraft")
+    (folder / "zraft/version.py").write_text(f"__version__ = {version!r}\n")
+    return folder, version

@@ -7,7 +7,6 @@ import signal
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT, blocks
 from tests.compatibility.released import PREVIOUS
-from zraft import __version__
 from zraft.protocol.levels import HIGHEST_LEVEL
 
 
@@ -60,7 +59,8 @@ def test_replace(site, operator):
     site.writer.verify()
 
 
-def test_rolling_upgrade_and_restart(site, operator, previous_release):
+def test_rolling_upgrade_and_restart(site, operator, previous_release, next_release):
+    code, version = next_release
     backup, compare, finalize = operator.steps("Rolling upgrade")
     _, build, switch, restart_node, _ = blocks("Upgrade a machine")
     [switch_back] = blocks("Roll back")
@@ -69,7 +69,7 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
 
     operator.follow(site.own, backup, again="exists")
     for machine in machines:
-        operator.once(machine, build, NEW="second", PATH_OF_THE_CHECKOUT=machine.check_out(ROOT))
+        operator.once(machine, build, NEW="second", PATH_OF_THE_CHECKOUT=machine.check_out(code))
     operator.once(m2, switch + restart_node, NEW="second")
     wait_for(lambda: f"{PREVIOUS} on n1, n3" in operator.run(site.own, compare).output, "a note on the versions")
     operator.once(m2, switch_back + restart_node, OLD="first")
@@ -78,7 +78,7 @@ def test_rolling_upgrade_and_restart(site, operator, previous_release):
         operator.once(machine, switch + restart_node, NEW="second")
     site.expect_voters(n1=m1, n2=m2, n3=m3)  # step 3: a node is ready before the leader has heard from it
     versions = operator.run(site.own, compare).output
-    assert __version__ in versions and PREVIOUS not in versions
+    assert version in versions and PREVIOUS not in versions
     operator.follow(site.own, finalize)
 
     for machine in machines:
