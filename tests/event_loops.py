@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 UNIT_TESTS = Path(__file__).parent / "unit"
-ASYNCIO_ONLY = {"test_node_resources.py", "test_random_requests.py"}
+ASYNCIO_ONLY = {"test_node_resources.py", "test_gateway_random_requests.py"}
 """Heavy tests, for which the loop of the clients makes no difference."""
 
 

@@ -1,6 +1,7 @@
 """The table of requests that a restricted client may and may not send.
 
-tests/unit/auth/test_permitted_requests.py checks it without a cluster, and tests/cluster/test_permissions.py on a node.
+tests/unit/auth/test_access_permitted_requests.py checks it without a cluster, and tests/cluster/test_permissions.py on
+a node.
 """
 
 from itertools import count

@@ -1,4 +1,4 @@
-"""Actors that hang in real nodes. tests/unit/actors/test_stalls.py checks the timing, in virtual time."""
+"""Actors that hang in real nodes. tests/unit/actors/consensus/test_stalls.py checks the timing, in virtual time."""
 
 import time
 

@@ -21,26 +21,26 @@ NAMESAKES = [b"a", b"a/1", b"b", b"j/live/manifest", b"jobs/items/1", b"k", b"n"
 FOREIGN_KEYS = sorted(NEIGHBOURS + NAMESAKES)
 
 MODULES = (
-    "client/test_client_leases.py",
-    "client/test_client_txn.py",
-    "client/test_client_watches.py",
-    "client/test_decoding.py",
-    "client/test_read_only_txn.py",
-    "client/test_reads.py",
-    "client/test_scan.py",
-    "client/test_transact.py",
-    "client/test_write_options.py",
+    "client/test_leases.py",
+    "client/test_txn.py",
+    "client/test_watch.py",
+    "client/test_client_decoding.py",
+    "client/test_txn_read_only.py",
+    "client/test_client_reads.py",
+    "client/test_client_scan.py",
+    "client/test_client_transact.py",
+    "client/test_client_write_options.py",
     "client/test_*sync_client.py",
     "recipes/*",
 )
 
 PLAIN_ONLY = {
-    "recipes/test_real_limits.py::*": "it is slow, and a namespace has the same limits",
+    "recipes/test_recipes_real_limits.py::*": "it is slow, and a namespace has the same limits",
     "recipes/test_pickling.py::*": "the patched constructor would add the prefix to an unpickled client twice",
-    "*/queue/test_child_*.py::*": "its handlers have clients in other processes",
-    "*/replicated/test_checkpoints.py::*": "it is slow, and the same code runs in virtual time",
-    "*/replicated/test_threads.py::test_a_program_that_ends_*": "its client is in another process",
-    "*/replicated/test_transfer.py::*": "only zraft-cli dumps and loads objects, and it has no namespace",
+    "*/queue/isolation/*": "its handlers have clients in other processes",
+    "*/replicated/runtime/test_checkpoints.py::*": "it is slow, and the same code runs in virtual time",
+    "*/replicated/test_replicated_threads.py::test_a_program_that_ends_*": "its client is in another process",
+    "*/replicated/store/test_transfer.py::*": "only zraft-cli dumps and loads objects, and it has no namespace",
 }
 """The tests that do not run in a namespace, as patterns of `FILE::TEST`, and why."""
 

@@ -94,9 +94,9 @@ def test_only_plain_pytest_skips_and_only_for_another_package(tmp_path, module, 
     assert outcome in plain_pytest(*options, "--confcutdir", tmp_path, tmp_path, **variables)[1]
 
 
-@pytest.mark.parametrize("selection", [[], ["-k", "mypy"], ["-m", "thorough"], ["tests/unit/raft/test_guards.py"]])
+@pytest.mark.parametrize("selection", [[], ["-k", "mypy"], ["-m", "thorough"], ["tests/unit/raft/test_raft_guards.py"]])
 def test_plain_pytest_runs_thorough_tests_only_if_they_are_selected(selection):
-    options = "-p", "pytest_timeout", "--collect-only", "-o", "testpaths=tests/unit/raft/test_guards.py"
+    options = "-p", "pytest_timeout", "--collect-only", "-o", "testpaths=tests/unit/raft/test_raft_guards.py"
     status, output = plain_pytest(*options, *selection)
     assert status == 0 and ("test_mypy_rejects" in output) == bool(selection)
 

@@ -9,7 +9,7 @@ import pytest
 from zraft.actors.frontend.handlers import GROUP_HANDLERS, HANDLERS
 from zraft.protocol.kinds import Effect, LimitClass, RequestKind, Role
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 1. User code starts only while its turn or claim is held.
 2. Every turn or claim ends exactly once: none is left at rest, and the end of one never costs another.
 
-Both kinds of client run the same coroutines. `queue/test_claims.py` has the paths that only threads take.
+Both kinds of client run the same coroutines. `queue/test_delivery_claims.py` has the paths that only threads take.
 
 Each recipe runs in virtual time, and is interrupted at the requests and responses that a seed chooses, several times in
 a row. Add a new recipe to the table.

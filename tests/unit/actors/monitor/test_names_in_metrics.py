@@ -14,7 +14,7 @@ from zraft.actors.monitor.names import ALL_QUEUES
 from zraft.actors.monitor.queue_metrics import label_of
 from zraft.messages import QueueReport, QueueRow
 
-RULES = Path(__file__).resolve().parents[3] / "deploy/prometheus/rules.yml"
+RULES = Path(__file__).resolve().parents[4] / "deploy/prometheus/rules.yml"
 STUCK = QueueRow(b"secret-stuck", waiting=5, clients=1, oldest_due_ms=400_000, wait_ms=390_000)
 FAILING = QueueRow(b"secret-failing", waiting=2, dead=3, oldest_due_ms=9_000, failing=2, failing_ms=700_000)
 REPORT = QueueReport((STUCK, FAILING), (QueueRow(b"", waiting=10),), 207, 5_000)

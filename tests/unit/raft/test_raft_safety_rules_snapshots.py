@@ -1,4 +1,4 @@
-"""Rules of docs/internals/safety.md about snapshots. The transfer itself is in test_paper_7_snapshots."""
+"""Rules of docs/internals/safety.md about snapshots. test_snapshots_paper_7_transfer.py has the transfer itself."""
 
 import pytest
 

@@ -14,7 +14,7 @@ from zraft.node.config import load_config
 from zraft.node.ports import Ports
 
 FRAMES = 1_000
-MEASURE = "import sys; from tests.unit.node.test_receive_buffers import measure; measure(sys.argv[1])"
+MEASURE = "import sys; from tests.unit.node.test_ports_receive_buffers import measure; measure(sys.argv[1])"
 
 
 def resident_bytes():

@@ -321,7 +321,7 @@ def test_a_script_without_a_main_guard_gets_advice(client, node, tmp_path):
 @pytest.mark.parametrize("arguments", [["worker.py"], ["-m", "worker"]])
 def test_a_handler_in_the_script_fails_as_in_a_thread(client, node, tmp_path, arguments):
     queue = filled(client, "any")
-    source = Path(__file__).with_name("isolated_jobs.py").read_text().partition("if __name__")[0]
+    source = Path(isolated_jobs.__file__).read_text().partition("if __name__")[0]
     queue_there = f"Queue(zraft.Client({node.endpoint!r}), 'jobs', max_attempts=1)"
     call = f"{queue_there}.work(Jobs('', '.').raises, isolate=True, until_empty=True)"
     (tmp_path / "worker.py").write_text(f"{source}if __name__ == '__main__':\n    {call}")

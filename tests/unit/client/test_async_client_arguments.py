@@ -1,6 +1,6 @@
 """Each argument of the async `transact`, `scan` and `watch` has its effect.
 
-These methods are not plain copies of the blocking ones, so `test_public_methods.py` cannot compare them.
+These methods are not plain copies of the blocking ones, so `test_client_public_methods.py` cannot compare them.
 """
 
 import asyncio

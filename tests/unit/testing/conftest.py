@@ -1,0 +1,1 @@
+from tests.leaks import no_leaks  # noqa: F401
