@@ -1,6 +1,8 @@
 """zraft's own tests. docs/internals/testing.md says how to run and write them.
 
-- `unit/`: mirrors `zraft/`; the tests in `raft/` are named after sections of the Raft paper.
+- `unit/`: mirrors `zraft/`. A file's name begins with its module, its public class or, if it spans modules, its
+  package. The topic follows, in `raft/` often a section of the Raft paper.
+- `unit/fuzz/`: mutated input for the parsers of all packages.
 - `unit/repository/`: import rules, the manual and its site, and the deployment files.
 - `simulation/`: whole clusters in virtual time, and scenarios.
 - `cluster/`: real processes, including the commands and examples of the manual.

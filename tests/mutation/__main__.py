@@ -1,16 +1,16 @@
 """Runs default-tier tests against a seeded random sample of mutants, in a temporary copy of the checkout.
 
 This checks how many small bugs the default tier detects. Unlike the simulator's handwritten mutants, these are
-generated: each deletes a statement, drops part of a condition, or changes an operator or a constant. `scope` lists the
-mutated files and their tests.
+generated: each deletes a statement, drops part of a condition, or changes an operator or a constant. A mutant meets the
+unit tests of its package and of the packages around it, but not those of other packages or the simulation.
 
     .venv/bin/python -m tests.mutation /tmp/first.jsonl --seed 4 --count 25            a uniform sample
     .venv/bin/python -m tests.mutation /tmp/one.jsonl --files '*/rotation.py'          a sample from one file
     .venv/bin/python -m tests.mutation /tmp/again.jsonl --survivors /tmp/first.jsonl   after adding tests
 
-The mutants, about 6,600, are applied one at a time. A mutant counts as detected
-("killed") if a test fails, or if the tests exceed a CPU limit: twice their usual time plus 10 s. The others are
-survivors. An interrupted run continues from its results file.
+The mutants are applied one at a time. A mutant counts as detected ("killed") if a test fails, or if the tests exceed a
+CPU limit: twice their usual time plus 10 s. The others are survivors. An interrupted run continues from its
+results file.
 
 Read each survivor: some do not change behavior. To compute a score, use a new seed and `--exclude` earlier results
 files. Otherwise, the tests that you wrote for earlier survivors would inflate it.
@@ -33,8 +33,8 @@ from random import Random
 
 import click
 
+from bin.checkout_files import DIRECTORIES, copy_shipped
 from tests.mutation.mutants import Mutant, mutants_of
-from tests.mutation.scope import scope_by_file
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_MEMORY_BYTES = 1536 * 1024 * 1024  # a mutated size can be huge
@@ -46,6 +46,18 @@ PYTEST += ["-m", "not (thorough or long or repetition)"]
 def read_results(path: Path) -> dict[str, dict[str, str]]:
     lines = path.read_text("utf-8").splitlines() if path.exists() else []
     return {result["name"]: result for result in map(json.loads, lines)}
+
+
+def unit_tests_of(root: Path, source: str) -> tuple[str, ...]:
+    """Return the test files of a module, relative to tests/unit/. The first failure ends a run, so its own come first.
+
+    Those of its package follow, and then those of each package around it.
+    """
+    module, unit = Path(source).relative_to("zraft"), root / "tests/unit"
+    packages = module.parents[:-1] or module.parents  # the files at the top test only the modules at the top
+    tests = [path for package in packages for path in sorted((unit / package).glob("test_*.py"))]
+    tests.sort(key=lambda path: not f"{path.stem}_".startswith(f"test_{module.stem}_"))
+    return tuple(path.relative_to(unit).as_posix() for path in tests)
 
 
 def run_tests(copy: Path, tests: tuple[str, ...], cpu_seconds: int) -> tuple[str, str]:
@@ -109,10 +121,11 @@ def try_mutant(copy: Path, mutant: Mutant, tests: tuple[str, ...], cpu_seconds: 
 def main(results: Path, seed: int, count: int, files: str, exclude: tuple[Path, ...], survivors: Path | None) -> None:
     with tempfile.TemporaryDirectory(prefix="zraft-mutation-") as directory:
         copy = Path(directory)
-        shutil.copy(ROOT / "setup.cfg", copy)
-        for name in ("zraft", "tests"):
-            shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
-        tests_of = {path: tests for path, tests in scope_by_file(copy).items() if fnmatch(path, files)}
+        copy_shipped(copy, "*", *(f"{name}/**/*" for name in DIRECTORIES))
+        for name in ("zraft", "tests"):  # again, with the files that git does not track yet
+            shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"), dirs_exist_ok=True)
+        sources = (path.relative_to(copy).as_posix() for path in sorted((copy / "zraft").rglob("*.py")))
+        tests_of = {path: tests for path in sources if fnmatch(path, files) and (tests := unit_tests_of(copy, path))}
         mutants = {each.name: each for path in tests_of for each in mutants_of(path, (copy / path).read_text("utf-8"))}
         if survivors:
             earlier = read_results(survivors)
@@ -125,9 +138,10 @@ def main(results: Path, seed: int, count: int, files: str, exclude: tuple[Path, 
         done, cpu_limits = read_results(results), {}
         for mutant in (mutants[name] for name in sorted(sample) if name not in done):
             tests = tests_of[mutant.path]
-            if tests not in cpu_limits:
-                cpu_limits[tests] = measure_cpu_limit(copy, tests)
-            done[mutant.name] = result = try_mutant(copy, mutant, tests, cpu_limits[tests])
+            package = Path(mutant.path).parent
+            if package not in cpu_limits:
+                cpu_limits[package] = measure_cpu_limit(copy, tests)
+            done[mutant.name] = result = try_mutant(copy, mutant, tests, cpu_limits[package])
             with results.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(result) + "\n")
             click.echo("{outcome:8} {place}: {change}".format(**result))

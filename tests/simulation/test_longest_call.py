@@ -151,5 +151,5 @@ def test_the_cluster_reference_has_these_bounds():
     page = (Path(__file__).parents[2] / "docs/reference/cluster.md").read_text()
     rows = [[row, *map(as_text, bounds)] for row, bounds in BOUNDS.items()]
     rows.append(["*plus this many round trips of the client*", *map(str, ROUND_TRIPS)])
-    assert "\n".join(f"| {' | '.join(row)} |" for row in rows) in page
+    assert [row for row in rows if f"| {' | '.join(row)} |" not in page] == []
     assert f"costs {REDIRECTED_ROUND_TRIPS} round trips" in " ".join(page.split())

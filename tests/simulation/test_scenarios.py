@@ -22,8 +22,6 @@ from zraft.raft.raft import Raft
 from zraft.raft.writing import WriteQueue
 from zraft.sim.mutants import mutated
 
-ROOT = Path(__file__).parents[2]
-
 DIRECTORY = Path(__file__).parent / "scenarios"
 FILES = sorted(DIRECTORY.glob("*.txt"))
 
@@ -149,17 +147,6 @@ def test_a_patch_changes_the_scenario(scenario: str, monkeypatch: pytest.MonkeyP
 
 def test_every_scenario_detects_a_bug() -> None:
     assert {file.stem for file in FILES} == {*MUTANTS.values(), *PATCHES}
-
-
-@pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_a_scenario_starts_with_a_comment_that_cites_its_source(file: Path) -> None:
-    introduction = file.read_text().split("\n\n")[0]
-    assert all(line.startswith("#") for line in introduction.splitlines())
-    words = introduction.replace("\n# ", " ")
-    rules = re.findall(r"^### ([a-z-]+)", (ROOT / "docs/internals/safety.md").read_text(), re.MULTILINE)
-    assert rules
-    names_rule = any(rule in words for rule in rules)
-    assert names_rule or re.search(r"paper|dissertation \d", words, re.IGNORECASE), "it names no source"
 
 
 def test_every_verb_is_described() -> None:

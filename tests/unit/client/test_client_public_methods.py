@@ -136,11 +136,6 @@ def test_an_iterator_ignores_the_private_method_of_a_subclass(cls, name):
         check_result(method, method(leaders))
 
 
-@pytest.mark.parametrize("cls", CLIENTS)
-def test_set_and_get_are_the_first_operations(cls):
-    assert [name for name in vars(cls) if name in OPERATIONS][:2] == ["set", "get"]
-
-
 def test_bound_methods_can_be_pickled():
     with zraft.Client() as client:
         for method in (

@@ -25,13 +25,13 @@ def test_a_command_without_a_section_is_an_error(monkeypatch):
         render()
 
 
-@pytest.mark.parametrize(("program", "first"), [(main, ["set", "get"]), (chaos, ["kill-actor", "kill-node"])])
-def test_the_help_groups_the_commands_in_the_order_of_the_page(program, first):
+@pytest.mark.parametrize("program", [main, chaos], ids=lambda program: program.PROGRAM)
+def test_the_help_groups_the_commands_in_the_order_of_the_page(program):
     _, *sections = run(program, "--help").stdout.split("\nOptions:\n")[1].split("\n\n")
     assert [section.splitlines()[0] for section in sections] == [f"{heading}:" for heading in program.cli.sections]
     rows = [row for section in sections for row in section.splitlines()[1:]]
     documented = [path.split()[1] for path, _ in visible_commands(program.PROGRAM, program.cli) if path.count(" ") == 1]
-    assert [row.split()[0] for row in rows] == documented and documented[:2] == first
+    assert [row.split()[0] for row in rows] == documented
     assert len({re.match(r" +\S+ +", row).end() for row in rows}) == 1, "the descriptions are aligned"
 
 

@@ -30,11 +30,10 @@ def exists(evidence):
 
 @pytest.mark.parametrize("section", SECTIONS)
 def test_each_limit_is_listed_with_what_reaches_it(section):
-    resources, listed = resources_in(section), SECTIONS[section]
-    assert len(resources) == len(listed), "add the limit to limit_tests.yaml"
-    for resource, (start, evidence) in zip(resources, listed.items(), strict=True):
-        assert resource.startswith(start)
-        assert exists(evidence)
+    listed = SECTIONS[section]
+    starts = [max(filter(row.startswith, listed), key=len, default=row) for row in resources_in(section)]
+    assert sorted(starts) == sorted(listed), "each row needs its own entry in limit_tests.yaml"
+    assert [evidence for evidence in listed.values() if not exists(evidence)] == []
 
 
 @pytest.mark.parametrize("buffer", INTERNAL_BUFFERS)

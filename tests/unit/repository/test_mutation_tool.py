@@ -1,11 +1,8 @@
 """The tool in tests/mutation, which no tier runs."""
 
-from pathlib import Path
-
+from tests.mutation.__main__ import unit_tests_of
 from tests.mutation.mutants import mutants_of
-from tests.mutation.scope import SCOPE
 
-ROOT = Path(__file__).resolve().parents[3]
 SOURCE = '''\
 LIMIT = 5
 
@@ -35,7 +32,12 @@ def test_statements_are_deleted_and_expressions_changed():
     ]
 
 
-def test_the_scope_names_existing_files():
-    paths = [f"zraft/{pattern}" for patterns in SCOPE for pattern in patterns.split()]
-    paths += [f"tests/unit/{name}" for tests in SCOPE.values() for name in tests.split()]
-    assert [path for path in paths if not any(ROOT.glob(path))] == []
+def test_the_nearest_tests_of_a_module_run_first(tmp_path):
+    expected = ("a/b/test_log.py", "a/b/test_log_crash.py", "a/b/test_disk.py", "a/b/test_logins.py", "a/test_a.py")
+    for name in (*expected, "a/b/harness.py", "a/c/test_log.py", "test_messages.py"):
+        path = tmp_path / "tests/unit" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    assert unit_tests_of(tmp_path, "zraft/a/b/log.py") == expected
+    assert unit_tests_of(tmp_path, "zraft/messages.py") == ("test_messages.py",)
+    assert unit_tests_of(tmp_path, "zraft/untested/log.py") == ()

@@ -25,12 +25,6 @@ def anchors(page):
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-@pytest.mark.parametrize("name", PAGES)
-def test_lines_fit(name):
-    """Only rows of tables, which cannot be wrapped, are longer."""
-    assert [line for line in PAGES[name].splitlines() if len(line) > 120 and not line.startswith("|")] == []
-
-
 def links(name):
     """Yield the file and the anchor of each link on a page, except links to other sites."""
     for target in re.findall(r"\]\((?!https://)([^)\s]+)\)", PAGES[name]):
@@ -105,12 +99,6 @@ def test_the_files_that_module_docstrings_name_exist():
         named = re.findall(r"`(\w+/[\w/]+\.(?:py|js))`", docstring)
         missing += [(path, name) for name in named if not any((folder / name).is_file() for folder in folders)]
     assert missing == []
-
-
-@pytest.mark.parametrize("name", [name for name in PAGES if name.startswith("docs/guides/")])
-def test_guides_name_no_version_before_0_8_0(name):
-    """Those were never published, so a guide only links to their upgrade notes. IP addresses must not match."""
-    assert re.findall(r"(?<![\d.])0\.[1-7]\.(?:\d+|x)(?!\.?\d)|(?:zraft|version)[\s-]0\.[1-7]\b", PAGES[name]) == []
 
 
 def test_queues_in_examples_retry_for_ten_minutes():

@@ -1,4 +1,4 @@
-"""Lease expiry, limits and the lock index. `test_naive_model` covers combinations with other commands.
+"""Lease expiry, limits and the lock index. `test_machine_naive_model` covers combinations with other commands.
 
 Safety rule: leases-last.
 """

@@ -1,4 +1,4 @@
-"""Transaction semantics and limits. `test_naive_model` covers combinations with other commands.
+"""Transaction semantics and limits. `test_machine_naive_model` covers combinations with other commands.
 
 Safety rule: all-or-nothing.
 """
