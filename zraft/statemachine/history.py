@@ -16,13 +16,14 @@ The deletions among the dropped changes are summarized, so that the watch of a q
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, islice
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
+from zraft.flow.costs import ROW_UNITS
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.query_schema import WatchDetails
@@ -30,12 +31,14 @@ from zraft.protocol.watch_index import has_key_in
 from zraft.statemachine.deletions import Deletions
 from zraft.statemachine.first_changes import FirstChanges
 from zraft.statemachine.key_blocks import KeyBlocks
+from zraft.statemachine.past_records import PastRecords, Replacement
 from zraft.statemachine.record import (
     FullEntry,
     create_revision_and_version_of,
     full_entry_of,
     keys_only_entry_of,
     lease_of,
+    mod_revision_of,
     value_of,
 )
 from zraft.statemachine.work import STEP_KEYS, Work, finish
@@ -287,6 +290,7 @@ class History:
         self._deleting: deque[Run] = deque()  # the retained runs that have deletions, or whose keys were dropped
         self._last_summary = (begin, self.deletions)  # the latest argument and result of `summarize_through`
         self._first_changes: FirstChanges | None = None
+        self._past_records: PastRecords | None = None
 
     def __len__(self) -> int:
         return len(self._runs) - self._head
@@ -364,6 +368,8 @@ class History:
         self._blocks.forget(self.retained)
         if self._first_changes is not None and self._first_changes.expiry <= self.retained:
             self._first_changes = None
+        if self._past_records is not None and self._past_records.base < self.retained:
+            self._past_records = None
         retained, dropped = self.retained, []
         while self._deleting and self._deleting[0].last <= retained:
             dropped.append(self._deleting.popleft())
@@ -474,17 +480,50 @@ class History:
         Raises `Rejected` if a bulk revision has dropped replaced records of that range.
         """
         runs = list(self.runs_since(revision, len(self._runs)))
-        for last, index in self._bulk.items():
-            if last <= revision:
-                continue
-            at = bisect_right(runs, last - 1, key=_last)
-            keys = runs[at].keys
-            overlaps = next(index.positions(keys, start, end), -1) >= 0 if keys else index.may_overlap(start, end)
-            if not overlaps:
-                del runs[at]
-            elif not runs[at].replaced:
-                raise Rejected(ResultCode.FORGOTTEN, last)
+        for run, position in self._bulk_runs_after(revision, start, end):
+            if position is None:
+                del runs[bisect_left(runs, run.last, key=_last)]
         return runs
+
+    def _bulk_runs_after(self, revision: int, start: bytes, end: bytes | None) -> Iterator[tuple[Run, int | None]]:
+        """Yield each bulk run after `revision`, with the position of its first change in [start, end), if it has one.
+
+        Raises `Rejected` if one has dropped replaced records of that range.
+        """
+        for last, index in self._bulk.items():
+            if last > revision:
+                run = self._runs[bisect_left(self._runs, last, self._head, key=_last)]
+                position = next(index.positions(run.keys, start, end), None)
+                if not run.replaced and (position is not None if run.keys else index.may_overlap(start, end)):
+                    raise Rejected(ResultCode.FORGOTTEN, last)
+                yield run, position
+
+    def record_at(self, revision: int, key: bytes, current: bytes | None, step: int) -> Work[bytes | None]:
+        """Return the record of `key` at the past `revision`, which must be readable. `current` is its record now.
+
+        The first step takes all that it needs from the history, so compaction cannot affect the others.
+        Raises `Rejected` if a bulk revision has dropped the record.
+        """
+        if current is not None and mod_revision_of(current)[0] <= revision:
+            return current
+        bulk_runs = self._bulk_runs_after(revision, key, key + b"\0")
+        changes: list[Replacement] = [(run.last, run.replaced[at]) for run, at in bulk_runs if at is not None]
+        index = self._past_records = PastRecords.for_read(self._past_records, revision, self.last)
+        if index.through < self.last:
+            bulk, units = set(self._bulk), 0  # those have their own index
+            for run in self.runs_since(index.through, len(self._runs)):
+                if run.last > index.through:  # another read may have added it while this one was suspended
+                    index.through = run.last
+                    if run.replaced and run.last not in bulk:
+                        index.add(run.revisions, run.keys, run.replaced)
+                        units += ROW_UNITS * len(run.keys)
+                if (units := units + 1) >= step:
+                    yield units
+                    units = 0
+            yield units
+        if change := index.first_after(revision, key):
+            changes.append(change)
+        return min(changes, key=itemgetter(0))[1] if changes else current
 
     def runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
         """Return up to `limit` runs (by default `MAX_SCANNED_CHANGES`), from the first change after `revision`."""

@@ -75,13 +75,10 @@ class PinnedView(View):
 
     def _undo_changes(self, step: int) -> Work[None]:
         start, end, units = self._start, self._end, 0
-        is_single_key = end == start + b"\0"
         while self._changes:
             run = self._changes.popleft()
             keys = run.keys
             units += 2 + len(keys) // 8
-            if is_single_key and start not in keys and units <= ROW_UNITS * step:
-                continue
             for at in range(max(0, self._revision - run.first + 1), len(keys)):
                 if units > ROW_UNITS * step:
                     yield units
