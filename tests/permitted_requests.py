@@ -92,6 +92,7 @@ QUERIES = WATCHES | {
     Query.GET: [*keys(READ), ((b"",), True)],
     Query.RANGE: ranges(READ, after=(100, 10_000)),
     Query.READ: ranges(READ, (0, 10_000)) + ranges(READ, (1, 10_000)),
+    Query.VALUES: [((1, 10_000, b"app/a", *key), permitted) for key, permitted in keys(READ)],
     Query.LEASE: leases(OWN),
     Query.LEASES: [((None, 100), True), ((None, 100, "app"), True), ((None, 100, "other"), False)],
     Query.USAGE: [((prefix, 9), access >= READ) for prefix, access in KEYS.items()] + [((b"", 9), True)],

@@ -42,6 +42,9 @@ def authorize_query(permissions: Permissions, query: int, arguments: Arguments) 
     read = permissions.read
     if query == Query.GET:
         read.check_key(arguments[0])
+    elif query == Query.VALUES:
+        for key in arguments[2:]:
+            read.check_key(key)
     elif query in (Query.RANGE, Query.LOCKS):
         start, end, *_ = arguments
         read.check_range(start, end)

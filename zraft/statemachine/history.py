@@ -18,9 +18,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, islice
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from zraft.flow.costs import ROW_UNITS
@@ -31,7 +31,7 @@ from zraft.protocol.watch_index import has_key_in
 from zraft.statemachine.deletions import Deletions
 from zraft.statemachine.first_changes import FirstChanges
 from zraft.statemachine.key_blocks import KeyBlocks
-from zraft.statemachine.past_records import PastRecords, Replacement
+from zraft.statemachine.past_records import PastRecords
 from zraft.statemachine.record import (
     FullEntry,
     create_revision_and_version_of,
@@ -480,50 +480,41 @@ class History:
         Raises `Rejected` if a bulk revision has dropped replaced records of that range.
         """
         runs = list(self.runs_since(revision, len(self._runs)))
-        for run, position in self._bulk_runs_after(revision, start, end):
-            if position is None:
+        for run, index in self._bulk_runs_after(revision):
+            if _first_position(run, index, start, end) is None:
                 del runs[bisect_left(runs, run.last, key=_last)]
         return runs
 
-    def _bulk_runs_after(self, revision: int, start: bytes, end: bytes | None) -> Iterator[tuple[Run, int | None]]:
-        """Yield each bulk run after `revision`, with the position of its first change in [start, end), if it has one.
+    def _bulk_runs_after(self, revision: int) -> list[tuple[Run, BulkIndex]]:
+        return [
+            (self._runs[bisect_left(self._runs, last, self._head, key=_last)], index)
+            for last, index in self._bulk.items()
+            if last > revision
+        ]
 
-        Raises `Rejected` if one has dropped replaced records of that range.
+    def undo(self, revision: int, records: dict[bytes, bytes | None], step: int) -> Work[None]:
+        """Replace the current `records` of some keys with those at `revision`, which must be readable.
+
+        The first step takes all that is needed from the history, so writes and compaction cannot affect the others.
+        Raises `Rejected` if a bulk revision has dropped one of the records.
         """
-        for last, index in self._bulk.items():
-            if last > revision:
-                run = self._runs[bisect_left(self._runs, last, self._head, key=_last)]
-                position = next(index.positions(run.keys, start, end), None)
-                if not run.replaced and (position is not None if run.keys else index.may_overlap(start, end)):
-                    raise Rejected(ResultCode.FORGOTTEN, last)
-                yield run, position
-
-    def record_at(self, revision: int, key: bytes, current: bytes | None, step: int) -> Work[bytes | None]:
-        """Return the record of `key` at the past `revision`, which must be readable. `current` is its record now.
-
-        The first step takes all that it needs from the history, so compaction cannot affect the others.
-        Raises `Rejected` if a bulk revision has dropped the record.
-        """
-        if current is not None and mod_revision_of(current)[0] <= revision:
-            return current
-        bulk_runs = self._bulk_runs_after(revision, key, key + b"\0")
-        changes: list[Replacement] = [(run.last, run.replaced[at]) for run, at in bulk_runs if at is not None]
-        index = self._past_records = PastRecords.for_read(self._past_records, revision, self.last)
-        if index.through < self.last:
-            bulk, units = set(self._bulk), 0  # those have their own index
-            for run in self.runs_since(index.through, len(self._runs)):
-                if run.last > index.through:  # another read may have added it while this one was suspended
-                    index.through = run.last
-                    if run.replaced and run.last not in bulk:
-                        index.add(run.revisions, run.keys, run.replaced)
-                        units += ROW_UNITS * len(run.keys)
-                if (units := units + 1) >= step:
-                    yield units
-                    units = 0
-            yield units
-        if change := index.first_after(revision, key):
-            changes.append(change)
-        return min(changes, key=itemgetter(0))[1] if changes else current
+        present = self.last
+        keys = [key for key, record in records.items() if record is None or mod_revision_of(record)[0] > revision]
+        if not keys or revision >= present:
+            return
+        bulk_runs = self._bulk_runs_after(revision)
+        past = self._past_records = PastRecords.for_read(self._past_records, revision, present)
+        if past.through < present:
+            yield from _extend(past, self.runs_since(past.through, len(self._runs)), set(self._bulk), step)
+        for key in keys:
+            changed_at, replaced = past.first_after(revision, key) or (present + 1, None)
+            for run, index in bulk_runs:
+                if run.last < changed_at:
+                    yield BLOCK_KEYS // 8
+                    if (at := _first_position(run, index, key, key + b"\0")) is not None:
+                        changed_at, replaced = run.last, run.replaced[at]
+            if changed_at <= present:  # another read may have indexed later changes meanwhile
+                records[key] = replaced
 
     def runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
         """Return up to `limit` runs (by default `MAX_SCANNED_CHANGES`), from the first change after `revision`."""
@@ -610,6 +601,33 @@ class History:
         while len(self) and freed < count:
             freed += len(self._runs.pop().keys)
         return freed
+
+
+def _first_position(run: Run, index: BulkIndex, start: bytes, end: bytes | None) -> int | None:
+    """Return the position of a bulk run's first change in [start, end), or None if it has none.
+
+    Raises `Rejected` if the run has dropped replaced records of that range.
+    """
+    position = next(index.positions(run.keys, start, end), None)
+    if not run.replaced and (position is not None if run.keys else index.may_overlap(start, end)):
+        raise Rejected(ResultCode.FORGOTTEN, run.last)
+    return position
+
+
+def _extend(past: PastRecords, runs: Iterable[Run], bulk: Container[int], step: int) -> Work[None]:
+    """Add runs to the index, except for bulk revisions, which have their own."""
+    units = 0
+    for run in runs:
+        units += 1
+        if run.last > past.through:  # another read may have added it while this one was suspended
+            past.through = run.last
+            if run.replaced and run.last not in bulk:
+                past.add(run.revisions, run.keys, run.replaced)
+                units += ROW_UNITS * len(run.keys)
+        if units >= step:
+            yield units
+            units = 0
+    yield units
 
 
 def _summarize(runs: Iterable[Run], bulk: Mapping[int, BulkIndex], deletions: Deletions) -> Work[Deletions]:

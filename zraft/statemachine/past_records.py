@@ -1,7 +1,7 @@
 """An index of the history by key, which tells what a single key was at a past revision.
 
-`get_many` and `transact` read many keys at one revision, each with its own request. If each request scanned the changes
-since then, the work would be the product of the keys and the changes, and the changes grow while the reads run.
+`get_many` and `transact` read many keys at one revision, in many requests. If each request scanned the changes
+since then, the work would be the product of the requests and the changes, and the changes grow while the reads run.
 
 The index is built on demand, so that writes pay nothing. It serves every revision from its `base` on, and each read
 adds only the changes that no earlier one has added.

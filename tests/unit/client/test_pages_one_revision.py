@@ -12,11 +12,13 @@ from tests.unit.client.direct_client import DirectClient
 from tests.unit.recipes.virtual_node import in_virtual_time
 from tests.wording import facts
 from zraft.client import pages
+from zraft.client.core.request_types import query
 from zraft.client.values import Entries, KeyValue
-from zraft.protocol.codec import decode_query
+from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.txn_schema import Read
 from zraft.protocol.wire.clients import ResponseStatus, cluster_text, unpack_requests
+from zraft.statemachine.machine import StateMachine
 from zraft.txn import delete, entry, put
 
 KEYS = [b"k/%02d" % number for number in range(12)]
@@ -118,6 +120,37 @@ def test_get_many_reads_again_only_what_may_have_changed():
     assert client.get_many(KEYS[:8]) == [b"0"] * 8 and client.requests == 8
     client = Disturbed(lambda client: client.write({KEYS[7]: b"%d" % client.requests}))
     assert client.get_many(KEYS[:8]) == [b"0"] * 7 + [b"1"] and client.requests == 9
+
+
+@pytest.mark.parametrize("prefix", ["", "k/"], ids=["client", "namespace"])
+@pytest.mark.parametrize("is_present", [False, True])
+@in_virtual_time
+async def test_get_many_reads_keys_again_in_batches(node, monkeypatch, prefix, is_present):
+    keys, queries, start_query = [f"k/{number}" for number in range(600)], [], StateMachine.start_query
+    await node.client.set_many(dict.fromkeys(keys if is_present else ["other"], "old"))
+    before = await node.client.revision()
+    await node.client.set_many(dict.fromkeys(keys if is_present else ["other"], "new"))
+
+    def begin_in_the_past(machine, data, *arguments):
+        queries.append(decode_query(data)[0])
+        if len(queries) == 1:  # as if the second write had followed this read
+            return encode_result(ResultCode.OK, (b"k/0", b"old", 1, 1, 1) if is_present else None, before)
+        return start_query(machine, data, *arguments)
+
+    monkeypatch.setattr(StateMachine, "start_query", begin_in_the_past)
+    client = node.client.namespace(prefix) if prefix else node.client
+    values = await client.get_many([key.removeprefix(prefix) for key in keys])
+    assert values == [b"old" if is_present else None] * 600
+    assert queries == [Query.GET] * 600 + [Query.VALUES] * 5
+
+
+@pytest.mark.parametrize("cause", ["large values", "previous release"])
+def test_get_many_reads_singly_what_no_batch_has_returned(monkeypatch, cause):
+    if cause == "large values":
+        monkeypatch.setattr(pages, "PAGE_BYTES", 100)
+    else:
+        monkeypatch.setattr(pages, "query", lambda *given: query(*given)._replace(body=b"\x91\x63"))  # query 99
+    test_get_many_shows_the_state_at_one_revision()
 
 
 def test_a_stale_read_does_not_catch_up_with_a_node_that_lags():
