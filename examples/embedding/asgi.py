@@ -44,6 +44,6 @@ async def unavailable(request, error):
 
 app = Starlette(
     routes=[Route("/seats/{seat}/{name}", book, methods=["POST"]), Route("/health", health)],
-    exception_handlers={zraft.Unavailable: unavailable, zraft.OutcomeUnknown: unavailable},
+    exception_handlers=dict.fromkeys([zraft.Unavailable, zraft.OutcomeUnknown, zraft.Closed], unavailable),
     lifespan=lifespan,
 )

@@ -9,6 +9,7 @@ from tests.cluster.cluster import STATUS, eventually
 from tests.cluster.recorded_load import RecordedLoad
 from tests.patience import PATIENT_SECONDS, essential_but_timed
 from zraft import Client, Unavailable
+from zraft.errors import Closed
 
 NOT_LEADER, REFUSED = 1, 5
 
@@ -64,7 +65,7 @@ def test_a_watch_delivers_buffered_changes_once_after_its_client_closes(cluster)
         time.sleep(0.3)
     assert [next(watch).value for _ in range(3)] == [b"0", b"1", b"2"]
     for _ in range(2):
-        with pytest.raises(Unavailable, match="closed"):
+        with pytest.raises(Closed, match="closed"):
             next(watch)
 
 

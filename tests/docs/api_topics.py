@@ -108,7 +108,8 @@ TOPICS = (
         """
         ZraftError Unavailable OutcomeUnknown InvalidRequest PermissionDenied QuotaExceeded Unsupported Closed
         ConfigError DecodeError KeyNotFound Compacted RevisionCompacted FutureRevision LeaseNotFound LeaseExists
-        LockLost LockBroken LockTimeout JobFailed JobNotFound Diverged ReplicaFailed ResultLost VersionMismatch
+        LockLost LockBroken LockTimeout JobFailed JobNotFound ResultTimeout Diverged ReplicaFailed ResultLost
+        VersionMismatch
         """,
     ),
 )

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from zraft.client.aio import AsyncClient
 from zraft.diagnosis import ClusterView, Report
-from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.node.faults.inject import stall_fault
 
 POLL_SECONDS = 0.2
@@ -101,7 +101,7 @@ class NodeMonitor:
     async def _try_inject(self, fault: dict[str, Any]) -> bool:
         try:
             await self._inject(fault)
-        except (Unavailable, InvalidRequest):
+        except (Unavailable, Closed, InvalidRequest):
             return False
         except OutcomeUnknown:
             pass

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from zraft.local.cluster import Cluster, NodeNotFound, NotInTime
+from zraft.errors import NodeNotFound, NotInTime
+from zraft.local.cluster import Cluster
 from zraft.local.node import Node
 from zraft.testing.determinism import check
 

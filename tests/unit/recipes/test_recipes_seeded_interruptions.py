@@ -72,7 +72,7 @@ class Contender:
         rng = self._scene.rng
         try:
             for _ in range(3):
-                with suppress(zraft.Unavailable, zraft.OutcomeUnknown):
+                with suppress(zraft.Unavailable, zraft.OutcomeUnknown, zraft.Closed):
                     await self._take_turn(rng.choice(TIMEOUTS))
                 if not self._object.lost or self._must_release or rng.random() < 0.3:
                     await self._release()
@@ -150,7 +150,7 @@ async def settle(job):
 def test_take(batch):
     async def take_jobs(scene, queue, jobs):
         for _ in range(3):
-            with suppress(zraft.Unavailable, zraft.OutcomeUnknown):
+            with suppress(zraft.Unavailable, zraft.OutcomeUnknown, zraft.Closed):
                 if job := await queue.take(scene.rng.choice([0, 0.5, 6])):
                     async with job:
                         await handle(scene, jobs, job)

@@ -1,26 +1,12 @@
-"""The exceptions of replicated objects."""
+"""The errors of replicated objects."""
 
-from zraft.errors import ZraftError
+from zraft.errors import (  # noqa: F401 - pickles from before 0.16.0 name this module
+    Diverged,
+    ReplicaFailed,
+    ResultLost,
+    VersionMismatch,
+)
 from zraft.protocol.rejections import Reason, with_reason
-
-
-class ResultLost(ZraftError):
-    """A command *was committed*, or a job *is done*, but its result is not available. Do not retry it."""
-
-
-class ReplicaFailed(ZraftError):
-    """This replica has stopped. Fix the cause that the message names, and open the object again."""
-
-    def __str__(self) -> str:
-        return super().__str__().replace("\n", "\\n")  # it can quote names from the store
-
-
-class Diverged(ReplicaFailed):
-    """Two replicas computed different results or states from the same commands, so the object has stopped."""
-
-
-class VersionMismatch(ReplicaFailed):
-    """The object needs a version of the class that this process does not have."""
 
 
 def not_replicable(text: str) -> TypeError:

@@ -7,7 +7,7 @@ from tests.wording import facts
 from zraft.client import requests
 from zraft.client.core.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
 from zraft.client.core.route import MAX_PROBES
-from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.errors import Closed, InvalidRequest, OutcomeUnknown
 from zraft.flow.limits import MAX_IN_FLIGHT
 from zraft.protocol.codec import MAX_KEY_BYTES, Op, ResultCode, encode_result
 from zraft.protocol.kinds import RequestKind
@@ -204,7 +204,7 @@ def test_close_fails_pending_and_later_calls_and_closes_the_session(script):
     script.core.close(script.now + 0.2, lambda: closed.append(True))
     assert [type(outcome.error) for outcome in (sent, unsent, read)] == [OutcomeUnknown, Closed, Closed]
     after = script.set()
-    assert isinstance(after.error, Unavailable)
+    assert isinstance(after.error, Closed)
     (closing,) = script.sent()
     assert closing.command == (1000, 3, 2, Op.CLOSE_SESSION, ())
     assert not closed
@@ -228,5 +228,5 @@ def test_closing_without_a_session_is_done_at_once():
     closed = []
     script.core.close(script.now + 0.2, lambda: closed.append(True))
     assert closed == [True]
-    assert isinstance(waiting.error, Unavailable)
+    assert isinstance(waiting.error, Closed)
     assert script.sent(after=1.0) == []

@@ -9,7 +9,7 @@ from tests.wording import mentions
 from zraft.client import requests
 from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS, WATCH_SECONDS
 from zraft.client.values import Change, ChangeBatch
-from zraft.errors import Compacted, Unavailable
+from zraft.errors import Closed, Compacted
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus
@@ -162,7 +162,7 @@ def test_closing_the_client_fails_its_watches(script):
     outcome = begin(script)
     script.sent()
     script.core.close(script.now + 1, lambda: None)
-    assert isinstance(outcome.error, Unavailable)
+    assert isinstance(outcome.error, Closed)
     assert script.sent(20.0) == []
 
 

@@ -6,7 +6,7 @@ from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, ok
 from tests.unit.client.scripted_cluster import Script as ScriptedCluster
 from zraft.client.core import term_check
 from zraft.client.core.term_check import SKIP_SECONDS, TERM_REPORT_SECONDS, WORTHWHILE_READS
-from zraft.errors import Unavailable
+from zraft.errors import Closed, Unavailable
 from zraft.protocol.codec import MAX_VALUE_BYTES
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus, TermCondition, TermReport, pack_condition, pack_term_report
@@ -277,7 +277,7 @@ def test_close_fails_a_read_that_waits_for_a_statement(script):
     outcome, read, term = script.ask()
     script.answer(read, conditional(b"stale"))
     script.core.close(script.now + 1.0, lambda: None)
-    assert isinstance(outcome.error, Unavailable)
+    assert isinstance(outcome.error, Closed)
     script.response(term, body=statement(B))
     assert script.sent() == []
     assert outcome.times == 1

@@ -8,7 +8,16 @@ import zraft
 from tests.unit.recipes.queue.fleet import add, record_requests
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.protocol.kinds import RequestKind
-from zraft.recipes import AsyncLock, AsyncQueue, JobFailed, JobNotFound, JobStatus, QueueCounts, ResultLost
+from zraft.recipes import (
+    AsyncLock,
+    AsyncQueue,
+    JobFailed,
+    JobNotFound,
+    JobStatus,
+    QueueCounts,
+    ResultLost,
+    ResultTimeout,
+)
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin.purge import Purge
 from zraft.recipes.queue.admin.requeue import requeue
@@ -227,8 +236,9 @@ async def test_a_wait_reads_once_and_times_out(node, timeout):
     queue = AsyncQueue(node.client, "jobs")
     job = await queue.put("job")
     kinds, began = record_requests(node), node.now
-    with pytest.raises(TimeoutError, match="has not finished in time"):
+    with pytest.raises(ResultTimeout, match="has not finished in time") as raised:
         await queue.result(job, timeout)
+    assert isinstance(raised.value, TimeoutError) and isinstance(raised.value, zraft.ZraftError)
     assert node.now - began == pytest.approx(timeout, abs=0.1) and kinds.count(RequestKind.READ) == 1
 
 

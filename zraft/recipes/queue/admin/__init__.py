@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from zraft.errors import ZraftError
+from zraft.errors import JobFailed, JobNotFound  # noqa: F401 - pickles from before 0.16.0 name this module
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +36,3 @@ class JobStatus:
     state: str
     attempts: int | None
     error: str | None
-
-
-class JobFailed(ZraftError):
-    """The job has used up its attempts, and is a dead letter. The message ends with its last error."""
-
-    def __str__(self) -> str:
-        return super().__str__().replace("\n", "\\n")  # the job's error can have several lines
-
-
-class JobNotFound(ZraftError):
-    """The queue has neither the job nor its result. It was canceled, is unknown, or its result is not kept."""

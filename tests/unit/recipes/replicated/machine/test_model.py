@@ -10,8 +10,8 @@ from functools import cached_property
 
 import pytest
 
+from zraft.errors import VersionMismatch
 from zraft.recipes import command, query
-from zraft.recipes.replicated.errors import VersionMismatch
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.migration import check_upgrade
 from zraft.recipes.replicated.machine.model import MAX_SHAPES, Model
