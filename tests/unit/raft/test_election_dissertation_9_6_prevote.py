@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Packet, elected_cluster
-from zraft.messages import RequestVote, VoteResponse
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Cluster, Packet, elected_cluster
+from zraft.messages import VACANT, RequestVote, VoteResponse
 from zraft.raft import RaftRole
 
 
@@ -121,3 +121,21 @@ def test_a_candidate_with_too_short_a_log_does_not_disturb_an_election_in_progre
     deadline_ms = voter.election_deadline_ms
     cluster.deliver(Packet("n3", "n2", RequestVote(3, 0, 0, True, False)))
     assert voter.election_deadline_ms == deadline_ms
+
+
+def test_a_follower_ticks_more_often_as_soon_as_it_has_no_leader(cluster):
+    raft = cluster["n2"].raft
+    assert raft.tick_ms == raft.settings.heartbeat_ms
+    raft.become_follower(raft.current_term + 1, None, "a later term")
+    assert raft.tick_ms <= raft.settings.heartbeat_ms // 2
+
+
+def test_a_restored_node_applies_for_its_vacant_seat_with_a_pre_vote():
+    """A real vote request would raise the term of a working cluster."""
+    cluster = Cluster(3)
+    node = cluster["n3"]
+    node.initial = node.initial._replace(cluster_id=7, stores={"n3": VACANT})
+    node.begin()
+    cluster.network.clear()
+    cluster.input(node, lambda raft: raft.campaign())
+    assert [packet.message.pre_vote for packet in cluster.network] == [True, True]

@@ -20,7 +20,7 @@ async def drop_responses(node):
 def test_a_lock_keeps_its_key_layout_and_records_its_process(client):
     with Lock(client, "a", ttl=7) as lock:
         lease = client.get_entry(lock.key).lease
-        assert lock.key == b"a/%x" % lease and lease < 2**53
+        assert lock.key == b"a/%x" % lease and 2**52 <= lease < 2**53
         assert client.show_lease(lease).ttl == 7
         assert [holder.pid for holder in lock.holders()] == [os.getpid()]
 

@@ -3,6 +3,8 @@
 Safety rule: leases-last.
 """
 
+import pytest
+
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_query, pack_batch
 from zraft.protocol.txn_schema import Delete, Put
@@ -125,6 +127,7 @@ def test_mass_expiry_is_spread_over_several_entries(user, monkeypatch):
     assert counts == [16, 8, 0]
 
 
+@pytest.mark.slow
 def test_expiry_heap_stays_bounded(user):
     for _ in range(1_000):
         user.do(Op.GRANT, 7, 1 << 40)
@@ -139,3 +142,10 @@ def test_the_keys_of_a_lease_must_fit_into_a_response(monkeypatch):
     user.do(Op.GRANT, 1, 60_000), user.transact([], (Put(b"long", b"", 1),))
     code, text = user.query(Query.LEASE, 1)
     assert code != ResultCode.OK and "by prefix" in text
+
+
+def test_a_page_of_leases_begins_after_the_last_one(user):
+    for lease in (9, 7, 8):
+        user.do(Op.GRANT, lease, 5_000)
+    pages = [user.query(Query.LEASES, after, 2)[1:3] for after in (None, 8)]
+    assert [([row[0] for row in rows], more) for rows, more in pages] == [([7, 8], True), ([9], False)]

@@ -6,10 +6,11 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import User
+from zraft.flow.costs import BYTES_PER_UNIT
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_query, pack_batch
-from zraft.protocol.txn_schema import Comparison, Delete, Field, Put, Read, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Comparison, Delete, Field, Operator, Put, Read, Transaction, fields_of_transaction
 from zraft.protocol.wire.values import Packer
-from zraft.statemachine import query_handlers, range_bounds
+from zraft.statemachine import query_handlers, range_bounds, view
 from zraft.statemachine.work import finish
 
 KEYS = [b"%02d" % number for number in range(24)]
@@ -129,3 +130,28 @@ def test_cached_bounds_give_the_results_of_a_scan(monkeypatch, batches):
 
     monkeypatch.setattr(range_bounds, "MAX_CHANGED_KEYS", 20)
     assert results(1) == results(1_000)
+
+
+def costs_of_steps(*query):
+    """Return the units that a query reports for each step of 16 keys, in a store with 200 keys."""
+    user = User()
+    batch(user, [(Op.SET, b"%03d" % number, b"v") for number in range(200)])
+    return list(user.machine.start_query(encode_query(*query), step=16))
+
+
+def test_a_comparison_with_a_long_value_takes_fewer_keys_in_each_step():
+    def costliest_step(value):
+        unequal = Comparison(b"", None, Field.VALUE, Operator.UNEQUAL, value)
+        return max(costs_of_steps(Query.TRANSACTION, *fields_of_transaction(Transaction((unequal,), (), ()))))
+
+    assert costliest_step(b"x" * 6 * BYTES_PER_UNIT) <= costliest_step(b"x")
+
+
+def test_a_sorted_read_is_charged_for_merging_its_rows():
+    def cost(order):
+        return sum(costs_of_steps(Query.READ, 0, 50_000, *Read(b"", None, 16, order)))
+
+    with pytest.MonkeyPatch.context() as patch:
+        before = cost(Field.VERSION) - cost(0)
+        patch.setattr(view, "ROW_UNITS", view.ROW_UNITS + 1)
+        assert cost(Field.VERSION) - cost(0) >= before + 16

@@ -1,5 +1,6 @@
 """The table of sessions against a reference model. Its rules are replicated, so they must never change."""
 
+import weakref
 from copy import deepcopy
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -190,3 +191,11 @@ def test_a_snapshot_copies_only_the_sessions_that_it_has_yet_to_read_and_each_on
     for index in [*range(1, 11)] * 2:
         table.keep(table.find(index, 5))
     assert copied == [5, 6, 7, 8, 9]  # three are returned, and the fourth has been read ahead
+
+
+def test_the_view_of_an_abandoned_snapshot_is_freed_without_the_garbage_collector():
+    table = Sessions()
+    table.open(1, 1, 0)
+    view = weakref.ref(table.freeze())
+    table.unfreeze()
+    assert view() is None

@@ -189,3 +189,11 @@ async def test_a_waiter_whose_expired_key_awaits_its_deletion_lines_up_again(nod
         await asyncio.sleep(0.1)
     await holders[1].release()
     assert await acquiring and await behind and waiter.key != expired_key
+
+
+@in_virtual_time
+async def test_only_the_first_of_two_racing_releases_ends_a_ticket(node):
+    lock = AsyncLock(node.client, "a")
+    await lock.acquire()
+    (ticket,) = lock._tickets.holding()
+    assert [await lock._end(ticket), await lock._end(ticket)] == [True, False]

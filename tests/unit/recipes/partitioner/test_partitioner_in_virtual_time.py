@@ -3,6 +3,8 @@
 import asyncio
 from collections import Counter
 from functools import partial
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -11,6 +13,7 @@ from zraft import InvalidRequest, LockLost, OutcomeUnknown, PermissionDenied, Un
 from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.recipes import AsyncLock, AsyncPartitioner
+from zraft.recipes.partitioner import member
 from zraft.recipes.partitioner.member import Member
 
 
@@ -202,6 +205,7 @@ async def test_a_late_write_of_a_handler_cannot_commit_after_its_restart(node, e
     assert [(await node.client.txn([fence], [txn.put("k", "v")])).succeeded for fence in fences] == [False, True]
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_a_restart_moves_no_partition(node):
     async def fail(partition):
@@ -306,6 +310,7 @@ async def test_a_loss_without_a_grace_between_two_calls_of_the_handler_does_not_
     assert not process.task.done() and process.held[0].token > process.started[0].token
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_an_outage_ends_the_handlers_with_the_lease_and_moves_nothing(node):
     processes = [await started(node, 200, ttl=3) for _ in range(2)]
@@ -351,6 +356,7 @@ async def test_the_longest_name_fits_the_largest_transactions(node):
         AsyncPartitioner(node.client, name + b"a", 1)
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_a_join_writes_only_what_moves(node):
     processes = [Process(node, 1000) for _ in range(9)]
@@ -367,3 +373,34 @@ async def test_a_blocking_handler_is_an_error(node, handler):
     with pytest.raises(TypeError, match="use Partitioner for blocking code"):
         await AsyncPartitioner(node.client, "a", 1).run(handler)
     assert await node.client.range("a") == []
+
+
+@in_virtual_time
+async def test_a_grace_ends_on_time_although_nothing_else_happens(node):
+    process = await started(node, 1, never_return, grace=0.3)
+    process.partitioner.stop()
+    await asyncio.sleep(0.25)
+    assert process.held
+    await asyncio.sleep(0.1)
+    assert not process.held
+
+
+@in_virtual_time
+async def test_a_handler_should_return_before_the_supervisor_has_noticed_a_lost_lease(node):
+    partition = (await started(node, 1, never_return, grace=0)).held[0]
+    with patch.object(partition._ownership, "_lease", SimpleNamespace(lost=True)):
+        assert partition._ownership.should_return
+
+
+@in_virtual_time
+async def test_a_member_that_loses_the_race_for_one_partition_claims_the_next(node):
+    async def write_after_a_rival(self, operations, plan, write=Member._write):
+        if not taken:
+            taken.append(plan.wanted[0])
+            await node.client.set(f"a/.partitions/{taken[0]}/{lease.id:x}", "", lease=lease)
+        await write(self, operations, plan)
+
+    taken, lease = [], await node.client.grant_lease(60)
+    with patch.object(member, "BATCH", 1), patch.object(Member, "_write", write_after_a_rival):
+        process = await started(node, 2)
+    assert list(process.held) == [1 - taken[0]]
