@@ -1,4 +1,4 @@
-"""Lets plain pytest skip the tests that import a package that is not installed. bin/test installs all, and skips none.
+"""Skips the tests that import a package that is not installed, unless bin/test has installed all packages.
 
 A test that needs a package only in a subprocess calls `needs`.
 """
@@ -9,7 +9,7 @@ from importlib import import_module
 
 import pytest
 
-REASON = "Skipped: needs more packages; run bin/test, or first pip install -e '.[test]'"
+REASON = "Skipped: needs more packages; run bin/test --all, or first pip install -e '.[test]'"
 
 
 def needs(*modules):

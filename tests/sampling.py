@@ -1,4 +1,4 @@
-"""Splits the cases of an exhaustive test between the default tier, --all and --long."""
+"""Splits the cases of an exhaustive test into usual ones, thorough ones and repetitions."""
 
 import pytest
 

@@ -51,6 +51,7 @@ def flip_a_byte(path):
     path.write_bytes(data)
 
 
+@pytest.mark.essential
 def test_log_compaction_bounds_disk_usage(make_cluster):
     """Write 64 MiB to a 2 MiB state. Segments older than a snapshot are deleted."""
     cluster = make_cluster(snapshot={"entries": 8, "bytes": 4 * 1024 * 1024, "keep": 4})

@@ -1,6 +1,6 @@
-"""Runs default-tier tests against a seeded random sample of mutants, in a temporary copy of the checkout.
+"""Runs unit tests against a seeded random sample of mutants, in a temporary copy of the checkout.
 
-This checks how many small bugs the default tier detects. Unlike the simulator's handwritten mutants, these are
+This checks how many small bugs the tests detect. Unlike the simulator's handwritten mutants, these are
 generated: each deletes a statement, drops part of a condition, or changes an operator or a constant. A mutant meets the
 unit tests of its package and of the packages around it, but not those of other packages or the simulation.
 

@@ -20,6 +20,7 @@ def delay_notices(scene, process, receiver, about):
     process.slots["supervisor"]._deliver = deliver
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("killed", "late"),
     [("applier", "consensus"), ("applier frontend", "consensus"), ("frontend", "applier")],

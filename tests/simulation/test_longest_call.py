@@ -103,6 +103,7 @@ def as_text(seconds):
     return "no limit" if seconds == inf else f"{ceil(round(10 * seconds, 6)) / 10:g} s"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fault", "route", "load", "round_trip_ms"), USUAL + repetitions(OTHERS))
 def test_no_call_exceeds_its_bound(fault, route, load, round_trip_ms):
     assert max(longest_calls(fault, route, load, round_trip_ms, seed=0)) <= bound(fault, route, load, round_trip_ms)
@@ -120,6 +121,7 @@ def test_a_call_leaves_an_isolated_leader_before_a_long_election_timeout_has_pas
     assert scene.ms_until(lambda: len(client.durations) > done) < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["hang consensus", "hang consensus+supervisor"])
 @pytest.mark.parametrize("after_ms", [100, 5_000])
 def test_a_new_client_leaves_a_former_leader_behind_a_load_balancer(fault, after_ms):
@@ -133,6 +135,7 @@ def test_a_new_client_leaves_a_former_leader_behind_a_load_balancer(fault, after
     assert not client.errors
 
 
+@pytest.mark.slow
 def test_a_timeout_at_the_new_leader_does_not_send_a_client_back_to_a_hung_one():
     scene = SlowScene()
     former, endpoint_of = scene.pick("leader"), scene.cluster.shared.endpoint_of

@@ -138,6 +138,7 @@ class Relay(Actor):
             self.context.push("host", control_envelope("supervisor", StopHost()))
 
 
+@pytest.mark.slow
 def test_the_cost_of_a_message_on_the_real_bus():
     with zmq.Context() as context:
         host = Host(context, "node", "host", [ActorSpec(name, Relay) for name in ("first", "second")])

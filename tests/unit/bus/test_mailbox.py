@@ -7,6 +7,7 @@ from zraft.flow.limits import CREDIT_BYTES, CREDIT_MESSAGES
 from zraft.messages import Apply
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1024 * 1024])
 def test_credit_runs_out_and_returns_and_nothing_is_dropped(context, size):
     outbox, other_outbox = Outbox(context, "node"), Outbox(context, "node")

@@ -48,6 +48,7 @@ def scene():
     return Scene()
 
 
+@pytest.mark.slow
 def test_a_lease_is_renewed_three_times_per_ttl(scene):
     for expected in (3.3, 6.7, 10.0, 13.3):
         attempt, at = scene.next_renewal()

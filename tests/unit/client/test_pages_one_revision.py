@@ -84,6 +84,7 @@ def test_a_range_shows_the_state_at_its_revision(descending, options):
         assert (found, found.total) == (expected, len(state)), seed
 
 
+@pytest.mark.slow
 def test_get_many_shows_the_state_at_one_revision():
     for seed in range(60):
         client = Disturbed(at_random(seed))
@@ -91,6 +92,7 @@ def test_get_many_shows_the_state_at_one_revision():
         assert any(values == [state.get(key) for key in KEYS] for state in client.states.values()), seed
 
 
+@pytest.mark.slow
 def test_get_many_in_a_transaction_shows_the_snapshot_of_its_other_reads():
     for seed in range(60):
         client = Disturbed(at_random(seed))
@@ -108,6 +110,7 @@ def test_a_range_is_finished_although_no_revision_lasts_for_all_its_pages():
     assert dict(found := client.range("k/")) == client.states[found.revision]
 
 
+@pytest.mark.slow
 def test_a_range_that_never_finishes_names_the_cause():
     with pytest.raises(zraft.Unavailable, match=facts("timed out ... compaction ... timeout")):
         Disturbed(Disturbed.compact).range("k/")

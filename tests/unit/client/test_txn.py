@@ -55,6 +55,7 @@ def test_each_operation_returns_its_result(client):
     assert (everything, everything.total, everything.more) == ([(b"a", b"new")], 1, False)
 
 
+@pytest.mark.slow
 def test_comparisons(client):
     client.set("a", "1")
     client.set("b", "2")
@@ -198,6 +199,7 @@ def test_inclusive_comparisons_need_numbers():
         _ = key("a").version >= 2**64
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("innermost", [get("k"), put("k", "v"), deferred(lambda scope: put("k", "v"))])
 @pytest.mark.parametrize("branch", ["then", "otherwise"])
 def test_nesting_beyond_the_limit_is_an_invalid_request_at_any_depth(client, innermost, branch):

@@ -38,6 +38,7 @@ def test_a_change_is_a_tuple_of_five_with_more_attributes(client):
     assert pickle.loads(pickle.dumps(changed)).previous == (b"a", b"1")
 
 
+@pytest.mark.slow
 def test_watch_options_filter_the_changes(client):
     watches = {
         "puts": client.watch("", prefix=True, deletes=False),
@@ -267,6 +268,7 @@ def test_a_watch_that_has_ended_leaves_no_stream(client, ending):
     eventually("the stream ends", lambda: not client._thread._core.streams._by_selection, 10)
 
 
+@pytest.mark.slow
 async def test_a_task_that_only_its_watch_refers_to_is_not_collected(node):
     async def follow():
         async for change in await client.watch("a", since=1):

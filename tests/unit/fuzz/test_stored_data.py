@@ -39,6 +39,7 @@ def read_log(disk):
         return log.read(log.first_index, 1 << 20), log.marked(), log.term_runs()
 
 
+@pytest.mark.slow
 def test_a_damaged_log_is_rejected_or_intact_after_the_damage(fuzz):
     disk, contents = disk_with(6)
 
@@ -94,6 +95,7 @@ def test_log_records_with_valid_checksums(fuzz):
     fuzz(case, 400, StorageError)
 
 
+@pytest.mark.slow
 def test_meta_files(fuzz):
     disk, _ = disk_with(1)
     original = bytes(disk.names["/data/meta"].view)

@@ -91,6 +91,7 @@ def test_a_full_pipe_drops_whole_lines_instead_of_blocking():
     assert last == f"next ({200 - len(lines)} lines dropped: stderr was full)"
 
 
+@pytest.mark.slow
 def test_audit_records_outlast_a_full_pipe_within_a_bound(monkeypatch):
     monkeypatch.setattr(logs, "MAX_UNWRITTEN_BYTES", 23_000)
     reading, writing = os.pipe()

@@ -144,6 +144,7 @@ def test_a_transfer_allows_for_the_recent_writes(writes_ms, limit_ms):
     assert cluster.now_ms - began_ms == limit_ms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("leader_ms", "is_promoted"), [(1, False), (200, True)])
 def test_a_slow_learner_is_promoted_only_if_the_leader_is_slow_too(leader_ms, is_promoted):
     cluster = elected_cluster(3, "n4")

@@ -314,6 +314,7 @@ class Model:
         assert self.disk[self.base : log.durable_index] == entries[self.base : log.durable_index]
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_the_log_matches_a_list_and_never_overstates_durability(steps):
     model = Model()

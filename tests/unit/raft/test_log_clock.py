@@ -106,6 +106,7 @@ def scene():
     return Scene()
 
 
+@pytest.mark.slow
 def test_a_busy_leader_loses_no_time_while_locks_are_held_and_other_delays_end(scene):
     assert scene.lock(LEASE)
     for ttl_ms in range(1_000, 9_000, 113):
@@ -196,6 +197,7 @@ def test_a_deposed_leader_does_not_bring_back_its_clock(cluster, by_snapshot):
     assert old.raft.leader.log_now_ms == granted.time_ms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_the_clock_never_outruns_real_time(cluster, seed):
     rng = Random(seed)

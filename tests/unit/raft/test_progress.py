@@ -284,6 +284,7 @@ INPUTS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(INPUTS, min_size=20, max_size=40))
 def test_match_never_goes_back_and_stays_below_next(inputs):
     progress = Progress(10, now_ms=0)

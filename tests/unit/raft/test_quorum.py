@@ -1,5 +1,6 @@
 """Majorities (majorities-of-voters)."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ def test_majorities_of_voters__quorum_index_is_the_largest_index_that_a_majority
     )
 
 
+@pytest.mark.slow
 @given(VOTERS, st.lists(st.tuples(st.sampled_from(NAMES), st.integers(1, 9)), max_size=30))
 def test_majorities_of_voters__quorum_index_is_monotonic(voters, updates):
     match = {}
@@ -28,6 +30,7 @@ def test_majorities_of_voters__quorum_index_is_monotonic(voters, updates):
         before = index
 
 
+@pytest.mark.slow
 @given(VOTERS, st.sets(st.sampled_from(NAMES)), st.sets(st.sampled_from(NAMES)))
 def test_two_quorums_always_share_a_node(voters, one, other):
     if is_quorum(voters, one) and is_quorum(voters, other):

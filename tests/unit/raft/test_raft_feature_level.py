@@ -218,6 +218,7 @@ def test_the_lease_clock_of_an_idle_cluster_survives_a_leader_change(cluster, cr
     assert clock_ms - lost_ms <= new.entry(new.raft.leader.term_start_index).time_ms <= clock_ms
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_without_leases_writes_nothing(cluster):
     last = cluster["n1"].raft.log.last_index
     cluster.run(5_000)

@@ -55,6 +55,7 @@ def test_the_commit_index_cannot_leave_the_log(raft):
     assert raft.commit_index <= raft.log.last_index
 
 
+@pytest.mark.slow
 def test_only_the_setters_assign_them():
     assigning = {
         (path.name, function.name)

@@ -114,6 +114,7 @@ def test_a_member_keeps_running_when_a_new_leader_truncates_its_log():
     assert all(node.running for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 def test_a_member_that_joined_with_a_snapshot_stays():
     cluster = elected_cluster(3, "n4")
     write(cluster, 10)

@@ -218,6 +218,7 @@ def test_check_quorum__omnipaxos_quorum_loss_only_the_hub_reaches_a_majority_and
     assert cluster["n3"].raft.role is RaftRole.LEADER and cluster["n3"].raft.current_term == term, "and it stays"
 
 
+@pytest.mark.slow
 def test_check_quorum__omnipaxos_chained_the_ends_of_a_chain_do_not_depose_each_others_leader(cluster):
     cluster.connect_only(("n1", "n2"), ("n2", "n3"))
     cluster.run(20 * MAX_TIMEOUT_MS)

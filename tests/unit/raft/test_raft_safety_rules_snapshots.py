@@ -47,6 +47,7 @@ def test_one_change_at_a_time__truncation_restores_the_snapshots_members():
     assert node.raft.membership.voters == moved(cluster, 99) and node.raft.configs[0][0] == 8
 
 
+@pytest.mark.slow
 def test_snapshot_names_members__installing_a_snapshot_updates_the_members():
     cluster = with_snapshots(members=True)
     assert cluster["n3"].raft.membership.voters != moved(cluster, 99)
@@ -82,6 +83,7 @@ def test_no_snapshot_of_the_past__a_snapshot_that_is_saved_when_more_is_committe
     assert node.raft.log.base_index == 0 and len(node.applied) == 5 and not node.must_load
 
 
+@pytest.mark.slow
 def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_all_of_it(cluster):
     """As a partitioned leader, n3 appended uncommitted entries beyond the snapshot's index."""
     old = cluster["n3"]

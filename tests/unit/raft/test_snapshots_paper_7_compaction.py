@@ -59,6 +59,7 @@ def test_compaction_waits_for_a_restarted_applier():
     assert node.raft.log.base_index == 7
 
 
+@pytest.mark.slow
 def test_log_retention_is_also_limited_in_bytes(monkeypatch):
     monkeypatch.setattr("zraft.raft.log.MARK_BYTES", 1)
     for name, settings in (("MAX_KEPT_BYTES", SETTINGS._replace(snapshot_keep=100)), ("MAX_HELD_BYTES", SETTINGS)):
@@ -91,6 +92,7 @@ def test_log_retention_for_an_active_follower_is_limited(held, base, monkeypatch
     assert raft.log.base_index == (1 if held == 100 else 10), "a snapshot replaces retained entries"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_away", [False, True])
 def test_idle_leader_compacts_once_a_follower_catches_up_or_stays_down(is_away):
     cluster = elected_cluster()

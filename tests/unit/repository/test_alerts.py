@@ -41,11 +41,13 @@ def test_the_alerts_select_only_exported_problems():
     assert selected and selected <= {check.name for check in CHECKS if check.exported}
 
 
+@pytest.mark.slow
 def test_every_alert_has_a_test_in_which_it_fires():
     tests = [test for file in RULES.parent.glob("*_test.yml") for test in yaml.safe_load(file.read_text())["tests"]]
     assert {each["alertname"] for test in tests for each in test["alert_rule_test"] if each["exp_alerts"]} == ALERTS
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool, which comes with Prometheus")
 def test_an_exported_problem_fires_only_the_alert_that_the_reference_names(tmp_path):
     def scenario(problem):

@@ -26,6 +26,7 @@ def headings(path):
     return re.findall(r"^##+ (.*)", prose, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_the_pages_are_current():
     pages = render()
     assert {INDEX, *DIRECTORY.glob("*.md")} == pages.keys(), f"run: {COMMAND}"
@@ -33,6 +34,7 @@ def test_the_pages_are_current():
         assert path.read_text("utf-8").splitlines() == text.splitlines(), f"run: {COMMAND}"
 
 
+@pytest.mark.slow
 def test_every_name_has_exactly_one_section_or_is_linked_to_an_identical_one():
     written = [re.sub(r"^zraft\.(\w+\.)?", "", title) for path in DIRECTORY.glob("*.md") for title in headings(path)]
     everything = {entry.name: entry for module in MODULES for entry in entries(module)}
@@ -61,6 +63,7 @@ def test_an_error_or_a_result_is_omitted_only_if_it_says_nothing_else():
     assert without_items(doc, "Returns", ["The"]) == without_items(doc, "Raises", ["Closed: It is"]) == doc
 
 
+@pytest.mark.slow
 def test_a_name_without_a_topic_is_an_error(monkeypatch):
     monkeypatch.setattr(api_reference, "TOPICS", [topic for topic in TOPICS if topic.file != "embedding.md"])
     with pytest.raises(LookupError, match="start_node"):

@@ -4,9 +4,11 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from tests.conftest import DEFAULT_TIER, pytest_ignore_collect
 from tests.wording import mentions
 
 pytestmark = pytest.mark.slow
@@ -60,11 +62,11 @@ def plain_pytest(*arguments, without="flask", **variables):
 def test_plain_pytest_names_the_command_that_installs_a_required_package():
     status, output = plain_pytest(without="pytest_timeout")
     assert status != 0 and "Traceback" not in output
-    assert mentions(output, "pytest_timeout ... bin/test ... pip install -e '.[test]'")
+    assert mentions(output, "pytest_timeout ... bin/test ... pip install -e '.[dev]'")
 
 
 def test_plain_pytest_says_in_one_line_how_to_get_the_other_packages():
-    files = [f"tests/unit/raft/test_{name}.py" for name in ("progress", "log", "check_quorum")]
+    files = [f"tests/unit/raft/test_{name}.py" for name in ("progress", "log", "leader_check_quorum")]
     status, output = plain_pytest("-p", "pytest_timeout", *files, without="hypothesis")
     assert status == 0 and mentions(output, "passed, 2 skipped")
     assert output.count("pip install -e '.[test]'") == 1
@@ -72,7 +74,7 @@ def test_plain_pytest_says_in_one_line_how_to_get_the_other_packages():
 
 def test_plain_pytest_skips_a_directory_whose_fixtures_need_another_package():
     others = [f"--ignore={path}" for path in (ROOT / "tests").iterdir() if path.name != "web"]
-    assert "1 skipped in" in plain_pytest("-p", "pytest_timeout", *others, without="playwright")[1]
+    assert "1 skipped in" in plain_pytest("-p", "pytest_timeout", "-m", "cluster", *others, without="playwright")[1]
 
 
 @pytest.mark.parametrize(
@@ -99,6 +101,16 @@ def test_plain_pytest_runs_thorough_tests_only_if_they_are_selected(selection):
     options = "-p", "pytest_timeout", "--collect-only", "-o", "testpaths=tests/unit/raft/test_raft_guards.py"
     status, output = plain_pytest(*options, *selection)
     assert status == 0 and ("test_mypy_rejects" in output) == bool(selection)
+
+
+def test_the_default_tier_imports_no_file_without_a_test_of_its_own():
+    def is_ignored(name, markers=DEFAULT_TIER):
+        return pytest_ignore_collect(ROOT / "tests" / name, SimpleNamespace(option=SimpleNamespace(markexpr=markers)))
+
+    others = ["cluster/test_stalled_actors.py", "simulation/test_congested_port.py", "unit/etcd", "web"]
+    assert all(map(is_ignored, others)) and not any(is_ignored(name, "not long") for name in others)
+    own = ["cluster", "cluster/test_crash.py", "simulation/test_simulated_seeds.py", "simulation/test_scenarios.py"]
+    assert not any(map(is_ignored, own))
 
 
 def test_mypy_checks_for_linux_on_macos_too(monkeypatch):

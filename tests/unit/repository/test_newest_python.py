@@ -61,6 +61,13 @@ def test_it_fails_if_the_tests_fail_in_a_copy_of_the_working_tree(tmp_path, run_
     assert (tmp_path / "a checkout/new.txt").exists()
 
 
+def test_the_slow_tests_follow_the_default_tier(tmp_path, run_step):
+    write_program(tmp_path / "more/python3.99", '"$TMPDIR/newest"')
+    write_program(tmp_path / "a checkout/bin/test", 'echo "arguments: $1"; exit $#')
+    done = run_step()
+    assert (done.returncode, done.stdout.splitlines()[1:]) == (2, ["arguments: ", "arguments: -m"]), done.stderr
+
+
 def test_it_says_in_one_line_that_there_is_no_such_python(run_step):
     done = run_step()
     (line,) = (done.stdout + done.stderr).splitlines()

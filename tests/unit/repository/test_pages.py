@@ -58,6 +58,7 @@ def test_the_contents_list_every_page():
     assert set(PATHS) - listed <= {ROOT / "README.md", ROOT / "docs/README.md"}
 
 
+@pytest.mark.slow
 def test_the_pages_and_headings_that_other_files_name_exist():
     """Messages, help texts, docstrings, the console, alerts and dashboards send their readers there."""
     folders = ("zraft", "bin", "benchmarks", "examples", "configs", "deploy")

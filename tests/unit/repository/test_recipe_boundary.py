@@ -25,6 +25,7 @@ def violations(source):
     return found
 
 
+@pytest.mark.slow
 def test_recipes_use_no_private_attribute_of_a_client():
     paths = sorted((PACKAGE / "recipes").rglob("*.py"))
     assert paths

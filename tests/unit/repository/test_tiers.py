@@ -2,6 +2,7 @@
 
 import importlib.machinery
 import importlib.util
+import os
 import re
 import sys
 from pathlib import Path
@@ -10,14 +11,15 @@ from types import SimpleNamespace
 import pytest
 
 from bin import checkout_files
-from tests.conftest import CLUSTER_DIRECTORIES, USUAL_TIER
+from tests.conftest import CLUSTER_DIRECTORIES, DEFAULT_TIER
 
 BIN = Path(__file__).resolve().parents[3] / "bin"
 NO_TESTS = 5
 SAMPLES = {
     "unit": set(),
     "slow": {"slow"},
-    "property": {"hypothesis"},
+    "essential slow": {"slow", "essential"},
+    "thorough variant": {"slow", "essential", "thorough"},
     "thorough": {"thorough"},
     "simulation": {"simulation", "slow"},
     "long": {"long"},
@@ -31,7 +33,7 @@ SAMPLES = {
     "installing cluster": {"cluster", "installs", "long"},
 }
 """One sample of each kind of test, with its markers."""
-UNIT = {"unit", "slow", "property", "thorough", "simulation"}
+UNIT = {"unit", "slow", "essential slow", "thorough variant", "thorough", "simulation"}
 CLUSTER = {"cluster", "essential"}
 ISOLATION = "tests.isolation"
 
@@ -44,6 +46,7 @@ class Runs:
         self.pytest = []
         self.idle = []
         self.linters = []
+        self.extras = []
         self.statuses = {}
 
     def run(self, name, command, capture=False, is_idle=False):
@@ -59,8 +62,8 @@ class Runs:
     def selected(self):
         """Return the names of the sample tests that each pytest run selects. A run at idle priority comes last."""
         runs = self.pytest + self.idle
-        assert all(options[-2] == "-m" for options in runs)
-        return [{name for name in SAMPLES if matches(options[-1], SAMPLES[name])} for options in runs]
+        expressions = [options[-1] if options[-2] == "-m" else DEFAULT_TIER for options in runs]
+        return [{name for name in SAMPLES if matches(expression, SAMPLES[name])} for expression in expressions]
 
 
 def matches(expression, markers):
@@ -85,7 +88,8 @@ def run(monkeypatch):
     monkeypatch.setattr(program, "run", runs.run)
     monkeypatch.setattr(program, "sys", SimpleNamespace(platform="linux", exit=sys.exit))
     monkeypatch.delenv("ZRAFT_REQUIRE_ALL", raising=False)
-    monkeypatch.setattr(program.setup_venv, "ensure_venv", lambda extra: None)
+    monkeypatch.setattr(program.setup_venv, "ensure_venv", runs.extras.append)
+    monkeypatch.setenv("ZRAFT_TEST_ALL_PACKAGES", "")
     monkeypatch.setattr(program, "BYTECODE", str(BIN))  # as if the tests were compiled
     return runs
 
@@ -97,8 +101,13 @@ def test_exclusive_tests_share_the_machine_only_with_the_simulation_at_idle_prio
     assert "output of idle" in capsys.readouterr().out
 
 
-def test_plain_pytest_has_the_default_tier(run):
-    assert run.program.TIERS["usual"] == USUAL_TIER
+@pytest.mark.parametrize(
+    ("words", "extra"), [([], "dev"), (["-x"], "dev"), (["--all"], "test"), (["-k", "a"], "test"), (["zraft"], "test")]
+)
+def test_only_the_default_tier_has_the_small_environment_and_may_miss_a_package(run, words, extra):
+    run(*words)
+    assert run.extras == [extra]
+    assert bool(os.environ["ZRAFT_TEST_ALL_PACKAGES"]) == (extra == "test")
 
 
 def test_long_exclusive_tests_have_the_machine_alone(run):
@@ -134,9 +143,8 @@ def test_continuous_integration_requires_namespaces_on_linux(run, monkeypatch):
 def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
     expected = []
     for tier, added in [
-        (["--quick"], ["unit"]),
-        ([], ["slow", "property", "simulation", "essential"]),
-        (["--all"], ["thorough", "cluster", "exclusive", "installing"]),
+        ([], ["unit", "essential slow", "essential"]),
+        (["--all"], ["slow", "simulation", "thorough", "thorough variant", "cluster", "exclusive", "installing"]),
         (["--long"], ["long", "long cluster", "installing cluster", "repetition", "repeated cluster"]),
         (["--all", "--long"], []),
     ]:
@@ -148,7 +156,7 @@ def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
 
 def test_the_essential_cluster_tests_run_in_parallel_with_the_unit_tests(run):
     run()
-    assert run.selected() == [{"unit", "slow", "property", "simulation", "essential"}]
+    assert run.selected() == [{"unit", "essential slow", "essential"}]
     assert "-n" in run.pytest[0]
 
 
@@ -162,28 +170,42 @@ def test_each_directory_is_collected_in_the_phase_that_selects_its_tests(run):
 
 def test_a_fresh_clone_compiles_its_tests_in_one_process_first(run, monkeypatch, tmp_path):
     monkeypatch.setattr(run.program, "BYTECODE", str(tmp_path / "absent"))
-    assert run("--quick", pytest=[2, 0]) == 0, "the real run reports errors of the collection"
+    assert run(pytest=[2, 0]) == 0, "the real run reports errors of the collection"
     compiling, testing = run.pytest
     assert compiling == [*testing, "--collect-only", "-n", "0"]
 
 
-def test_only_the_quick_tier_ignores_slow_modules(run):
-    slow, fast = (f"--ignore=tests/simulation/test_{name}.py" for name in ("simulated_seeds", "scenarios"))
-    run("--quick")
-    assert slow in run.pytest[0] and fast not in run.pytest[0]
-    run()
-    assert slow not in run.pytest[0]
+@pytest.mark.parametrize(
+    ("source", "tests"),
+    [
+        ("zraft", [""]),
+        ("./zraft/io/", ["io"]),
+        ("zraft/io/pipe.py", ["io/test_pipe.py", "io/test_pipe_ends.py", "io/test_read_end.py"]),
+        ("zraft/io/untested.py", ["io"]),
+        ("zraft/io/inner", ["io"]),
+    ],
+)
+def test_a_source_path_selects_its_unit_tests(run, monkeypatch, tmp_path, source, tests):
+    files = {"zraft/io/pipe.py": "class ReadEnd: ...", "zraft/io/untested.py": "", "zraft/io/inner/part.py": ""}
+    files |= {f"tests/unit/io/test_{name}.py": "" for name in ("pipe", "pipe_ends", "pipeline", "read_end")}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    monkeypatch.setattr(run.program, "ROOT", tmp_path)
+    monkeypatch.chdir(tmp_path)
+    run(source, "-x")
+    (command,) = run.pytest
+    assert command[-len(tests) - 4 : -2] == ["1", *(str(Path("tests/unit", name)) for name in tests), "-x"]
+    assert run.linters == []
 
 
-def test_only_the_default_tier_ignores_cluster_modules_without_essential_tests(run):
-    essential, other = (f"--ignore=tests/cluster/test_{name}.py" for name in ("crash", "stalled_actors"))
-    run()
-    assert other in run.pytest[0] and essential not in run.pytest[0]
-    run("--all")
-    assert not any(other in options for options in run.pytest)
+def test_a_misspelled_source_path_is_an_error(run):
+    with pytest.raises(SystemExit, match="zraft/recipes/queues does not exist"):
+        run("zraft/recipes/queues")
+    assert run.extras == []
 
 
-@pytest.mark.parametrize("tier", [["--quick"], [], ["--all", "-x"]])
+@pytest.mark.parametrize("tier", [[], ["--all", "-x"]])
 def test_each_tier_lints_and_checks_the_format_of_all_python_code(run, tier):
     run(*tier)
     check, formatting, mypy = run.linters
@@ -208,7 +230,7 @@ def test_the_linters_are_pinned():
     ("words", "selected"),
     [
         (["-k", "config", "-x"], [UNIT | {"installing"}, CLUSTER, {"exclusive"}]),
-        (["-m", "slow"], [{"slow", "simulation"}, set(), set()]),
+        (["-m", "slow"], [UNIT - {"unit", "thorough"}, set(), set()]),
         (["tests/unit/raft", "-x"], [UNIT | {"installing"}]),
         (["tests/cluster/test_crash.py::test_x"], [UNIT | CLUSTER | {"exclusive", "installing"}]),
         (

@@ -57,6 +57,7 @@ def outcome(arguments, header=b""):
     return decode_result(result[1][0]), user.machine.state_hash
 
 
+@pytest.mark.slow
 def test_only_the_exact_form_takes_the_shortcut(recognized, monkeypatch):
     user = with_items(b"a", b"b")
     take(user)

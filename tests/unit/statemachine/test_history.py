@@ -236,6 +236,7 @@ def saved_record_bytes(machine, max_bytes=None):
     return sum(history.bytes_of(run.records) for run in machine.history.saved(max_bytes))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("per_entry", [1, 3])
 def test_claims_count_toward_the_history_of_a_snapshot(per_entry):
     item_bytes = 203_117

@@ -261,6 +261,7 @@ scalars = st.none() | st.booleans() | st.integers(-2, 8) | st.binary(max_size=3)
 garbage = st.binary(max_size=30) | st.lists(scalars, max_size=8).map(msgpack.packb)
 
 
+@pytest.mark.slow
 @given(st.lists(garbage, max_size=30))
 def test_apply_and_query_never_raise_on_arbitrary_bytes(entries):
     driver = Driver()

@@ -114,6 +114,7 @@ def test_session_limits_are_pinned(driver):
     assert driver.machine.state_hash == "8b1821d35e068d54"
 
 
+@pytest.mark.slow
 def test_snapshot_bytes_are_pinned(driver, monkeypatch):
     """A follower resumes a snapshot transfer from a new leader, which may run a different version."""
     apply_rejections(driver, monkeypatch)

@@ -210,6 +210,7 @@ def test_rejected_writes_with_a_ttl_leave_leases_for_locks(auto_revoke):
     assert app.lock()
 
 
+@pytest.mark.slow
 def test_existing_keys_are_counted_in_parts_while_they_change(monkeypatch):
     monkeypatch.setattr(prefix_quotas, "COUNTED_BY_QUOTA_ENTRY", 10)
     monkeypatch.setattr(prefix_quotas, "COUNTED_BY_WRITE", 1)

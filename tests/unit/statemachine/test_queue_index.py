@@ -47,6 +47,7 @@ def test_a_claim_does_not_examine_the_backlog(examined):
     assert set(examined) == {b"q/items/00000"}
 
 
+@pytest.mark.slow
 def test_claimed_items_are_examined_only_once(examined):
     user = with_backlog(10_000, 2)
     assert take(user) == b"10000"

@@ -44,6 +44,7 @@ def watched(machine, since, keys=one(KEY), details=None):  # noqa: B008
     return revisions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [one(KEY), (b"l", b"m")], ids=["key", "prefix"])
 @pytest.mark.parametrize("details", [None, WatchDetails(established=True), WatchDetails(puts=False)])
 def test_every_position_agrees_with_a_complete_history(keys, details):

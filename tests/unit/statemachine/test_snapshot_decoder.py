@@ -140,6 +140,7 @@ def test_truncated_chunk_or_trailing_data_is_rejected(driver):
             StateDecoder().feed(chunk + b"\x00")
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=examples(200))
 def test_a_changed_byte_is_rejected_or_changes_nothing(data):

@@ -74,6 +74,7 @@ def test_a_dropped_previous_entry_ends_only_the_watches_that_need_it(user, monke
     assert changes(start + 1) == [2, 2], "as in etcd, a compaction only removes the previous entry"
 
 
+@pytest.mark.slow
 def test_changes_that_keep_large_values_are_restored(user):
     """These commands are small, so sizing chunks by command size would exceed the chunk limit."""
     user.do(Op.SET, b"large", bytes(MAX_VALUE_BYTES))

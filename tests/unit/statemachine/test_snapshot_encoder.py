@@ -84,6 +84,7 @@ def test_chunks_respect_row_and_byte_limits_but_are_never_empty():
     assert single == [1] * (2 * (2 * MAX_CHUNK_ROWS + 1) + 1), "keys one by one, the session, and changes"
 
 
+@pytest.mark.slow
 def test_chunks_never_exceed_max_chunk_bytes():
     driver = Driver()
     session = driver.open()
@@ -221,6 +222,7 @@ def test_discarding_counts_cached_results():
     assert driver.machine.session_count == 0
 
 
+@pytest.mark.slow
 def test_large_values_are_not_copied_to_measure_them(user):
     value = bytes(MAX_VALUE_BYTES)
     for number in range(24):

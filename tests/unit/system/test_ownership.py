@@ -152,6 +152,7 @@ def test_new_credentials_belong_to_the_owner_of_the_directory(auth, give_away):
     assert access(directory.add(auth, "new", Role.READ)) == (NOBODY, NOBODY, 0o600)
 
 
+@pytest.mark.slow
 def test_a_recovery_by_root_leaves_files_that_the_node_can_open(tmp_path, give_away):
     data_dir = make_node(tmp_path / "n1")
     give_away(data_dir, *data_dir.iterdir())

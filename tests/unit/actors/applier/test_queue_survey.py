@@ -119,6 +119,7 @@ def test_a_job_that_is_not_due_is_neither_old_nor_late(leader):
     assert leader.row(15_013) == QueueRow(b"q", waiting=1)
 
 
+@pytest.mark.slow
 def test_the_wait_of_a_queue_without_workers_grows(leader):
     leader.put(5)
     waits = []
@@ -210,6 +211,7 @@ def test_small_queues_in_trouble_are_named_among_many_large_ones(leader):
     assert [others.waiting for others in report.others] == [3 * 40]
 
 
+@pytest.mark.slow
 def test_the_row_of_the_other_queues_shows_their_trouble(leader):
     for number in range(MAX_ROWS + 2):
         leader.fail(*leader.put(1, b"q%d" % number), queue=b"q%d" % number)
@@ -220,11 +222,13 @@ def test_the_row_of_the_other_queues_shows_their_trouble(leader):
     assert 400_000 < others.wait_ms < 401_000 and 400_000 < others.oldest_due_ms < 401_000
 
 
+@pytest.mark.slow
 def test_the_cost_does_not_depend_on_the_backlog(leader):
     leader.put(20_011)
     assert (leader.row().waiting, leader.slices) == (20_011, 1)
 
 
+@pytest.mark.slow
 def test_a_long_survey_pauses_and_survives_changes(leader, monkeypatch):
     monkeypatch.setattr(queue_survey, "SLICE_UNITS", 1)
     names = leader.put(1_301, age_ms=9_001, claim=b"delayed") + leader.put(97)

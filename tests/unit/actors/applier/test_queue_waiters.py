@@ -313,6 +313,7 @@ def test_it_needs_no_feature_level(level):
     assert leader.user.query(Query.AVAILABLE, b"q", 0, False) == (0, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_no_wake_up_is_lost_and_no_result_changes(seed, monkeypatch):
     monkeypatch.setattr(queue_index, "MIN_UNAVAILABLE", 2)
@@ -463,6 +464,7 @@ def test_a_call_does_limited_work(leader):
     assert 0 < len(leader.waiters.respond(leader.user.machine, leader.now_ms)) < 1_009
 
 
+@pytest.mark.slow
 def test_a_change_that_has_left_the_history_before_it_is_observed_wakes_a_client(leader):
     leader.poll()
     machine = leader.user.machine

@@ -179,6 +179,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_poll_recovers_from_a_fault_of_the_leader_as_soon_as_a_watch(fleet, fault):
     scene, leader = fleet.scene, fleet.scene.pick("leader")
@@ -192,6 +193,7 @@ def test_a_poll_recovers_from_a_fault_of_the_leader_as_soon_as_a_watch(fleet, fa
     assert fleet.woken["poller"] < min(fleet.woken["watcher"] + 150, began_ms + WATCH_MS - 1_000)
 
 
+@pytest.mark.slow
 def test_long_jobs_spread_over_idle_clients(fleet):
     names = [f"worker{number}" for number in range(4)]
     for name in names:
@@ -213,6 +215,7 @@ def test_a_job_starts_within_3_s_if_199_of_200_idle_clients_are_frozen(fleet):
     assert fleet.jobs == [live.name]
 
 
+@pytest.mark.slow
 def test_polls_count_as_watches(fleet):
     scene, leader = fleet.scene, fleet.scene.pick("leader")
     frontend = simulated.actor(leader, "frontend")
@@ -222,6 +225,7 @@ def test_polls_count_as_watches(fleet):
     assert frontend.status()["client_watches"] == 3
 
 
+@pytest.mark.slow
 def test_an_idle_poll_takes_no_more_messages_than_a_quiet_watch(fleet):
     scene = fleet.scene
     for name, main in (("poller", fleet.poll), ("watcher", fleet.watch)):

@@ -40,6 +40,7 @@ class Leader:
         return revision, len(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("are_streams", [False, True])
 def test_a_watch_keeps_up_with_sixteen_writers(are_streams):
     leader = Leader(are_streams)

@@ -158,6 +158,7 @@ def compare_with_the_model(seed):
     return counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_resumed_watches_agree_with_a_complete_history(seed):
     counts = compare_with_the_model(seed)
@@ -178,6 +179,7 @@ def forgets_bulk_deletions(patch):
     patch.setattr(Deletions, "add_ranges", lambda *_: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [forgets_some_deletions, forgets_those_that_are_not_saved, forgets_bulk_deletions])
 def test_the_model_detects_a_forgotten_deletion(monkeypatch, mutant):
     mutant(monkeypatch)

@@ -145,6 +145,7 @@ def test_the_frontend_keeps_a_stream_until_its_final_response():
 # ---- matching ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(5), [0]))
 def test_the_index_finds_exactly_the_affected_ranges(seed):
     rng = random.Random(seed)

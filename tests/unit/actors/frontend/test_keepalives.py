@@ -93,6 +93,7 @@ def test_other_clients_get_none(kind, body):
     assert wait(frontend, 2 * KEEPALIVE_MS) == [] and frontend.actor.wakeup_ms is None
 
 
+@pytest.mark.slow
 def test_an_idle_watcher_pings_once_and_still_leaves_a_frozen_leader_in_time():
     scene = simulated.Scene(1, simulated.OPTIONS._replace(clients=1, think_ms=500)).begin()
     leader, watcher = scene.pick("leader"), simulated.ScriptedClient(scene.cluster, timeout=inf)

@@ -73,6 +73,7 @@ def test_readiness_quotes_damaged_data_only_with_names(shows_names, safety_stop,
     assert (status, cause in text, "secret" in text) == (503, True, shows_names)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool, which comes with Prometheus")
 @pytest.mark.parametrize("shows_names", [True, False])
 def test_a_real_scrape_fires_the_alerts_and_fills_the_dashboard(shows_names, tmp_path):

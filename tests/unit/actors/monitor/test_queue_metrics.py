@@ -100,6 +100,7 @@ def test_any_name_gets_a_short_printable_label_of_its_own():
     assert label_of("shop/größe 1".encode()) == "shop/größe 1"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool, which comes with Prometheus")
 def test_prometheus_parses_any_name():
     text = expose({}, queue_metrics(REPORT._replace(rows=tuple(map(QueueRow, HOSTILE))), shows_names=True))

@@ -94,6 +94,7 @@ def test_only_a_real_directory_receives_the_copies(auth, make):
     assert contents(auth / ".replaced-2") == before and not Path("clients").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("foreign", [".replaced-1", ".replaced-1/clients"])
 def test_the_copies_of_a_former_owner_do_not_prevent_a_rotation(auth, unprivileged, foreign):
     rotate(auth)

@@ -36,6 +36,7 @@ def test_an_import_replaces_larger_values(store):
     assert imported(store) == KEYS
 
 
+@pytest.mark.slow
 def test_a_failure_reports_the_part_of_a_batch_that_was_imported(store, monkeypatch):
     def txn(*arguments, send=store.txn):
         if len(imported(store)) == 6:

@@ -7,7 +7,6 @@ import sys
 from contextlib import closing, contextmanager
 
 import pytest
-import trustme
 
 from zraft.local.ports import HOST, PortReservation
 
@@ -43,6 +42,8 @@ def test_an_error_before_logging_is_configured(tmp_path, monkeypatch, program, a
 
 @pytest.mark.thorough
 def test_the_gateway_starts_at_info_and_warns_at_warning(tmp_path):
+    import trustme  # the default tier imports this file without it
+
     certificate = tmp_path / "server.pem"
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(certificate)
     certificate.chmod(0o600)

@@ -16,6 +16,7 @@ def log_everything(caplog):
     caplog.set_level(logging.DEBUG, "zraft.client")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", [requests.get_value(b"k"), requests.watch(0, b"k", None)], ids=["get", "watch"])
 def test_a_lost_and_a_regained_connection_are_logged_once(caplog, request_):
     script = Script().with_session()
@@ -38,6 +39,7 @@ def test_the_first_connection_and_a_redirect_are_not_logged(caplog):
     assert outcome.times == 1 and caplog.records == []
 
 
+@pytest.mark.slow
 def test_a_cluster_that_was_never_reached_is_logged_once(caplog):
     script = Script()
     script.down = {A, B, C}
@@ -63,6 +65,7 @@ def test_a_cluster_that_starts_just_after_its_client_is_not_logged(caplog):
     assert outcome.times == 1 and caplog.records == []
 
 
+@pytest.mark.slow
 def test_a_client_that_needs_no_leader_logs_nothing(caplog):
     script = Script()
     script.down = {A, B, C}

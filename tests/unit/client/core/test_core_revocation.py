@@ -107,6 +107,7 @@ def test_only_uninterrupted_rejections_count(interruption):
     assert not watch.times
 
 
+@pytest.mark.slow
 def test_credentials_that_have_never_worked_may_still_reach_the_nodes():
     script = Script()
     script.rejecting = {A, B, C}

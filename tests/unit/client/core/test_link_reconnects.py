@@ -182,6 +182,7 @@ def test_a_node_that_does_not_know_its_cluster_is_left():
     assert seconds_until_reconnected(script) < 1.2
 
 
+@pytest.mark.slow
 def test_reconnections_back_off_during_an_outage_and_start_over_after_it():
     script = Script(A)
     script.get(timeout=100)

@@ -486,6 +486,7 @@ def test_any_value_is_accepted_or_gets_a_one_line_error(tmp_path_factory, key, v
         assert isinstance(config, Config)
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(data=st.binary(max_size=60) | st.text("{}[]:,-&*!?|> \n\tabn1'\"#%@", max_size=60).map(str.encode))
 def test_any_bytes_are_refused_in_one_line(tmp_path_factory, data):
@@ -543,6 +544,7 @@ def test_an_unexpanded_auth_directory_is_reported_and_never_hides_another(tmp_pa
     assert mentions(error_for(tmp_path, base(auth_dir="~/auth")), f"auth_dir ... both {literal} and {expanded}")
 
 
+@pytest.mark.slow
 def test_a_file_may_have_one_mebibyte(tmp_path):
     text = (yaml.safe_dump(base()) + "#").ljust(1024 * 1024)
     assert load(tmp_path, text).node == "n1"

@@ -122,6 +122,7 @@ FIELDS = st.sampled_from(["op", "rules", "slow_ms", "full", "fail_sync", "actor"
 OPS = st.sampled_from(["links", "disk", "heal", "kill-actor"])
 
 
+@pytest.mark.slow
 @given(
     st.binary(max_size=40)
     | JUNK.map(lambda junk: json.dumps(junk).encode())

@@ -136,6 +136,7 @@ def test_a_log_that_a_received_snapshot_contradicts_is_ignored(node):
     assert salvaged(node) == ((80, 3), "")
 
 
+@pytest.mark.slow
 def test_entries_before_a_reset_are_used_if_its_snapshot_is_damaged(node):
     (node / f"{150:016d}.snapshot").write_bytes(encoded(state_at(150), term=3))
     append(node, 151, 155, term=3, reset=(150, 3))
@@ -198,6 +199,7 @@ def test_inspect_counts_a_single_key_in_the_singular(tmp_path):
     assert ": 1 key at revision 1," in run_cli("inspect", node).stdout
 
 
+@pytest.mark.slow
 def test_inspect_reports_a_directory_in_text_json_and_exit_status(node):
     assert run_cli("inspect", node).exit_code == 0
     (node / "meta").unlink()
@@ -218,6 +220,7 @@ def test_an_interrupted_restore_is_reported(node):
     assert result.exit_code == 1 and mentions(result.stdout, "restore ... again")
 
 
+@pytest.mark.slow
 def test_files_that_a_repair_set_aside_can_be_salvaged_and_restored(node, tmp_path, monkeypatch):
     flip_snapshot(node, 60)
     set_aside(RealDisk(), str(node))
@@ -237,6 +240,7 @@ def test_files_that_a_repair_set_aside_can_be_salvaged_and_restored(node, tmp_pa
     assert RecoveredNode(tmp_path / "new").hash == in_new_cluster()
 
 
+@pytest.mark.slow
 def test_the_most_recent_result_is_not_the_longest(tmp_path):
     longest, newest = make_node(tmp_path / "longest"), make_node(tmp_path / "newest")
     append(newest, 90, 95, term=3)
@@ -253,6 +257,7 @@ def test_different_clusters_are_not_compared(node, backup, tmp_path):
     assert_error(run_cli("inspect", node, tmp_path / "new"), 1, "zraft-cli: ... different clusters")
 
 
+@pytest.mark.slow
 def test_the_salvage_of_a_running_node_is_incomplete(node, tmp_path):
     assert "running" not in run_cli("inspect", node).stderr
     with open_log(node):

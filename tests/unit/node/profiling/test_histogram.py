@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -29,6 +30,7 @@ def test_a_bucket_is_within_one_per_cent(value):
     assert bucket <= after <= bucket + 1
 
 
+@pytest.mark.slow
 @given(durations)
 def test_quantiles_are_within_one_percent(values):
     histogram = histogram_of(values)
@@ -39,6 +41,7 @@ def test_quantiles_are_within_one_percent(values):
     assert histogram.quantile_us(1.0) <= histogram.max_us == max(values)
 
 
+@pytest.mark.slow
 @given(durations, durations)
 def test_adding_subtracting_and_serializing_are_exact(one, other):
     both = histogram_of(one)

@@ -206,6 +206,7 @@ def test_damaged_peer_messages(cls, data):
     check_damaged(data, unpack_peer, pack_peer(data.draw(of_class(cls)), EntriesCache()))
 
 
+@pytest.mark.slow
 @thorough
 @given(data=st.data(), items=ITEMS)
 def test_damaged_frames(data, items):

@@ -23,6 +23,7 @@ def test_wiped_member_does_not_count_as_healthy():
     assert sorted(cluster.availability._healthy_with(leader)) == sorted(set(cluster.machines) - {wiped})
 
 
+@pytest.mark.slow
 def test_a_stalled_disk_does_not_extend_its_own_grace_period():
     """On a fast network, where each poll also asks whether the leader is healthy."""
     with mutated("leads-on-stalled-disk"):

@@ -12,6 +12,7 @@ from zraft.sim.violation import Violation
 CALM = OPTIONS._replace(think_ms=50, snapshot_entries=1_000_000, calm_ms=1_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_bytes", [0, 1])
 def test_only_other_files_excuse_a_full_volume(other_bytes):
     scene = Scene(1, CALM._replace(volume_bytes=(1 << 20,))).begin()
@@ -25,6 +26,7 @@ def test_only_other_files_excuse_a_full_volume(other_bytes):
             scene.run_for(2_000)
 
 
+@pytest.mark.slow
 def test_a_mailbox_is_bounded():
     scene = Scene(1, CALM).begin()
     for _ in range(2 * CREDIT_MESSAGES + 1):

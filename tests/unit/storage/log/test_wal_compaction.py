@@ -211,6 +211,7 @@ operations = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(operations)
 def test_any_sequence_of_appends_resets_compactions_and_crashes(steps):
     """`contents_of` also compares the marked batches, the term runs and the pages with each other."""

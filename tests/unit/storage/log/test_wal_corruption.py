@@ -92,6 +92,7 @@ def test_a_power_failure_can_hide_damage_in_the_last_write(script):
     assert (log.last_index, log.damage) == (4, "")
 
 
+@pytest.mark.slow
 def test_without_a_checkpoint_later_records_reveal_corruption(script):
     disk, last = damaged(script.disk, FIRST, 4096, bytes(100)), script.log._index.place(3).offset
     found = [offset for offset in range(8192, last) if loses_entries(flipped(disk, FIRST, offset), script.contents)]
@@ -188,6 +189,7 @@ def long_script(script):
     return script
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_before_the_last_segment_is_survived(long_script):
     logs = [open_log(flipped(long_script.disk, FIRST, offset)) for offset in range(8192, 8192 + 300)]
     assert all(contents_of(log) == long_script.contents.with_base(log.base[0]) for log in logs)
@@ -290,6 +292,7 @@ def test_record_of_an_unknown_kind_is_rejected_as_a_newer_version(script, monkey
         open_log(damaged(script.disk, FIRST, tail.end, b"".join(newer.parts)))
 
 
+@pytest.mark.slow
 def test_a_missing_or_damaged_meta_file_is_written_again(long_script):
     original = bytes(long_script.disk.names["/data/meta"].view)
     disks = [flipped(long_script.disk, "/data/meta", offset) for offset in range(len(original) - 1)]

@@ -254,6 +254,7 @@ def test_at_most_two_removed_files_are_kept_for_readers():
     assert not disk.handles
 
 
+@pytest.mark.slow
 def test_large_snapshots_are_synced_and_verified_incrementally():
     disk = MemoryDisk()
     store = open_store(disk)
@@ -358,6 +359,7 @@ calls = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(calls, min_size=20, max_size=40))
 def test_any_sequence_of_calls_keeps_the_two_newest(steps):
     disk = MemoryDisk()

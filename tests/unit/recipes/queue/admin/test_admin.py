@@ -82,6 +82,7 @@ async def test_items_have_their_state_attempts_and_lease(node):
         assert {lease: state.ttl for lease, state in leases.items()} == {items[0].lease: 15, items[2].lease: 100}
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_discovery_skips_the_items_and_ignores_other_keys(node):
     client, names = node.client, [b"", b"a", b"a/b/items", b"big", b"only-dead", b"\xff\n"]

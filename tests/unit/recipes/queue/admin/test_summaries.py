@@ -49,6 +49,7 @@ async def test_two_thousand_busy_queues_take_two_requests(node):
     assert node.frames - frames == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @in_virtual_time
 async def test_any_mixture_of_queues_and_other_keys_is_found(node, seed):
@@ -178,6 +179,7 @@ async def test_no_argument_of_the_query_raises_in_the_applier(node):
     assert {code_of(*each) for each in product(unusual, unusual, unusual, (0, 1))} == {ResultCode.OK}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waiting_at", [(), (-313,), (-313, 1_800, 9_000)])
 @in_virtual_time
 async def test_polling_the_waiting_jobs_stops_after_the_last_one(node, monkeypatch, waiting_at):

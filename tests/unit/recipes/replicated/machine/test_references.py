@@ -112,6 +112,7 @@ def test_the_stored_formats_do_not_change():
     assert model.encode(Graph(items, items)) == b"\xc1\xc1" + pack([{}, {0: pack(items)}, root])
 
 
+@pytest.mark.slow
 def test_a_doubly_linked_list_may_be_longer_than_the_stack():
     last = head = Node()
     for _ in range(3000):
@@ -142,6 +143,7 @@ def shape(value, numbers):
     return type(value), [shape(part, numbers) for part in parts]
 
 
+@pytest.mark.slow
 def test_random_graphs_keep_their_shape():
     for seed in range(200):
         choice = random.Random(seed).choice
@@ -272,6 +274,7 @@ async def dump_file(node, directory):
     return path
 
 
+@pytest.mark.slow
 def test_blocking_replicas_keep_shared_objects(client, other):
     with Replicated(client, "j", Orders, checkpoint_every=2) as orders:
         for number in range(5):

@@ -102,6 +102,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_a_value_keeps_its_type_as_an_argument_a_field_and_a_result(value):
     model, state = Model(Box), Box()
