@@ -63,7 +63,7 @@ def exhaust(act, error):
             act(number)
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_one_application_cannot_exhaust_the_store_with_keys_leases_or_queue_items(shared):
     began = time.monotonic()
     cli(shared, "quota", "set", "big/", "512KiB")

@@ -27,7 +27,7 @@ def wait_for_error(endpoint, template):
     return eventually(template, lambda: re.search(f".*{facts(template)}.*", error_of_set(endpoint)), 30)[0]
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_a_node_without_a_leader_says_why(tmp_path):
     with Cluster(tmp_path) as cluster:
         n1, n2, n3 = cluster.nodes.values()

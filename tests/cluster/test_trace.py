@@ -20,7 +20,7 @@ from zraft.protocol.kinds import Role
 CLUSTER_SETTINGS = {"election_timeout_ms": [1_000, 2_000]}  # a busy machine must not move the leadership
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_a_write_can_be_followed_by_its_index_and_shows_no_data(cluster):
     leader = cluster.leader().name
     with tracing(cluster, "--all") as trace, cluster.client(PATIENT_SECONDS) as client:
