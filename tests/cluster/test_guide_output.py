@@ -39,7 +39,7 @@ def programs():
     """Yield every program that ends by itself. The workers and services have their own test files."""
     for page in PAGES:
         for number, code in enumerate(blocks(page), 1):
-            marks = [pytest.mark.slow] if (page, number) == (PAGES[0], 1) else []
+            marks = [pytest.mark.essential] if (page, number) == (PAGES[0], 1) else []
             if not code.startswith("# shop/"):
                 yield pytest.param(code, id=f"{page}-{number}", marks=marks)
 
