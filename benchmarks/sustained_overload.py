@@ -3,25 +3,29 @@
 The service starts a call for each request, whatever becomes of the others, and gives each 5 s. On one machine it would
 run out of CPU time before the nodes do, so their capacity is lowered: for writes by slow links between them, and for
 gets by pausing them. A scan compares 10,000 keys. The capacity is measured first, with a fixed number of calls in
-flight. Each row uses a new cluster. Requires Linux.
+flight. Each row uses a new cluster. `--against` runs the other checkout's clients as well as its nodes. Requires Linux.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import json
 import logging
 import os
 import random
+import subprocess
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, nullcontext
 from math import inf
+from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import click
+from checkouts import OtherZraft, against_option, program_in
 from peers.etcd import Etcd
 from peers.zraft import Zraft
 from rounds import Benchmark, interleaved, list_option, log, rounds_option, running, subset_option
@@ -134,27 +138,46 @@ async def measure(store: Zraft | Etcd, load: Load, clients: int, seconds: float)
         return capacity, share, inf if recovery > seconds / 3 - 1 else recovery
 
 
+def trial(store_name: str, load: str, clients: int, seconds: float) -> tuple[float, float, float]:
+    """Run `measure` on a new cluster."""
+    logging.disable()
+    gc.disable()  # with tens of thousands of tasks, a collection would stall the service for seconds
+    gc.collect()
+    with ExitStack() as cleanup:
+        store = with_slow_links(store_name, LOADS[load].link_bytes_per_second, cleanup)
+        cleanup.enter_context(running(store))
+        return asyncio.run(measure(store, LOADS[load], clients, seconds))
+
+
+def trial_in(checkout: Path, load: str, clients: int, seconds: float) -> tuple[float, float, float]:
+    code = f"import json, sustained_overload as s; print(json.dumps(s.trial{Zraft.name, load, clients, seconds}))"
+    output = subprocess.check_output([program_in(checkout, "python"), "-c", code], cwd=Path(__file__).parent)
+    capacity, share, recovery = json.loads(output)
+    return capacity, share, recovery
+
+
 @click.command(cls=Benchmark, help=__doc__)
 @subset_option("--stores", "zraft", "etcd")
 @subset_option("--loads", *LOADS)
 @list_option("--clients", click.IntRange(1), [1, 4, 40])
 @click.option("--seconds", type=Number(3), default=45.0, show_default=True, help="Length of the overload.")
 @rounds_option
-def main(stores: list[str], loads: list[str], clients: list[int], seconds: float, rounds: int) -> None:
-    logging.disable()
-    gc.disable()  # with tens of thousands of tasks, a collection would stall the service for seconds
+@against_option
+def main(
+    stores: list[str], loads: list[str], clients: list[int], seconds: float, rounds: int, against: Path | None
+) -> None:
+    stores = stores if against is None else [*stores, OtherZraft.name]
     click.echo("| load | clients | store | capacity, calls/s | used under overload, % | calls fail afterwards, s |")
     click.echo("| --- | ---: | --- | ---: | ---: | ---: |")
     for name in loads:
         for count in clients:
             samples: dict[str, list[tuple[float, float, float]]] = {each: [] for each in stores}
             for store_name in interleaved(stores, rounds):
-                with ExitStack() as cleanup:
-                    store = with_slow_links(store_name, LOADS[name].link_bytes_per_second, cleanup)
-                    cleanup.enter_context(running(store))
-                    samples[store.name].append(asyncio.run(measure(store, LOADS[name], count, seconds)))
-                gc.collect()
-                log(f"{name}, {count} clients, {store.name}: {samples[store.name][-1]}")
+                if against is not None and store_name == OtherZraft.name:
+                    samples[store_name].append(trial_in(against, name, count, seconds))
+                else:
+                    samples[store_name].append(trial(store_name, name, count, seconds))
+                log(f"{name}, {count} clients, {store_name}: {samples[store_name][-1]}")
             for store_name, rows in samples.items():
                 capacity, share, recovery = map(median, zip(*rows, strict=True))
                 failing = f"over {seconds / 3 - 1:.0f}" if recovery == inf else f"{recovery:.1f}"

@@ -1,4 +1,4 @@
-"""Runs clients in virtual time against one node that serves a fixed number of calls a second."""
+"""Runs clients in virtual time against a leader that serves a fixed number of calls a second."""
 
 import heapq
 import itertools
@@ -9,9 +9,9 @@ from math import inf
 from typing import NamedTuple
 
 from tests.unit.client.batches import singles
-from tests.unit.client.scripted_cluster import CLUSTER, A, ok
+from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, ok
 from zraft.client.core.core import ClientCore
-from zraft.protocol.codec import Op, decode_command
+from zraft.protocol.codec import Op, Query, decode_command, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
     WHAT_IS_PENDING,
@@ -22,6 +22,11 @@ from zraft.protocol.wire.clients import (
     unpack_requests,
 )
 
+BYTES_PER_CALL = 25_000
+"""A write costs one more call for each time that it has this size."""
+SCANNED, CALLS_PER_SCAN = b"rows/", 5
+"""A range that starts with this prefix is a long read, and costs this many calls."""
+
 
 class Ended(NamedTuple):
     began: float
@@ -29,23 +34,38 @@ class Ended(NamedTuple):
     error: Exception | None
 
 
+class Work(NamedTuple):
+    wire_id: int
+    command: tuple | None
+    result: bytes
+    cost: float
+
+
 class QueueingNode:
-    """Like a real node, it serves the clients in turn, executes a call whose caller has given up, and prefers renewals.
+    """Like a real node, it serves the clients in turn, and executes a call whose caller has given up.
+
+    It prefers renewals to other calls, and those to long reads.
 
     Attributes:
-        commit_seconds: How long a response takes after its turn, as for a slow disk. Such waits overlap.
+        commit_seconds: How long a response takes after its turn, as for a distant quorum. Such waits overlap.
+        sync_seconds: A response also waits for the sync in progress, and then for its own, as with group commit.
+        jitter: The cost of each call varies by up to this fraction.
         executed: The operation and arguments of each command, in order.
+        leader: Its endpoint, or "" during an outage. The other one of `endpoints` redirects.
     """
 
-    def __init__(self, capacity, clients=1, round_trip=0.001, commit_seconds=0.0):
-        self.now, self.capacity, self.round_trip, self.commit_seconds = 100.0, capacity, round_trip, commit_seconds
+    def __init__(self, capacity, clients=1, round_trip=0.001, commit_seconds=0.0, sync_seconds=0.0, endpoints=(A,)):
+        self.now, self.capacity, self.round_trip = 100.0, capacity, round_trip
+        self.commit_seconds, self.sync_seconds, self.jitter = commit_seconds, sync_seconds, 0.0
         self.ended, self.executed = [], []
-        self.cores = [ClientCore([A], random.Random(1)) for _ in range(clients)]
+        self.endpoints, self.leader = list(endpoints), A
+        self.cores = [ClientCore(self.endpoints, random.Random(1)) for _ in range(clients)]
         self.loses_responses = False
         self._held = {core: set() for core in self.cores}
         self._wakeups = dict.fromkeys(self.cores, inf)
-        self._lanes, self._events, self._order, self._rng = {}, [], itertools.count(), random.Random(2)
-        self._hangs_until = 0.0
+        self._lanes, self._long_lanes, self._frozen = {}, {}, set()
+        self._events, self._order, self._rng = [], itertools.count(), random.Random(2)
+        self._hangs_until, self._is_executing = 0.0, False
 
     def submit(self, request, timeout=5.0, core=None, then=lambda error: None):
         core, began = core or self._rng.choice(self.cores), self.now
@@ -55,7 +75,7 @@ class QueueingNode:
             then(error)
 
         call = core.submit(request, began + timeout, on_done)
-        self.at(self.now, self._turn, core)
+        self._wake_at(core, self.now)
         return call
 
     def offer(self, request, load, seconds, **options):
@@ -70,6 +90,24 @@ class QueueingNode:
         """Execute nothing for this long, but respond to pings."""
         self._hangs_until = self.now + seconds
 
+    def fail_over(self, seconds):
+        """Freeze the leader A for good, and elect B after this long."""
+        self._frozen.add(A)
+        self._depose(B, seconds)
+
+    def lose_quorum(self, seconds):
+        """Reject the pending calls as unknown, and have no leader for this long."""
+        for core, held in self._held.items():
+            for wire_id in list(held):
+                self._respond(core, self.leader, wire_id, b"", UNKNOWN)
+        self._depose(self.leader, seconds)
+
+    def _depose(self, successor, seconds):
+        self.leader = ""
+        for queue in (self._lanes, self._long_lanes, *self._held.values()):
+            queue.clear()
+        self.at(self.now + seconds, setattr, self, "leader", successor)
+
     def run(self, seconds):
         end = self.now + seconds
         while self._events and self._events[0][0] <= end:
@@ -83,54 +121,88 @@ class QueueingNode:
     def _turn(self, core):
         core.tick(self.now)
         for outgoing in core.frames_to_send(self.now):
-            self.at(self.now + self.round_trip / 2, self._on_frame, core, outgoing.frame)
-        wakeup = max(core.next_wakeup(self.now) or self.now + 1, self.now + 0.001)
-        if wakeup < self._wakeups[core]:
-            self._wakeups[core] = wakeup
-            self.at(wakeup, self._wake, core)
+            self.at(self.now + self.round_trip / 2, self._on_frame, core, outgoing.endpoint, outgoing.frame)
+        self._wake_at(core, max(core.next_wakeup(self.now) or self.now + 1, self.now + 0.001))
+
+    def _wake_at(self, core, time):
+        if time < self._wakeups[core]:
+            self._wakeups[core] = time
+            self.at(time, self._wake, core)
 
     def _wake(self, core):
         if self._wakeups[core] == self.now:
             self._wakeups[core] = inf
             self._turn(core)
 
-    def _deliver(self, core, frame):
-        core.on_frame(A, frame, self.now)
-        self._turn(core)
+    def _deliver(self, core, endpoint, frame):
+        core.on_frame(endpoint, frame, self.now)
+        self._wake_at(core, self.now)
 
-    def _respond(self, core, wire_id, body):
+    def _respond(self, core, endpoint, wire_id, body, status=0):
         self._held[core].discard(wire_id)
-        self.at(self.now + self.round_trip / 2, self._deliver, core, pack_responses(1, [(wire_id, 0, body)]))
+        frame = pack_responses(1 + self.endpoints.index(endpoint), [(wire_id, status, body)])
+        self.at(self.now + self.round_trip / 2, self._deliver, core, endpoint, frame)
 
-    def _on_frame(self, core, frame):
+    def _on_frame(self, core, endpoint, frame):
+        if endpoint in self._frozen:
+            return
         for wire_id, kind, body in singles(unpack_requests(frame)):
             command = decode_command(body)[3:] if RequestKind(kind).is_write else None
             if kind == RequestKind.TERM:
-                self._respond(core, wire_id, pack_term_report(TermReport(CLUSTER, 1, 1)))
+                self._respond(core, endpoint, wire_id, pack_term_report(TermReport(CLUSTER, 1, 1)))
             elif kind == RequestKind.ENDPOINTS:
-                self._respond(core, wire_id, json.dumps([A]).encode())
+                self._respond(core, endpoint, wire_id, json.dumps(self.endpoints).encode())
+            elif kind == RequestKind.PING and body == WHAT_IS_PENDING:
+                self._respond(core, endpoint, wire_id, pack_ids(list(self._held[core])))
             elif kind == RequestKind.PING:
-                self._respond(core, wire_id, pack_ids(list(self._held[core])) if body == WHAT_IS_PENDING else body)
+                self._respond(core, endpoint, wire_id, body if endpoint == self.leader else b"")
+            elif kind in (RequestKind.CLUSTER, RequestKind.FORWARD):
+                continue
+            elif endpoint != self.leader:
+                self._respond(core, endpoint, wire_id, self.leader.encode(), NOT_LEADER)
             elif command and command[0] in (Op.OPEN_SESSION, Op.RENEW):
-                self._respond(core, wire_id, ok(1000) if command[0] == Op.OPEN_SESSION else ok([1000], 1))
-            elif kind != RequestKind.CLUSTER:
-                self._held[core].add(wire_id)
-                if not self._lanes:
-                    self.at(self.now + 1 / self.capacity, self._execute)
-                self._lanes.setdefault(core, deque()).append((wire_id, command))
+                self._respond(core, endpoint, wire_id, ok(1000) if command[0] == Op.OPEN_SESSION else ok([1000], 1))
+            else:
+                self._enqueue(core, wire_id, command, body)
 
-    def _execute(self):
+    def _enqueue(self, core, wire_id, command, body):
+        lanes, result, cost = self._lanes, ok(1) if command else ok(None, 1), 1 + len(body) // BYTES_PER_CALL
+        if not command and (query := decode_query(body))[0] == Query.READ:
+            result = ok([], 0, False, 1)
+            if query[1][2].start.startswith(SCANNED):
+                lanes, cost = self._long_lanes, CALLS_PER_SCAN
+        cost *= 1 + self.jitter * self._rng.uniform(-1, 1)
+        lanes.setdefault(core, deque()).append(Work(wire_id, command, result, cost))
+        self._held[core].add(wire_id)
+        if not self._is_executing:
+            self._execute_next()
+
+    def _execute_next(self):
+        lanes = self._lanes or self._long_lanes
+        self._is_executing = bool(lanes)
+        if lanes:
+            core = next(iter(lanes))
+            lane = lanes.pop(core)
+            work = lane.popleft()
+            if lanes is self._long_lanes and work.cost > 1.5:  # long reads run in slices
+                lane.appendleft(work._replace(cost=work.cost - 1))
+                self.at(self.now + 1 / self.capacity, self._execute_next)
+            else:
+                self.at(self.now + work.cost / self.capacity, self._finish, core, work)
+            if lane:
+                lanes[core] = lane
+
+    def _finish(self, core, work):
         if self.now < self._hangs_until:
-            return self.at(self._hangs_until, self._execute)
-        core = next(iter(self._lanes))
-        lane = self._lanes.pop(core)
-        wire_id, command = lane.popleft()
-        if lane:
-            self._lanes[core] = lane
-        self.executed += [command] if command else []
+            return self.at(self._hangs_until, self._finish, core, work)
+        self.executed += [work.command] if work.command else []
         if self.loses_responses:
-            self._held[core].discard(wire_id)
+            self._held[core].discard(work.wire_id)
         else:
-            self.at(self.now + self.commit_seconds, self._respond, core, wire_id, ok(1) if command else ok(None, 1))
-        if self._lanes:
-            self.at(self.now + 1 / self.capacity, self._execute)
+            sync_seconds = self.sync_seconds and 2 * self.sync_seconds - self.now % self.sync_seconds
+            self.at(self.now + self.commit_seconds + sync_seconds, self._commit, core, work)
+        self._execute_next()
+
+    def _commit(self, core, work):
+        if work.wire_id in self._held[core]:  # otherwise the leader has been deposed
+            self._respond(core, self.leader, work.wire_id, work.result)

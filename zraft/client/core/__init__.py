@@ -3,12 +3,13 @@
 `outbox` packs calls into frames, `route` chooses their destination, `responses` handles what returns, and `failover`
 retries what is lost. `call` has the attempts of a call, `link` the health of a connection, and `calls` ends calls.
 
-`throttle` holds calls back under overload. `session` numbers writes, and `renumbering` frees one that cached results
-block. `carry_over` handles pending calls when the cluster is replaced, and `denials` holds them while credentials are
-rotated. `streams` and `position` run the watches, `renewals` renews leases, and `validity` decides when one is lost.
-`removals` deletes the keys of released locks after an outage. `request_types`, `changes` and `addresses` define what
-the core shares with its callers, and `connection_log` logs failed, lost and regained connections. `responders`
-remembers which nodes have served the calls, and `deferred` leaves the decoding of pages to their callers.
+`throttle` holds calls back under overload, as far as `pacer` says, and `throttles` has one for each class of calls.
+`session` numbers writes, and `renumbering` frees one that cached results block. `carry_over` handles pending calls when
+the cluster is replaced, and `denials` holds them while credentials are rotated. `streams` and `position` run the
+watches, `renewals` renews leases, and `validity` decides when one is lost. `removals` deletes the keys of released
+locks after an outage. `request_types`, `changes` and `addresses` define what the core shares with its callers, and
+`connection_log` logs failed, lost and regained connections. `responders` remembers which nodes have served the calls,
+and `deferred` leaves the decoding of pages to their callers.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits

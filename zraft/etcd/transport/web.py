@@ -10,6 +10,7 @@ from typing import Any
 from aiohttp import web
 from google.protobuf.message import Message
 
+from zraft.client.core.throttles import CALLER
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_first, read_stream
@@ -138,6 +139,7 @@ class Web:
             kind = CallKind.SHORT  # it ends with its body
         if not load.open_call(transport, kind):
             raise too_many_requests()
+        CALLER.set(id(transport))
         try:
             if is_websocket(request):
                 with self._executing(method, load):

@@ -15,7 +15,7 @@ def test_only_the_timeouts_of_unpinned_calls_count_as_an_overload(endpoint):
     (core,) = node.cores
     node.offer(READ, 0.5, 1)
     node.hang(10)
-    call = core.submit(READ, node.now + 5, lambda *_: None, endpoint)
+    core.submit(READ, node.now + 0.5, lambda *_: None, endpoint)
     node.submit(READ)
     node.run(1)
-    assert (core._overloaded_by(call) is None) == (endpoint is not None)
+    assert bool(core._throttles.active) == (endpoint is None)

@@ -1,17 +1,21 @@
 """A client keeps working under overload, and recovers as soon as it ends. The times are virtual."""
 
+from contextvars import copy_context
 from itertools import count
 
 import pytest
 
-from tests.unit.client.queueing_node import QueueingNode
+from tests.unit.client.queueing_node import CALLS_PER_SCAN, SCANNED, QueueingNode
+from tests.unit.client.scripted_cluster import A, B
 from zraft import OutcomeUnknown, Unavailable
 from zraft.client import requests
 from zraft.client.core.renewals import renew
 from zraft.client.core.request_types import Origin
-from zraft.client.core.throttle import Throttle
+from zraft.client.core.throttles import CALLER, Throttles
+from zraft.client.pages import PAGE_BYTES, page_request
 from zraft.flow import limits
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.txn_schema import Read
 
 WRITE, READ = requests.set_key("k", "v"), requests.get_value(b"k")
 LOADS = {
@@ -20,6 +24,10 @@ LOADS = {
     "reads": READ,
     "stale reads": READ._replace(kind=RequestKind.READ_HERE),
 }
+
+
+def range_of(prefix):
+    return page_request(Read(prefix, prefix + b"~"), 0, PAGE_BYTES, 0, False)
 
 
 def overloaded(request=WRITE, capacity=30, **options):
@@ -33,6 +41,7 @@ def errors(node, since=0.0):
     return [each.error for each in node.ended if each.error is not None and each.began >= since]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("clients", "capacity"), [(1, 30), (4, 30), (40, 60)])
 @pytest.mark.parametrize("load", LOADS)
 def test_the_capacity_is_used_and_the_backlog_ends_with_the_overload(load, clients, capacity):
@@ -41,7 +50,8 @@ def test_the_capacity_is_used_and_the_backlog_ends_with_the_overload(load, clien
     calm_at = node.now + 5
     node.offer(LOADS[load], 0.5, 20)
     assert not errors(node, calm_at)
-    assert not any(throttle.is_on for core in node.cores for throttle in core._throttles)
+    node.run(10)
+    assert not any(core._throttles.active for core in node.cores)
 
 
 def test_a_queue_that_is_entirely_in_the_client_is_shortened(monkeypatch):
@@ -76,9 +86,70 @@ def test_a_dropped_write_is_never_applied_and_the_others_keep_their_order():
     assert unsent and all("the cluster is overloaded" in text and "not applied" in text for text in unsent)
 
 
-def test_a_read_that_times_out_unsent_names_the_overload():
-    node = overloaded(READ)
-    assert all("before it was sent, because the cluster is overloaded" in str(each) for each in errors(node)[-50:])
+def test_a_read_that_is_not_sent_names_the_overload():
+    texts = {str(each).partition(", or the link")[0] for each in errors(overloaded(READ))}
+    assert "get: timed out before it was sent, because the cluster is overloaded" in texts
+    assert "get: not sent, because the cluster is overloaded" in texts
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("load", "warm_up_seconds"), [(1.2, 50), (5, 40)])
+def test_a_slight_or_a_severe_overload_uses_the_capacity_for_as_long_as_it_lasts(load, warm_up_seconds):
+    node = QueueingNode(15)
+    node.jitter = 0.5
+    node.offer(WRITE, load, warm_up_seconds)
+    assert min(node.offer(WRITE, load, 15) for _ in range(4)) > 0.8
+
+
+def test_a_failover_while_the_backlog_drains_does_not_close_the_throttle():
+    node = QueueingNode(30, endpoints=(A, B))
+    node.offer(WRITE, 2, 16)
+    node.fail_over(0.3)
+    node.offer(WRITE, 2, 25)
+    assert node.offer(WRITE, 2, 5) > 0.8
+
+
+@pytest.mark.parametrize("request_", [WRITE, READ], ids=["writes", "reads"])
+def test_a_light_caller_of_a_shared_client_does_not_wait_behind_a_heavy_one(request_):
+    node, outcomes = overloaded(request_), []
+
+    def call_lightly():
+        CALLER.set("light")
+        node.submit(request_, timeout=2, then=outcomes.append)
+
+    for _ in range(40):
+        copy_context().run(call_lightly)
+        node.offer(request_, 2, 0.5)
+    node.run(2)
+    assert outcomes == [None] * 40
+
+
+@pytest.mark.parametrize("pause_seconds", [0.5, 3])
+@pytest.mark.parametrize("cheap", [READ, range_of(b"few/")], ids=["get", "range"])
+def test_too_many_scans_fail_no_cheap_read(cheap, pause_seconds):
+    node, outcomes, count = QueueingNode(60), [], round(60 / pause_seconds)
+    for _ in range(count):
+        node.submit(cheap, then=outcomes.append)
+        node.offer(range_of(SCANNED), 2 / CALLS_PER_SCAN, pause_seconds)
+    node.run(5)
+    assert outcomes == [None] * count
+
+
+def test_gets_do_not_keep_scans_from_being_throttled():
+    node, scans = QueueingNode(60), []
+    for second in range(50):
+        node.submit(READ)
+        node.offer(range_of(SCANNED), 2 / CALLS_PER_SCAN, 1, then=scans.append if second >= 30 else lambda _: None)
+    node.run(5)
+    assert scans.count(None) > 0.8 * 20 * 60 / CALLS_PER_SCAN
+
+
+def test_some_patient_calls_do_not_keep_the_others_from_being_throttled():
+    node = QueueingNode(30)
+    for _ in range(80):
+        node.submit(WRITE, timeout=60)
+        node.offer(WRITE, 2, 0.5)
+    assert node.offer(WRITE, 2, 10) > 0.8
 
 
 def test_renewals_pass_at_once():
@@ -156,7 +227,7 @@ def test_a_cluster_that_needs_most_of_the_timeout_recovers_from_a_hang():
     assert node.offer(WRITE, 0.5, 10) > 0.49
 
 
-def test_a_hang_costs_at_most_twice_as_many_calls_as_without_a_throttle(monkeypatch):
+def test_a_hang_costs_no_more_calls_than_without_a_throttle(monkeypatch):
     def failures():
         node = QueueingNode(30, clients=4)
         node.offer(WRITE, 0.7, 2)
@@ -165,8 +236,8 @@ def test_a_hang_costs_at_most_twice_as_many_calls_as_without_a_throttle(monkeypa
         return len(errors(node))
 
     throttled = failures()
-    monkeypatch.setattr(Throttle, "on_timeout", lambda *_: None)
-    assert 0 < throttled <= 2 * failures()
+    monkeypatch.setattr(Throttles, "on_timeout", lambda *_: None)
+    assert 0 < throttled <= failures()
 
 
 @pytest.mark.parametrize("had_timeout", [False, True])
