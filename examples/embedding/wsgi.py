@@ -44,6 +44,7 @@ def health():
 
 
 @app.errorhandler(zraft.Unavailable)
+@app.errorhandler(zraft.Closed)
 @app.errorhandler(zraft.OutcomeUnknown)  # `book` is idempotent, so the caller can retry
 def unavailable(error: zraft.ZraftError):
     return {"error": str(error)}, 503

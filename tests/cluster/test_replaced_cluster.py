@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from zraft import Compacted, OutcomeUnknown, Unavailable
+from zraft import Closed, Compacted, OutcomeUnknown, Unavailable
 
 NOTICE_SECONDS = 20.0
 """How long a watch may take to detect the replacement on a busy machine."""
@@ -52,7 +52,7 @@ class Watcher(threading.Thread):
                 self.has_received.set()
         except Compacted:
             self.is_compacted.set()
-        except Unavailable:
+        except Closed:
             return  # the test is over
 
 
