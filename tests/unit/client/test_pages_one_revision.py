@@ -156,6 +156,14 @@ def test_get_many_reads_singly_what_no_batch_has_returned(monkeypatch, cause):
     test_get_many_shows_the_state_at_one_revision()
 
 
+def test_get_many_reads_again_only_in_the_cluster_of_its_first_reads():
+    plan = pages.read_values([b"a", b"b"])
+    origin = next(plan)[0].origin
+    (batch,) = plan.send([(None, 1), (None, 2)])
+    (single,) = plan.send([()])  # the value did not fit into the response
+    assert origin is not None and batch.origin is origin and single.origin is origin
+
+
 def test_a_stale_read_does_not_catch_up_with_a_node_that_lags():
     plan = pages.read_pages(Read(b"a", None), stale=True)
     next(plan)
