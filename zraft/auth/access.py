@@ -5,6 +5,7 @@ Commands and reads of restricted credentials get a header with their prefixes, w
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections.abc import Mapping, Sequence
 
@@ -17,6 +18,7 @@ from zraft.protocol.permissions import MARKER, Denied, Permissions
 from zraft.protocol.rejections import may_contain_denial
 from zraft.protocol.status import OldKeyUse
 from zraft.protocol.wire.clients import Response, ResponseStatus, WireRequest, WireResponse
+from zraft.protocol.wire.values import Packer
 from zraft.statemachine.authorization import authorize_query
 
 _UNKNOWN = ClientRights("", 0)
@@ -53,6 +55,8 @@ class Access:
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
         # The time and address of each old key's latest request. Before the first, it is when the key became old.
         self._old_key_uses: dict[bytes, tuple[int, str | None]] = {}
+        self.digest = 0
+        """Equal on nodes that grant the same rights, and 0 until the list is known."""
         self.attempts = AttemptLog()
         self.denials = DenialLog(log)
 
@@ -60,6 +64,7 @@ class Access:
         """Replace the access list. Call `withdraw` for each pending request afterwards."""
         headers = {key: permissions.header for key, permissions in self.restricted.items()}
         self._clients = {key.encode(): client for key, client in clients.items()}
+        self.digest = _digest_of(clients)
         # The role check keeps a reader from writing to its prefixes.
         self.restricted = {
             key.encode(): Permissions(client.name, client.prefixes, client.read_prefixes)
@@ -76,7 +81,7 @@ class Access:
     ) -> tuple[Sequence[WireRequest], list[WireResponse]]:
         """Return the authorized requests, and the responses that deny the others.
 
-        A CLUSTER request never gets a response, because it only identifies the cluster that the other requests are for.
+        A CLUSTER request is never denied, because it only identifies the cluster that the other requests are for.
         """
         if self._clients is None:
             waiting = [request_id for request_id, kind, _ in requests if kind != RequestKind.CLUSTER]
@@ -152,6 +157,11 @@ class Access:
         if client.role < kind.role:
             return Response(ResponseStatus.FORBIDDEN, _denial(client, kind.role))
         return Response(ResponseStatus.BUSY)  # the client retries, and that attempt is checked against the new prefixes
+
+
+def _digest_of(clients: Mapping[str, ClientRights]) -> int:
+    rights = [(key, each.name, int(each.role), each.prefixes, each.read_prefixes) for key, each in clients.items()]
+    return int.from_bytes(hashlib.sha256(Packer().pack(sorted(rights))).digest()[:7], "big") | 1 << 56
 
 
 def _denial(client: ClientRights, required: Role) -> bytes:

@@ -6,6 +6,7 @@ paper (Ongaro and Ousterhout 2014) and Ongaro's dissertation.
 Where to find other mechanisms:
 
 - Membership changes, which apply once logged, committed or not: `raft/reconfiguration.py`.
+- Reads and watches on a follower: `raft/follower_reads.py`.
 - Logging a new cluster's id and start time, its epoch: `raft/bootstrap.py`.
 """
 

@@ -52,7 +52,7 @@ class WriteQueue:
                 (to, each) for to, each in messages if to != peer or type(each) not in ADDRESSED_TO_REQUESTER
             ]
 
-    def take(self, output: Output, level: int, is_follower: bool, now_ms: int) -> Write | None:
+    def take(self, output: Output, level: int, is_unhurried: bool, now_ms: int) -> Write | None:
         """Return the next write, if any: the term and vote, new entries, and the messages that depend on them."""
         log = self._log
         has_changes = self._hard_state is not None or log.unsent_index <= log.last_index or log.reset_unsent
@@ -68,7 +68,7 @@ class WriteQueue:
         self.sequence += 1
         hard_state, self._hard_state = self._hard_state, None
         reset, runs = log.take_unsent(self.sequence)
-        is_awaited = not is_follower or hard_state is not None or reset is not None
+        is_awaited = not is_unhurried or hard_state is not None or reset is not None
         if self.waiting_since_ms is None:
             self.waiting_since_ms = now_ms
         return Write(self.sequence, hard_state, runs, held, reset, level, is_awaited)

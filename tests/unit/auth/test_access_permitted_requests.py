@@ -27,6 +27,7 @@ from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.kinds import Role
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.permissions import Permissions
+from zraft.protocol.spreading import ANY_NODE, SPREAD_KINDS
 from zraft.protocol.txn_schema import Operation
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.statemachine.machine import StateMachine
@@ -56,7 +57,7 @@ class Node:
         result = b""
         if kind in COMMAND_KINDS:
             result = self.machine.apply(self.machine.last_applied + 1, 0, body)
-        elif kind in (*READ_KINDS, Kind.WATCH, Kind.STREAM):
+        elif kind in (*READ_KINDS, *SPREAD_KINDS, Kind.WATCH, Kind.STREAM):
             result = self.machine.query(body)
         return self.access.audit_response(connection, kind, ResponseStatus.OK, result, 0)
 
@@ -81,7 +82,8 @@ def node():
 
 def test_everything_has_a_row():
     # The ones named here have tests of their own. Every raw frame starts with CLUSTER.
-    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, Kind.WATCH, Kind.STREAM, Kind.CLUSTER, Kind.FORWARD} == set(Kind)
+    named = {*SPREAD_KINDS, Kind.WATCH, Kind.STREAM, Kind.CLUSTER, Kind.FORWARD}
+    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, *named} == set(Kind)
     assert {*COMMANDS, Op.OPEN_SESSION, Op.CLOSE_SESSION, Op.BATCH} == set(Op)
     assert set(QUERIES) == set(Query)
     assert set(OPERATIONS) == set(Operation)
@@ -97,13 +99,17 @@ def test_each_command_of_a_batch_is_checked_alone(node, op):
     node.connect().check_batch(op)
 
 
-@pytest.mark.parametrize("kind", READ_KINDS)
+@pytest.mark.parametrize("kind", [*READ_KINDS, Kind.READ_ANY])
 def test_queries(node, kind):
     node.connect().check_queries(kind)
 
 
 def test_watches(node):
     node.connect().check_watches()
+
+
+def test_watches_on_a_follower(node):
+    RawSession(lambda kind, body: node.send("app", ANY_NODE.get(kind, kind), body)).check_watches()
 
 
 def test_a_malformed_watch_is_invalid(node):

@@ -132,7 +132,8 @@ def test_the_leader_measures_every_member_and_notifies_it():
         "n3": pytest.approx(3_000, abs=SAMPLE_INTERVAL_MS),
     }
     notices = {each for each in scene.to_peers() if type(each[1]) is CommitNotice}
-    assert {notice for peer, notice in notices if peer == "n2"} == {CommitNotice(scene.raft.commit_index, 0)}
+    expected = CommitNotice(scene.raft.commit_index, 0, scene.raft.access)
+    assert {notice for peer, notice in notices if peer == "n2"} == {expected}
     assert max(notice.lag_ms for peer, notice in notices if peer == "n3") > 2_000
 
 

@@ -9,7 +9,7 @@ from tests.unit.fake_bus import run_batch
 from zraft.auth.access import Access
 from zraft.auth.audit import LOG_EVERY_MS
 from zraft.auth.connection import connection_of
-from zraft.messages import AccessListUpdate, ClientRights, Propose, Read, Responses, StatusResponse, Watch
+from zraft.messages import AccessDigest, AccessListUpdate, ClientRights, Propose, Read, Responses, StatusResponse, Watch
 from zraft.protocol.codec import Op, pack_batch, pack_command
 from zraft.protocol.kinds import LimitClass, RequestKind, Role
 from zraft.protocol.wire.clients import ResponseStatus, pack_requests
@@ -32,6 +32,7 @@ class Scene(frontend_harness.FrontendHarness):
 
     def set_access_list(self, clients):
         run_batch(self.actor, ("authenticator", AccessListUpdate(clients)))
+        return [message for _, message in self.context.taken()]
 
     def answers(self, client):
         return [(number, status) for number, status, _ in super().answers(client)]
@@ -42,6 +43,15 @@ def scene():
     scene = Scene()
     scene.set_access_list(ROLES)
     return scene
+
+
+def test_consensus_gets_a_digest_that_differs_exactly_if_the_rights_do(scene):
+    writer = ROLES[KEYS["writer"]]
+    changes = ({"role": int(Role.READ)}, {"name": "other"}, {"prefixes": (b"a",)}, {"read_prefixes": (b"a",)})
+    lists = [ROLES, {}, *({**ROLES, KEYS["writer"]: writer._replace(**each)} for each in changes)]
+    digests = [message.digest for each in lists for message in scene.set_access_list(each)]
+    assert len(set(digests)) == len(lists)
+    assert scene.set_access_list(dict(reversed(ROLES.items()))) == [AccessDigest(digests[0])]
 
 
 def test_each_request_in_a_frame_is_authorized_separately(scene):

@@ -2,12 +2,14 @@
 
 import subprocess
 import sys
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
 from zraft.actors.frontend.handlers import GROUP_HANDLERS, HANDLERS
 from zraft.protocol.kinds import Effect, LimitClass, RequestKind, Role
+from zraft.protocol.spreading import ANY_NODE, SPREAD_KINDS
 
 ROOT = Path(__file__).resolve().parents[4]
 
@@ -34,7 +36,7 @@ def test_a_row_is_consistent(kind):
 
 def test_the_limit_classes_and_receivers_are_those_of_the_released_versions():
     def names(condition):
-        return " ".join(sorted(kind.name for kind in RequestKind if condition(kind)))
+        return " ".join(sorted(kind.name for kind in set(RequestKind) - SPREAD_KINDS if condition(kind)))
 
     assert names(lambda kind: kind.limit is LimitClass.CONTROL) == "CHAOS MEMBERS QUOTA STATUS TRANSFER"
     assert names(lambda kind: kind.limit is LimitClass.WATCH) == "STREAM WATCH"
@@ -44,3 +46,9 @@ def test_the_limit_classes_and_receivers_are_those_of_the_released_versions():
         == "COMMAND COMPACT QUOTA READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
     )
     assert names(lambda kind: kind.uses_keys) == "COMMAND READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
+
+
+@pytest.mark.parametrize("kind", ANY_NODE)
+def test_a_kind_for_any_node_has_the_row_of_the_leaders_kind(kind):
+    row = attrgetter("role", "effect", "limit", "receivers")
+    assert row(ANY_NODE[kind]) == row(kind)

@@ -1,0 +1,52 @@
+"""Decides when clients should spread their reads and watches over the members (`zraft.client.core.spread`).
+
+One node serves a few clients best: its groups are larger, and a serial read takes one round trip. So clients spread
+only while a node is *crowded*, and tells them so. A crowd begins only on the leader. A much smaller one sustains it on
+any node, or it would end as soon as its clients have spread.
+
+The advice is a response to the CLUSTER request of a frame. It joins the next frame for that connection, so it causes no
+frame of its own, and it costs nothing without a crowd. Older clients ignore it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from zraft.protocol.wire.clients import CROWD_OF_READS, CROWD_OF_WATCHES, WATCH_MS
+
+CROWD, LASTING_CROWD = 32, 8  # the pending reads, or watching connections, that begin a crowd, and that sustain it
+
+# How long one sample counts. Requests are answered in groups, so many samples of a crowd show none.
+READS_LAST_MS, WATCHES_LAST_MS = 2_000, WATCH_MS + 1_000
+
+
+class Crowds:
+    """`advice` is the body of the response, or empty without a crowd. `listeners` have the id of their request."""
+
+    def __init__(self) -> None:
+        self.advice = b""
+        self.listeners: dict[bytes, int] = {}
+        self._reads_until_ms = self._watches_until_ms = 0
+
+    def measure(self, reads: int, connections: int, watchers: int, is_leader: bool, now_ms: int) -> None:
+        """Take a sample: the pending reads, and the connections with pending reads or writes, and with watches."""
+        if connections > 1 and reads >= _threshold(is_leader and now_ms >= self._reads_until_ms):
+            self._reads_until_ms = now_ms + READS_LAST_MS
+        if watchers >= _threshold(is_leader and now_ms >= self._watches_until_ms):
+            self._watches_until_ms = now_ms + WATCHES_LAST_MS
+        flags = CROWD_OF_READS if now_ms < self._reads_until_ms else 0
+        flags |= CROWD_OF_WATCHES if now_ms < self._watches_until_ms else 0
+        self.advice = bytes([flags]) if flags else b""
+        if not flags:
+            self.listeners.clear()
+
+    def take_listeners(self, served: Iterable[bytes]) -> list[tuple[bytes, int]]:
+        """Remove and return the listeners among the connections that are about to get a frame."""
+        return [(each, self.listeners.pop(each)) for each in served if each in self.listeners]
+
+    def drop_closed(self, is_connected: Callable[[bytes], bool]) -> None:
+        self.listeners = {each: self.listeners[each] for each in filter(is_connected, self.listeners)}
+
+
+def _threshold(begins: bool) -> int:
+    return CROWD if begins else LASTING_CROWD
