@@ -4,16 +4,19 @@ import heapq
 import itertools
 import json
 import random
-from collections import deque
+from collections import defaultdict, deque
 from math import inf
 from typing import NamedTuple
 
 from tests.unit.client.batches import singles
 from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, ok
 from zraft.client.core.core import ClientCore
+from zraft.client.core.outbox import HEADING_ID
 from zraft.protocol.codec import Op, Query, decode_command, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
+    CROWD_OF_READS,
+    SERVES_ANY,
     WHAT_IS_PENDING,
     TermReport,
     pack_ids,
@@ -35,6 +38,7 @@ class Ended(NamedTuple):
 
 
 class Work(NamedTuple):
+    endpoint: str
     wire_id: int
     command: tuple | None
     result: bytes
@@ -50,8 +54,9 @@ class QueueingNode:
         commit_seconds: How long a response takes after its turn, as for a distant quorum. Such waits overlap.
         sync_seconds: A response also waits for the sync in progress, and then for its own, as with group commit.
         jitter: The cost of each call varies by up to this fraction.
+        is_crowded: Whether each response advises its client to spread its reads.
         executed: The operation and arguments of each command, in order.
-        leader: Its endpoint, or "" during an outage. The other one of `endpoints` redirects.
+        leader: Its endpoint, or "" during an outage. The other `endpoints` redirect, but serve READ_ANY.
     """
 
     def __init__(self, capacity, clients=1, round_trip=0.001, commit_seconds=0.0, sync_seconds=0.0, endpoints=(A,)):
@@ -59,13 +64,13 @@ class QueueingNode:
         self.commit_seconds, self.sync_seconds, self.jitter = commit_seconds, sync_seconds, 0.0
         self.ended, self.executed = [], []
         self.endpoints, self.leader = list(endpoints), A
-        self.cores = [ClientCore(self.endpoints, random.Random(1)) for _ in range(clients)]
-        self.loses_responses = False
-        self._held = {core: set() for core in self.cores}
+        self.cores = [ClientCore(self.endpoints, random.Random(1 + each)) for each in range(clients)]
+        self.loses_responses = self.is_crowded = False
+        self._held = {core: {} for core in self.cores}  # the endpoint of each request, by its id
         self._wakeups = dict.fromkeys(self.cores, inf)
-        self._lanes, self._long_lanes, self._frozen = {}, {}, set()
+        self._lanes, self._long_lanes, self._frozen = defaultdict(dict), defaultdict(dict), set()
         self._events, self._order, self._rng = [], itertools.count(), random.Random(2)
-        self._hangs_until, self._is_executing = 0.0, False
+        self._hangs_until, self._is_executing = 0.0, defaultdict(bool)
 
     def submit(self, request, timeout=5.0, core=None, then=lambda error: None):
         core, began = core or self._rng.choice(self.cores), self.now
@@ -97,12 +102,13 @@ class QueueingNode:
 
     def lose_quorum(self, seconds):
         """Reject the pending calls as unknown, and have no leader for this long."""
-        for core, held in self._held.items():
-            for wire_id in list(held):
-                self._respond(core, self.leader, wire_id, b"", UNKNOWN)
         self._depose(self.leader, seconds)
 
     def _depose(self, successor, seconds):
+        for core, held in self._held.items():
+            for wire_id, endpoint in list(held.items()):
+                if endpoint not in self._frozen:
+                    self._respond(core, endpoint, wire_id, b"", UNKNOWN if endpoint == self.leader else NOT_LEADER)
         self.leader = ""
         for queue in (self._lanes, self._long_lanes, *self._held.values()):
             queue.clear()
@@ -139,8 +145,9 @@ class QueueingNode:
         self._wake_at(core, self.now)
 
     def _respond(self, core, endpoint, wire_id, body, status=0):
-        self._held[core].discard(wire_id)
-        frame = pack_responses(1 + self.endpoints.index(endpoint), [(wire_id, status, body)])
+        self._held[core].pop(wire_id, None)
+        advice = [(HEADING_ID, 0, bytes([CROWD_OF_READS]))] * self.is_crowded
+        frame = pack_responses(1 + self.endpoints.index(endpoint), [(wire_id, status, body), *advice])
         self.at(self.now + self.round_trip / 2, self._deliver, core, endpoint, frame)
 
     def _on_frame(self, core, endpoint, frame):
@@ -153,40 +160,41 @@ class QueueingNode:
             elif kind == RequestKind.ENDPOINTS:
                 self._respond(core, endpoint, wire_id, json.dumps(self.endpoints).encode())
             elif kind == RequestKind.PING and body == WHAT_IS_PENDING:
-                self._respond(core, endpoint, wire_id, pack_ids(list(self._held[core])))
+                held = [each for each, holder in self._held[core].items() if holder == endpoint]
+                self._respond(core, endpoint, wire_id, pack_ids(held))
             elif kind == RequestKind.PING:
-                self._respond(core, endpoint, wire_id, body if endpoint == self.leader else b"")
+                self._respond(core, endpoint, wire_id, body if endpoint == self.leader or body == SERVES_ANY else b"")
             elif kind in (RequestKind.CLUSTER, RequestKind.FORWARD):
                 continue
-            elif endpoint != self.leader:
+            elif endpoint != self.leader and not (self.leader and kind == RequestKind.READ_ANY):
                 self._respond(core, endpoint, wire_id, self.leader.encode(), NOT_LEADER)
             elif command and command[0] in (Op.OPEN_SESSION, Op.RENEW):
                 self._respond(core, endpoint, wire_id, ok(1000) if command[0] == Op.OPEN_SESSION else ok([1000], 1))
             else:
-                self._enqueue(core, wire_id, command, body)
+                self._enqueue(core, endpoint, wire_id, command, body)
 
-    def _enqueue(self, core, wire_id, command, body):
+    def _enqueue(self, core, endpoint, wire_id, command, body):
         lanes, result, cost = self._lanes, ok(1) if command else ok(None, 1), 1 + len(body) // BYTES_PER_CALL
         if not command and (query := decode_query(body))[0] == Query.READ:
             result = ok([], 0, False, 1)
             if query[1][2].start.startswith(SCANNED):
                 lanes, cost = self._long_lanes, CALLS_PER_SCAN
         cost *= 1 + self.jitter * self._rng.uniform(-1, 1)
-        lanes.setdefault(core, deque()).append(Work(wire_id, command, result, cost))
-        self._held[core].add(wire_id)
-        if not self._is_executing:
-            self._execute_next()
+        lanes[endpoint].setdefault(core, deque()).append(Work(endpoint, wire_id, command, result, cost))
+        self._held[core][wire_id] = endpoint
+        if not self._is_executing[endpoint]:
+            self._execute_next(endpoint)
 
-    def _execute_next(self):
-        lanes = self._lanes or self._long_lanes
-        self._is_executing = bool(lanes)
+    def _execute_next(self, endpoint):
+        lanes = self._lanes[endpoint] or self._long_lanes[endpoint]
+        self._is_executing[endpoint] = bool(lanes)
         if lanes:
             core = next(iter(lanes))
             lane = lanes.pop(core)
             work = lane.popleft()
-            if lanes is self._long_lanes and work.cost > 1.5:  # long reads run in slices
+            if lanes is self._long_lanes[endpoint] and work.cost > 1.5:  # long reads run in slices
                 lane.appendleft(work._replace(cost=work.cost - 1))
-                self.at(self.now + 1 / self.capacity, self._execute_next)
+                self.at(self.now + 1 / self.capacity, self._execute_next, endpoint)
             else:
                 self.at(self.now + work.cost / self.capacity, self._finish, core, work)
             if lane:
@@ -197,12 +205,12 @@ class QueueingNode:
             return self.at(self._hangs_until, self._finish, core, work)
         self.executed += [work.command] if work.command else []
         if self.loses_responses:
-            self._held[core].discard(work.wire_id)
+            self._held[core].pop(work.wire_id, None)
         else:
             sync_seconds = self.sync_seconds and 2 * self.sync_seconds - self.now % self.sync_seconds
             self.at(self.now + self.commit_seconds + sync_seconds, self._commit, core, work)
-        self._execute_next()
+        self._execute_next(work.endpoint)
 
     def _commit(self, core, work):
         if work.wire_id in self._held[core]:  # otherwise the leader has been deposed
-            self._respond(core, self.leader, work.wire_id, work.result)
+            self._respond(core, work.endpoint, work.wire_id, work.result)

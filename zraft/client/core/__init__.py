@@ -10,6 +10,7 @@ watches, `renewals` renews leases, and `validity` decides when one is lost. `rem
 locks after an outage. `request_types`, `changes` and `addresses` define what the core shares with its callers, and
 `connection_log` logs failed, lost and regained connections. `responders` remembers which nodes have served the calls,
 and `deferred` leaves the decoding of pages to their callers.
+`spread` moves reads and watches from a crowded leader to the follower that `home` chooses.
 
 The core also sends requests of its own: `cluster_check` and `cluster_round` identify the cluster, `discovery` finds its
 members, and `term_check` fetches a second node's term so that a read takes a single round trip. `leader_probe` waits

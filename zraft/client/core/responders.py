@@ -17,7 +17,7 @@ class Responder:
     """One incarnation of a node's frontend."""
 
     term: int = 0  # in its latest response to TERM, and so a lower bound
-    mark: int = 0  # the latest mark when it last completed a call that was not addressed to a specific endpoint
+    mark: int = 0  # the latest mark when it last completed a call that was neither pinned nor spread
 
 
 class Responders:

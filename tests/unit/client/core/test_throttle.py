@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from tests.unit.client.queueing_node import CALLS_PER_SCAN, SCANNED, QueueingNode
-from tests.unit.client.scripted_cluster import A, B
+from tests.unit.client.scripted_cluster import A, B, C
 from zraft import OutcomeUnknown, Unavailable
 from zraft.client import requests
 from zraft.client.core.renewals import renew
@@ -52,6 +52,16 @@ def test_the_capacity_is_used_and_the_backlog_ends_with_the_overload(load, clien
     assert not errors(node, calm_at)
     node.run(10)
     assert not any(core._throttles.active for core in node.cores)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("clients", "load", "nodes_used"), [(1, 2, 1), (1, 5, 1), (8, 5, 2)])
+def test_clients_that_spread_use_the_capacity_of_their_nodes(clients, load, nodes_used):
+    node = QueueingNode(10, clients, endpoints=(A, B, C))
+    node.is_crowded = True
+    node.offer(READ, load, 100)
+    assert min(node.offer(READ, load, 10) for _ in range(5)) > 0.8 * nodes_used
+    assert any(core._spread.home.link for core in node.cores) or clients == 1
 
 
 def test_a_queue_that_is_entirely_in_the_client_is_shortened(monkeypatch):

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.unit.client.queueing_node import BYTES_PER_CALL, CALLS_PER_SCAN, SCANNED, QueueingNode
-from tests.unit.client.scripted_cluster import A, B
+from tests.unit.client.scripted_cluster import A, B, C
 from zraft.client import requests
 from zraft.client.core.throttles import Throttles
 from zraft.client.pages import PAGE_BYTES, page_request
@@ -31,8 +31,10 @@ SMALL_RANGE = page_request(Read(b"few/", b"few0"), 0, PAGE_BYTES, 0, False)
 class Trial:
     """A client and its loads. `outcomes` has, for each class of call, when each one began and whether it failed."""
 
-    def __init__(self):
-        self.node = QueueingNode(CAPACITY, endpoints=(A, B))
+    def __init__(self, is_spread):
+        self.node = QueueingNode(CAPACITY, endpoints=(A, B, C) if is_spread else (A, B))
+        if is_spread:
+            self.node.cores[0].force_spreading()
         self.node.jitter = 0.3
         self.outcomes = defaultdict(list)
         self.longest_timeout = 0.0
@@ -155,6 +157,11 @@ def small_writes_beside_patient_uploads(trial, share):
     trial.rate("set", SET, 0.15 * CAPACITY)
 
 
+def reads_beside_writes(trial, share):
+    trial.pool("get", GET, 50 * share)
+    trial.pool("set", SET, 50 * share)
+
+
 LOADS = (
     pool_of_reads,
     pool_of_writes,
@@ -171,6 +178,16 @@ LOADS = (
     small_writes_beside_uploads,
     small_writes_beside_patient_uploads,
 )
+SPREAD_LOADS = (
+    pool_of_reads,
+    rate_with_a_distant_quorum,
+    long_timeouts_beside_a_pool,
+    gets_beside_scans,
+    cheap_reads_beside_too_many_scans,
+    reads_beside_writes,
+)
+"""These also run with their reads sent to a follower, which has a queue of its own."""
+ROWS = [(load, False) for load in LOADS] + [(load, True) for load in SPREAD_LOADS]
 SHARES = 0.1, 0.3, 0.5, 0.6, 0.7, 0.8, 0.9
 
 
@@ -206,10 +223,10 @@ def slow_spell(node):
 DISTURBANCES = nothing, stall, failover, outage, slow_spell
 
 
-def failed_shares(load, share, disturbance, is_throttled):
+def failed_shares(load, is_spread, share, disturbance, is_throttled):
     """Return, for each class, the share that fails of the calls from three to nine timeouts after the disturbance."""
     with nullcontext() if is_throttled else patch.object(Throttles, "on_timeout", return_value=False):
-        trial = Trial()
+        trial = Trial(is_spread)
         node = trial.node
         load(trial, share)
         node.run(2.1 * TIMEOUT)
@@ -220,26 +237,27 @@ def failed_shares(load, share, disturbance, is_throttled):
     return {name: sum(failed) / len(failed) for name, failed in counted.items()}
 
 
-def excess(load, share, disturbance):
+def excess(load, is_spread, share, disturbance):
     """Return by how much the throttle raises the share of failures, for the class that it harms most."""
-    throttled = failed_shares(load, share, disturbance, True)
+    throttled = failed_shares(load, is_spread, share, disturbance, True)
     if not any(throttled.values()):
         return 0.0
-    unthrottled = failed_shares(load, share, disturbance, False)
+    unthrottled = failed_shares(load, is_spread, share, disturbance, False)
     return max(throttled[name] - unthrottled[name] for name in throttled)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("share", SHARES)
 @pytest.mark.parametrize("disturbance", DISTURBANCES)
-@pytest.mark.parametrize("load", LOADS)
-def test_at_most_one_percent_more_calls_fail_than_without_the_throttle(load, disturbance, share):
-    assert excess(load, share, disturbance) <= MAX_EXCESS
+@pytest.mark.parametrize(("load", "is_spread"), ROWS)
+def test_at_most_one_percent_more_calls_fail_than_without_the_throttle(load, is_spread, disturbance, share):
+    assert excess(load, is_spread, share, disturbance) <= MAX_EXCESS
 
 
 if __name__ == "__main__":
-    print(f"{'additional failures, %':48}", *(f"{share:6}" for share in SHARES))
-    for load in LOADS:
+    print(f"{'additional failures, %':54}", *(f"{share:6}" for share in SHARES))
+    for load, is_spread in ROWS:
+        name = load.__name__ + ", spread" * is_spread
         for disturbance in DISTURBANCES:
-            cells = (f"{100 * excess(load, share, disturbance):6.1f}" for share in SHARES)
-            print(f"{load.__name__:36} {disturbance.__name__:11}", *cells, flush=True)
+            cells = (f"{100 * excess(load, is_spread, share, disturbance):6.1f}" for share in SHARES)
+            print(f"{name:42} {disturbance.__name__:11}", *cells, flush=True)
