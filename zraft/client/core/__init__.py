@@ -2,6 +2,7 @@
 
 `outbox` packs calls into frames, `route` chooses their destination, `responses` handles what returns, and `failover`
 retries what is lost. `call` has the attempts of a call, `link` the health of a connection, and `calls` ends calls.
+`patience` lengthens the timers of a link whose node is busy.
 
 `throttle` holds calls back under overload, as far as `pacer` says, and `throttles` has one for each class of calls.
 `session` numbers writes, and `renumbering` frees one that cached results block. `carry_over` handles pending calls when

@@ -2,7 +2,8 @@
 
 A frozen leader keeps its connections open, and a ping takes longer to time out than the others take to elect a
 successor. A shorter timeout would mistake every slow link for a failure. So once a ping is late, the client leaves a
-request with each other node, and moves when one of them responds that it leads.
+request with each other node, and moves when one of them responds that it leads. This costs the leader nothing, so it
+does not wait for a ping that is delayed because the leader is busy.
 
 A leader can also be replaced without knowing it, and still respond to pings. So a client does the same once a call has
 waited for half a second, or has timed out. So does a client whose requests are forwarded, to return to a direct
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 from math import inf
 
-from zraft.client.core.link import Link
+from zraft.client.core.link import SILENT_AFTER_PING_SECONDS, Link
 from zraft.client.core.route import Route
 
 LATE_PING_SECONDS = 0.05  # a leader that is merely slow to commit responds sooner, which spares the connections
@@ -32,10 +33,12 @@ class LeaderProbe:
 
     def due_at(self) -> float:
         """Return when `take_due` must be called. Forwarding sets no timer, because an idle client needs no route."""
-        ping_sent_at = self._route.target.ping_sent_at
-        if ping_sent_at is None or not self._route.target.has_calls():
-            return inf
-        return max(self._ask_at, ping_sent_at + LATE_PING_SECONDS)
+        target = self._route.target
+        if target.ping_sent_at is not None and target.has_calls():
+            return max(self._ask_at, target.ping_sent_at + LATE_PING_SECONDS)
+        if target.pending or target.watches:
+            return max(self._ask_at, target.expects_frame_at() + SILENT_AFTER_PING_SECONDS)
+        return inf
 
     def take_due(self, now: float) -> list[Link]:
         """Return the links to ask now."""

@@ -7,6 +7,7 @@ import pytest
 from tests.unit.client.scripted_cluster import A, B, C, Script, ok
 from tests.unit.client.two_clusters import Clusters
 from zraft.client import requests
+from zraft.client.core.failover import SILENT_LEADER_SECONDS
 from zraft.client.core.link import PING_AFTER_SECONDS, PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.client.core.request_types import READ_ANYTHING
 from zraft.errors import Unavailable
@@ -15,6 +16,7 @@ from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import KEEPALIVE_MS, WATCHING, pack_responses, unpack_requests
 
 KEEPALIVE_SECONDS = KEEPALIVE_MS / 1000
+SEARCH_AFTER_PING_SECONDS = SILENT_AFTER_PING_SECONDS + SILENT_LEADER_SECONDS
 
 
 def watch(script):
@@ -69,8 +71,8 @@ def test_a_socket_that_stops_being_writable_is_pinged_once_if_it_holds_a_watch(s
 def test_keepalives_replace_pings_until_they_stop(script):
     watch(script)
     assert (keep_alive(script, 4), script.pings) == ([], 0)
-    (read,) = script.sent(after=PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
-    assert (read.endpoint, script.pings) == (B, 1)
+    (read,) = script.sent(after=PING_WATCHED_AFTER_SECONDS + SEARCH_AFTER_PING_SECONDS + 0.01)
+    assert (read.endpoint, script.pings) == (B, 2)
 
 
 @pytest.mark.parametrize("has_read", [True, False], ids=["a read", "a ping"])
@@ -81,7 +83,7 @@ def test_a_keepalive_is_no_response(script, has_read):
         script.get()
     script.sent(after=0.01 if has_read else PING_WATCHED_AFTER_SECONDS)
     attempts = []
-    for _ in range(int((PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS) / 0.05) + 1):
+    for _ in range(int((PING_AFTER_SECONDS + SEARCH_AFTER_PING_SECONDS) / 0.05) + 1):
         script.core.on_frame(A, pack_responses(script.frontend_id[A], ()), script.now)
         attempts += script.sent(after=0.05)
     assert B in {attempt.endpoint for attempt in attempts}
@@ -95,12 +97,13 @@ def test_the_bytes_of_a_keepalive_neither_feign_nor_hide_a_transfer(script, is_u
     received_at = script.now
     script.core.on_opened(A, lambda: Progress(0.0 if is_uploading else script.now - received_at, 0.2, is_uploading))
     script.core.on_frame(A, pack_responses(script.frontend_id[A], ()), script.now)
-    assert [attempt.endpoint for attempt in script.sent(after=0.1)] == ([] if is_uploading else [B])
+    attempts = script.sent(after=SILENT_LEADER_SECONDS + 0.1)
+    assert [attempt.endpoint for attempt in attempts] == ([] if is_uploading else [B])
 
 
 def test_a_keepalive_does_not_draw_the_client_back_to_a_node_that_ignores_pings(script):
     watch(script)
-    (read,) = script.sent(after=PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
+    (read,) = script.sent(after=PING_WATCHED_AFTER_SECONDS + SEARCH_AFTER_PING_SECONDS + 0.01)
     script.core.on_frame(A, pack_responses(script.frontend_id[A], ()), script.now)
     script.response(read, body=ok(None, 1))
     assert [(attempt.endpoint, attempt.kind) for attempt in script.sent()] == [(B, RequestKind.WATCH)]

@@ -73,9 +73,9 @@ def test_one_attempt_in_doubt_makes_the_outcome_unknown(script):
 
 
 def test_a_late_rejection_resolves_the_doubt(script):
-    outcome = script.set(timeout=1.0)
+    outcome = script.set(timeout=2.0)
     (first,) = script.sent()
-    (second,) = script.sent(after=0.45)  # A was silent
+    (second,) = script.sent(after=1.45)  # A was silent
     assert second.endpoint == B
     script.response(second, NOT_LEADER)
     script.response(first, NOT_LEADER)  # so A's attempt was not appended either

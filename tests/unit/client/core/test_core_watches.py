@@ -7,6 +7,7 @@ import pytest
 from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from tests.wording import mentions
 from zraft.client import requests
+from zraft.client.core.failover import SILENT_LEADER_SECONDS
 from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS, WATCH_SECONDS
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Closed, Compacted
@@ -86,7 +87,7 @@ def test_an_idle_watch_causes_only_occasional_pings(script):
 def test_a_watch_moves_to_the_new_leader_after_a_crash(script):
     outcome = begin(script, 3)
     attempt = script.next_attempt()
-    [read] = script.sent(PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
+    [read] = script.sent(PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + SILENT_LEADER_SECONDS + 0.01)
     assert (read.endpoint, read.kind) == (B, RequestKind.READ)
     script.response(read, body=ok(None, 0))
     again = script.next_attempt()

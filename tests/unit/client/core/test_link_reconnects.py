@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
+from zraft.client.core.failover import SILENT_LEADER_SECONDS
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS, Link
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
 from zraft.errors import OutcomeUnknown
@@ -266,7 +267,7 @@ def test_a_malformed_frame_moves_the_calls_of_its_connection_at_once(script):
 def test_a_link_that_was_only_slow_gets_the_next_call(script):
     script.get()
     attempt = script.next_attempt()
-    assert [each.endpoint for each in script.sent(after=DETECTION_SECONDS + 0.01)] == [B]
+    assert [each.endpoint for each in script.sent(after=DETECTION_SECONDS + SILENT_LEADER_SECONDS + 0.01)] == [B]
     script.response(attempt, body=ok(None, 1))
     script.get()
     assert [each.endpoint for each in script.sent()] == [A]

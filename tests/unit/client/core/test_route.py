@@ -5,6 +5,7 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from tests.wording import mentions
 from zraft.client import requests
+from zraft.client.core.failover import SILENT_LEADER_SECONDS
 from zraft.client.core.link import (
     DEAD_SECONDS,
     PING_AFTER_SECONDS,
@@ -245,7 +246,7 @@ def test_a_silent_link_is_kept_if_it_responds_to_pings(script):
 def test_calls_on_a_silent_link_move_to_the_new_leader(script):
     outcomes = [script.set() for _ in range(3)]
     attempts = script.sent()
-    assert script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS - 0.01) == []
+    assert script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + SILENT_LEADER_SECONDS - 0.01) == []
     (probe,) = script.sent(after=0.02)
     assert probe.endpoint == B
     script.response(probe, body=ok(None, 1))
@@ -271,7 +272,7 @@ def test_a_leader_that_was_silent_because_of_a_large_value_gets_the_next_one(scr
     value = bytes(1_000_000)
     outcome = script.set(value)
     (attempt,) = script.sent()
-    (probe,) = script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
+    (probe,) = script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + SILENT_LEADER_SECONDS + 0.01)
     assert probe.endpoint == B
     script.response(attempt, body=ok(2))
     assert outcome.value == 2
