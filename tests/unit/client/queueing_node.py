@@ -43,6 +43,7 @@ class Work(NamedTuple):
     command: tuple | None
     result: bytes
     cost: float
+    ends_batch: bool = True
 
 
 class QueueingNode:
@@ -53,6 +54,7 @@ class QueueingNode:
     Attributes:
         commit_seconds: How long a response takes after its turn, as for a distant quorum. Such waits overlap.
         sync_seconds: A response also waits for the sync in progress, and then for its own, as with group commit.
+        has_batches: Whether the calls of one frame get their responses together, as real writes do.
         jitter: The cost of each call varies by up to this fraction.
         is_crowded: Whether each response advises its client to spread its reads.
         executed: The operation and arguments of each command, in order.
@@ -65,8 +67,9 @@ class QueueingNode:
         self.ended, self.executed = [], []
         self.endpoints, self.leader = list(endpoints), A
         self.cores = [ClientCore(self.endpoints, random.Random(1 + each)) for each in range(clients)]
-        self.loses_responses = self.is_crowded = False
+        self.loses_responses = self.is_crowded = self.has_batches = False
         self._held = {core: {} for core in self.cores}  # the endpoint of each request, by its id
+        self._batches = defaultdict(list)
         self._wakeups = dict.fromkeys(self.cores, inf)
         self._lanes, self._long_lanes, self._frozen = defaultdict(dict), defaultdict(dict), set()
         self._events, self._order, self._rng = [], itertools.count(), random.Random(2)
@@ -153,7 +156,8 @@ class QueueingNode:
     def _on_frame(self, core, endpoint, frame):
         if endpoint in self._frozen:
             return
-        for wire_id, kind, body in singles(unpack_requests(frame)):
+        requests = list(singles(unpack_requests(frame)))
+        for wire_id, kind, body in requests:
             command = decode_command(body)[3:] if RequestKind(kind).is_write else None
             if kind == RequestKind.TERM:
                 self._respond(core, endpoint, wire_id, pack_term_report(TermReport(CLUSTER, 1, 1)))
@@ -171,16 +175,17 @@ class QueueingNode:
             elif command and command[0] in (Op.OPEN_SESSION, Op.RENEW):
                 self._respond(core, endpoint, wire_id, ok(1000) if command[0] == Op.OPEN_SESSION else ok([1000], 1))
             else:
-                self._enqueue(core, endpoint, wire_id, command, body)
+                ends_batch = not self.has_batches or wire_id == requests[-1][0]
+                self._enqueue(core, endpoint, wire_id, command, body, ends_batch)
 
-    def _enqueue(self, core, endpoint, wire_id, command, body):
+    def _enqueue(self, core, endpoint, wire_id, command, body, ends_batch):
         lanes, result, cost = self._lanes, ok(1) if command else ok(None, 1), 1 + len(body) // BYTES_PER_CALL
         if not command and (query := decode_query(body))[0] == Query.READ:
             result = ok([], 0, False, 1)
             if query[1][2].start.startswith(SCANNED):
                 lanes, cost = self._long_lanes, CALLS_PER_SCAN
         cost *= 1 + self.jitter * self._rng.uniform(-1, 1)
-        lanes[endpoint].setdefault(core, deque()).append(Work(endpoint, wire_id, command, result, cost))
+        lanes[endpoint].setdefault(core, deque()).append(Work(endpoint, wire_id, command, result, cost, ends_batch))
         self._held[core][wire_id] = endpoint
         if not self._is_executing[endpoint]:
             self._execute_next(endpoint)
@@ -208,7 +213,10 @@ class QueueingNode:
             self._held[core].pop(work.wire_id, None)
         else:
             sync_seconds = self.sync_seconds and 2 * self.sync_seconds - self.now % self.sync_seconds
-            self.at(self.now + self.commit_seconds + sync_seconds, self._commit, core, work)
+            batch = self._batches[core]
+            batch.append(work)
+            while work.ends_batch and batch:
+                self.at(self.now + self.commit_seconds + sync_seconds, self._commit, core, batch.pop(0))
         self._execute_next(work.endpoint)
 
     def _commit(self, core, work):

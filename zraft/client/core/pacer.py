@@ -27,8 +27,11 @@ class Pacer:
         self._latest_seconds, self._latest_in_flight = 0.0, 1
         self._margin_seconds, self._timed_out_at = 0.0, -inf
 
-    def on_response(self, seconds: float, timeout: float, in_flight: int, arrivals: int) -> None:
-        """Learn from a call that was sent as one of `in_flight`. Meanwhile, `arrivals` further ones have arrived."""
+    def on_response(self, seconds: float, timeout: float, position: int, in_flight: int, arrivals: int) -> None:
+        """Learn from a call that was sent at `position` of `in_flight`. Meanwhile, `arrivals` further ones have come.
+
+        It may have waited for those behind it too, if they formed a batch.
+        """
         if self._unqueued_seconds == inf:
             if in_flight > 1:
                 return  # it has waited behind the backlog
@@ -40,7 +43,7 @@ class Pacer:
         if seconds > aim_seconds:
             self.limit = max(1, min(self.limit, in_flight * aim_seconds / seconds))
         elif seconds:
-            self.limit = max(self.limit, in_flight * aim_seconds / seconds)
+            self.limit = max(self.limit, position * aim_seconds / seconds)
 
     def on_timeout(self, now: float) -> None:
         """Raise the margin, by one latency if all calls in flight time out."""

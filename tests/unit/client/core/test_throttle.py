@@ -12,7 +12,8 @@ from zraft.client import requests
 from zraft.client.core.renewals import renew
 from zraft.client.core.request_types import Origin
 from zraft.client.core.throttles import CALLER, Throttles
-from zraft.client.pages import PAGE_BYTES, page_request
+from zraft.client.pages import PAGE_BYTES, page_request, read_pages, read_values
+from zraft.client.values import Entries
 from zraft.flow import limits
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.txn_schema import Read
@@ -62,6 +63,23 @@ def test_clients_that_spread_use_the_capacity_of_their_nodes(clients, load, node
     node.offer(READ, load, 100)
     assert min(node.offer(READ, load, 10) for _ in range(5)) > 0.8 * nodes_used
     assert any(core._spread.home.link for core in node.cores) or clients == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("clients", "capacity"), [(1, 100), (4, 100), (40, 100)])
+def test_the_first_write_of_a_batch_is_not_taken_for_a_lone_one(clients, capacity):
+    node = QueueingNode(capacity, clients)
+    node.has_batches = True
+    node.offer(WRITE, 2, 30)
+    assert min(node.offer(WRITE, 2, 5) for _ in range(3)) > 0.8
+
+
+def test_writes_keep_their_order_when_unsent_ones_return_to_the_throttle(monkeypatch):
+    monkeypatch.setattr(limits, "MAX_IN_FLIGHT", 8)
+    node, numbers = QueueingNode(30), count()
+    node.offer(lambda: node.submit(requests.set_key("k", str(next(numbers)))), 2, 25)
+    applied = [int(command[1][1]) for command in node.executed]
+    assert applied == sorted(applied) and len(applied) < next(numbers) - 200
 
 
 def test_a_queue_that_is_entirely_in_the_client_is_shortened(monkeypatch):
@@ -173,17 +191,30 @@ def test_renewals_pass_at_once():
 def test_reads_of_several_pages_are_finished():
     node, finished_at = QueueingNode(30), []
 
-    def read_pages(left=3, deadline=None, origin=None):
+    def read(left=3, deadline=None, origin=None):
         deadline, origin = deadline or node.now + 5, origin or Origin()
 
         def then(error):
-            if error is None:
-                finished_at.append(node.now) if left == 1 else read_pages(left - 1, deadline, origin)
+            if error is None and left > 1:
+                read(left - 1, deadline, origin)
+            elif error is None:
+                origin.is_complete = True
+                finished_at.append(node.now)
 
         node.submit(READ._replace(origin=origin), deadline - node.now, then=then)
 
-    node.offer(read_pages, 2 / 3, 50)
+    node.offer(read, 2 / 3, 50)
     assert sum(at > node.now - 20 for at in finished_at) > 0.6 * 20 * 30 / 3
+
+
+def test_a_range_and_get_many_tell_when_they_are_complete():
+    pages, values = read_pages(Read(b"a", b"b")), read_values([b"k"])
+    page, (get,) = next(pages), next(values)
+    assert not page.origin.is_complete and not get.origin.is_complete
+    for reading, response in (pages, Entries([], 0, False, 1)), (values, [(None, 1)]):
+        with pytest.raises(StopIteration):
+            reading.send(response)
+    assert page.origin.is_complete and get.origin.is_complete
 
 
 def test_an_overload_of_reads_holds_back_no_write():

@@ -13,6 +13,7 @@ import pytest
 from tests.unit.client.queueing_node import BYTES_PER_CALL, CALLS_PER_SCAN, SCANNED, QueueingNode
 from tests.unit.client.scripted_cluster import A, B, C
 from zraft.client import requests
+from zraft.client.core.request_types import Origin
 from zraft.client.core.throttles import Throttles
 from zraft.client.pages import PAGE_BYTES, page_request
 from zraft.protocol.txn_schema import Read
@@ -42,11 +43,15 @@ class Trial:
     def call(self, name, request, timeout, then=lambda: None):
         began, self.longest_timeout = self.node.now, max(self.longest_timeout, timeout)
 
+        origin = Origin() if request.is_page else None  # as in `read_pages`, for a range of one page
+
         def record(error):
+            if origin is not None and error is None:
+                origin.is_complete = True
             self.outcomes[name].append((began, error is not None))
             then()
 
-        self.node.submit(request, timeout, then=record)
+        self.node.submit(request._replace(origin=origin), timeout, then=record)
 
     def pool(self, name, request, workers, timeout=TIMEOUT):
         for _ in range(max(1, round(workers))):
@@ -110,6 +115,12 @@ def rate_with_a_distant_quorum(trial, share):
     trial.rate("get", GET, CAPACITY)
 
 
+def ranges_beside_impatient_ones(trial, share):
+    trial.wait_for_quorum(share)
+    trial.rate("range", SMALL_RANGE, CAPACITY / 2)
+    trial.rate("impatient", SMALL_RANGE, 1 / TIMEOUT, TIMEOUT / 20)
+
+
 def rate_with_group_commit(trial, share):
     trial.wait_for_disk(share)
     trial.rate("set", SET, CAPACITY)
@@ -168,6 +179,7 @@ LOADS = (
     batches_of_writes,
     rate_near_the_capacity,
     rate_with_a_distant_quorum,
+    ranges_beside_impatient_ones,
     rate_with_group_commit,
     pool_with_group_commit,
     short_timeouts_beside_a_pool,
