@@ -6,9 +6,12 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from tests.cluster.spreading import force_spreading
+from tests.patience import PATIENT_SECONDS
 from tests.web.cluster_page import ClusterPage
 from tests.web.console import Console
 from zraft.diagnosis import ClusterView, diagnose
+from zraft.local.cluster import eventually
 
 
 def test_shows_the_leader_links_and_logs(cluster, console, page):
@@ -25,6 +28,21 @@ def test_shows_the_leader_links_and_logs(cluster, console, page):
         expect(log.locator(".commit b")).to_have_text(f"{status['commit_index']:,}")
         expect(log.locator(".committed text").last).to_have_text(str(status["term"]))
     assert console.token not in page.url
+
+
+def test_a_follower_shows_the_reads_and_watches_that_it_serves(cluster, console, page):
+    ClusterPage(page, console)
+    lines = page.locator(".node:not([data-leader]) .served")
+    expect(lines).to_have_text(["0 reads/s · 0 watches"] * 2)
+    with cluster.client() as client, client.watch("served"):
+        force_spreading(client)
+
+        def is_shown():
+            client.set("served", "1")  # the watch moves with its next request
+            client.get("served")
+            return any(re.fullmatch(r"[1-9][\d.]* reads/s · 1 watch", text) for text in lines.all_inner_texts())
+
+        eventually("a follower shows a read rate and a watch", is_shown, PATIENT_SECONDS)
 
 
 def test_lost_quorum_marks_stale_nodes_and_recovers(make_cluster, make_console, page):

@@ -38,6 +38,15 @@ def test_a_restarted_actor_counts_from_zero(count, incarnation):
     assert interval.writes.total == interval.frame_rate("n2") == count
 
 
+def test_a_node_shows_the_reads_and_watches_that_it_serves():
+    times = {"counts": [30], "sum_ms": 0}
+    after = status(0, client_watches=7, requests={"read_any": {"ok": times, "not_leader": times}})
+    node = sampled(status(0), after, 2)
+    view = node_view(node, "n2", 2)
+    assert (view["read_rate"], view["watches"]) == (15, 7)
+    assert node_view(node, "n2", 100)["read_rate"] is None
+
+
 def test_no_rate_spans_a_process_restart_or_a_pause():
     assert sampled(status(10), status(30, pid=2)).interval is None
     assert sampled(status(10), status(30), 100).interval is None
@@ -53,6 +62,7 @@ def test_missing_fields_are_unknown_rather_than_zero():
     node = sampled(old, old)
     view = node_view(node, "n1", 1)
     assert {view["log"]["terms"], view["chaos"], view["actors"][0]["rate"], view["actors"][0]["backlog"]} == {None}
+    assert view["read_rate"] is view["watches"] is None
     assert link_view(SampledNode("other", "n2"), node, "n1", 1)["state"] == "unknown"
 
 

@@ -45,8 +45,18 @@ def test_rates_cover_the_time_since_the_last_refresh():
     title, _, columns, row, *_ = render(ClusterView([now]), {"n1": before}, 2.0)
     assert title == "zraft: leader n1, term 3, 1,234 keys, revision 40"
     assert columns.split()[:3] == ["NODE", "ROLE", "WRITES/s"]
-    assert row.split() == ["n1", "leader", "100", "0", "5", "5", "2", "0", "2"]
+    assert row.split() == ["n1", "leader", "100", "0", "5", "5", "2", "0", "2", "-"]
     assert max(map(len, (title, columns, row))) <= 80
+
+
+def test_a_follower_shows_the_reads_and_watches_that_it_serves():
+    now = node("n2", THERE, 10, 4, role="follower", client_watches=1200)
+    times = now["requests"]["write"]["ok"]
+    now["requests"] = {"read_any": {"ok": times, "not_leader": times}}
+    _, _, columns, row, *_ = render(ClusterView([now]), {"n2": node("n2", THERE, 0, 0)}, 2.0)
+    cells = dict(zip(columns.split(), row.split(), strict=True))
+    assert (cells["READS/s"], cells["WATCHES"]) == ("5", "1,200")
+    assert len(columns) <= 80
 
 
 def test_a_restarted_node_counts_from_zero():
@@ -104,7 +114,7 @@ def test_a_stalled_applier_is_not_shown_as_an_empty_store():
         del stalled[field]
     title, _, _, row, *_ = render(ClusterView([stalled, node("n1", HERE, 0, 0)]), {}, 1.0)
     assert title.endswith("1,234 keys, revision 40")
-    assert row.split()[-2] == "-"
+    assert row.split()[7] == "-"
     assert render(ClusterView([stalled]), {}, 1.0)[0] == "zraft: leader n1, term 3"
 
 

@@ -47,7 +47,7 @@ function shortNames(names) {
 
 function asStale(node, elapsed) {
   const actors = node.actors.map((actor) => ({ ...actor, rate: null }));
-  return { stale: true, age: node.age === null ? null : node.age + elapsed, actors };
+  return { stale: true, age: node.age === null ? null : node.age + elapsed, read_rate: null, actors };
 }
 
 function faultsHint(cluster, permitted) {

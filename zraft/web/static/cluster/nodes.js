@@ -1,4 +1,4 @@
-// One card per node, with its actors.
+// One card per node, with what it serves and its actors.
 
 import { h } from "../dom.js";
 import { compact, count, seconds } from "../format.js";
@@ -40,6 +40,7 @@ function card(node) {
       node.controllable && h("button.small", menu, "Faults"),
     ),
     condition(node),
+    served(node),
     node.actors.length ? actorTable(node) : h("p.empty", node.error ?? "Actors unknown"),
   );
 }
@@ -55,6 +56,14 @@ function condition(node) {
   if (node.role === "leader") return line("", `${term} · replicating its log`);
   if (node.role === "former leader") return line("warn", `${term} · replaced in a later term`);
   return line("", `${term} · ${node.leader ? `following ${node.leader}` : "no leader"}`);
+}
+
+function served({ read_rate: rate, watches }) {
+  return h(
+    "p.served",
+    { title: "The reads that this node serves, and the watches that it holds. Followers share them under load." },
+    `${compact(rate)} reads/s · ${compact(watches)} ${watches === 1 ? "watch" : "watches"}`,
+  );
 }
 
 function actorTable(node) {
