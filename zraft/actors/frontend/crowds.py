@@ -5,7 +5,8 @@ only while a node is *crowded*, and tells them so. A crowd begins only on the le
 any node, or it would end as soon as its clients have spread.
 
 The advice is a response to the CLUSTER request of a frame. It joins the next frame for that connection, so it causes no
-frame of its own, and it costs nothing without a crowd. Older clients ignore it.
+frame of its own, and it costs nothing without a crowd. A connection gets it once between two sweeps. Older clients
+ignore it.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ class Crowds:
     def __init__(self) -> None:
         self.advice = b""
         self.listeners: dict[bytes, int] = {}
+        self.advised: set[bytes] = set()
         self._reads_until_ms = self._watches_until_ms = 0
 
     def measure(self, reads: int, connections: int, watchers: int, is_leader: bool, now_ms: int) -> None:
@@ -36,15 +38,19 @@ class Crowds:
             self._watches_until_ms = now_ms + WATCHES_LAST_MS
         flags = CROWD_OF_READS if now_ms < self._reads_until_ms else 0
         flags |= CROWD_OF_WATCHES if now_ms < self._watches_until_ms else 0
-        self.advice = bytes([flags]) if flags else b""
+        if (advice := bytes([flags]) if flags else b"") != self.advice:
+            self.advice, self.advised = advice, set()
         if not flags:
             self.listeners.clear()
 
     def take_listeners(self, served: Iterable[bytes]) -> list[tuple[bytes, int]]:
         """Remove and return the listeners among the connections that are about to get a frame."""
-        return [(each, self.listeners.pop(each)) for each in served if each in self.listeners]
+        due = [each for each in served if each in self.listeners]
+        self.advised.update(due)
+        return [(each, self.listeners.pop(each)) for each in due]
 
-    def drop_closed(self, is_connected: Callable[[bytes], bool]) -> None:
+    def sweep(self, is_connected: Callable[[bytes], bool]) -> None:
+        self.advised.clear()
         self.listeners = {each: self.listeners[each] for each in filter(is_connected, self.listeners)}
 
 

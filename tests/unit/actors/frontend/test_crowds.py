@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.actors.frontend_harness import CLUSTER, DONE, INVALID, OK, PING, READ, WATCH, FrontendHarness
-from zraft.actors.frontend.actor import APPLIER_WORKS_MS
+from zraft.actors.frontend.actor import APPLIER_WORKS_MS, SWEEP_INTERVAL_MS
 from zraft.actors.frontend.crowds import CROWD, LASTING_CROWD, READS_LAST_MS, Crowds
 from zraft.messages import Endpoints, LeaderChanged, Responses
 from zraft.protocol.codec import Query, encode_query
@@ -34,6 +34,17 @@ def test_the_advice_joins_the_response_to_a_frame_that_names_the_cluster(kind, f
     scene.say("applier", Responses(tuple((token, OK, DONE) for token in scene.actor.pending.by_token)))
     assert scene.answers() == [(1, OK, DONE)] + [(0, OK, bytes([flag]))] * (others == CROWD)
     assert scene.answers(b"plain") == [(1, OK, DONE)]
+
+
+def test_a_connection_is_advised_once_between_two_sweeps():
+    scene, counts = leader(), []
+    for number in range(CROWD):
+        scene.ask((1, WATCH, GET), client=b"other %d" % number)
+    for pause_ms in (0, 0, SWEEP_INTERVAL_MS):
+        scene.context.clock.now_ms += pause_ms
+        scene.ask(HEADING, (1, PING, b""))
+        counts.append(len(scene.answers()))
+    assert counts == [2, 1, 2]
 
 
 def test_one_connection_is_no_crowd():
