@@ -33,6 +33,8 @@ class Peer:
     """A store that runs on loopback. The constructor raises NotInstalled if a required program is missing."""
 
     name = ""
+    size = 3
+    """The number of nodes that `start` runs. Only zraft and etcd support another one."""
 
     def __init__(self) -> None:
         self.keys = KEYS

@@ -8,6 +8,7 @@ import urllib.request
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from machine import data_directory
@@ -19,31 +20,27 @@ GOPATH = os.environ.get("GOPATH", "/usr/share/gocode")  # where Debian puts Go l
 
 
 class Etcd(Peer):
-    """The client has one connection, to the leader."""
+    """The client has one connection, to the leader. A benchmark with its own clients needs no generator, nor Go."""
 
     name = "etcd"
     election_timeout_ms = (1000, 2000)  # etcd randomizes between its setting and twice that
     heartbeat_ms = 100
 
-    def __init__(self) -> None:
+    def __init__(self, has_generator: bool = True) -> None:
         super().__init__()
         self.client_options: dict[str, object] = {}
         self._etcd = need("etcd", "etcd-server")
-        sources = sorted(HERE.glob("loadgen/etcd*.go"))
-        newest = max(sources, key=os.path.getmtime)
-        target = data_directory() / "zraft-benchmarks-etcd-load"
-        go = need("go", "golang-go golang-etcd-server-dev")
-        # Debian's packages of Go libraries need a GOPATH.
-        self._loader = build([go, "build", "-o", target, *sources], newest, target, GO111MODULE="off", GOPATH=GOPATH)
+        if has_generator:
+            self._loader = _build_generator()
 
     def launch(self) -> None:
-        ports = free_ports(6)
-        self._clients = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-        peers = [f"http://127.0.0.1:{self.advertised_peer_port(port)}" for port in ports[3:]]
-        names = ["e1", "e2", "e3"]
+        ports = free_ports(2 * self.size)
+        self._clients = [f"http://127.0.0.1:{port}" for port in ports[: self.size]]
+        peers = [f"http://127.0.0.1:{self.advertised_peer_port(port)}" for port in ports[self.size :]]
+        names = [f"e{number + 1}" for number in range(self.size)]
         members = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
         self._commands = {}
-        for name, client, peer, port in zip(names, self._clients, peers, ports[3:], strict=True):
+        for name, client, peer, port in zip(names, self._clients, peers, ports[self.size :], strict=True):
             options = {
                 "name": name,
                 "data-dir": self.directory / name,
@@ -61,6 +58,10 @@ class Etcd(Peer):
             self._commands[name] = [self._etcd, *(f"--{key}={value}" for key, value in options.items())]
         self.relaunch()
         self.leader = eventually("etcd has a leader", self._find_leader)
+
+    @property
+    def endpoints(self) -> list[str]:
+        return self._clients
 
     def advertised_peer_port(self, port: int) -> int:
         """Return the port at which the other members reach this one. A subclass can put a relay in between."""
@@ -130,6 +131,15 @@ class Etcd(Peer):
             **options,
         )
         return run_generator(command, cell)
+
+
+def _build_generator() -> Path:
+    sources = sorted(HERE.glob("loadgen/etcd*.go"))
+    newest = max(sources, key=os.path.getmtime)
+    target = data_directory() / "zraft-benchmarks-etcd-load"
+    go = need("go", "golang-go golang-etcd-server-dev")
+    # Debian's packages of Go libraries need a GOPATH.
+    return build([go, "build", "-o", target, *sources], newest, target, GO111MODULE="off", GOPATH=GOPATH)
 
 
 def _post(address: str, method: str, fields: dict[str, str], timeout_seconds: float) -> dict[str, Any]:

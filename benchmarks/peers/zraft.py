@@ -31,9 +31,13 @@ class Zraft(Peer):
 
     def launch(self) -> None:
         timeouts = {"election_timeout_ms": list(self.election_timeout_ms), "heartbeat_ms": self.heartbeat_ms}
-        self.cluster = self.cluster_class(3, self.directory, chaos=False, **timeouts)
+        self.cluster = self.cluster_class(self.size, self.directory, chaos=False, **timeouts)
         self._cleanup.callback(self.cluster.close)
         self.cluster.start()
+
+    @property
+    def endpoints(self) -> list[str]:
+        return list(self.cluster.endpoints)
 
     def relaunch(self) -> None:
         """Start the nodes on their data directories, without waiting for them."""

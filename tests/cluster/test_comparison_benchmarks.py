@@ -23,6 +23,7 @@ from tests.cluster.benchmark_scripts import BENCHMARKS, run_benchmark
             "--seconds 1 --age 0 --loads lock,watch-10",
             "| a put reaches 1,000 watches on 10 clients | zraft |",
         ),
+        ("capacity.py", "--seconds 0.3 --warm-up 0 --clients 2 --watchers 2", "| watch | 2 | 3 | none | zraft |"),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
         ("idle_fleet.py", "--clients 3 --ramp-up 0 --seconds 1", "| 3 | zraft |"),
         ("sustained_overload.py", "--seconds 3 --loads large-writes --clients 4", "| large-writes | 4 | zraft |"),
