@@ -63,9 +63,9 @@ class Throttles:
         self.active[key].on_timeout(call, now)
         return self.active[key].is_on
 
-    def on_late_response(self, request_id: int) -> None:
+    def on_late_response(self, request_id: int, was_served: bool) -> None:
         for throttle in self.active.values():
-            throttle.on_late_response(request_id)
+            throttle.on_late_response(request_id, was_served)
 
     def drop_done(self) -> None:
         for throttle in self.active.values():

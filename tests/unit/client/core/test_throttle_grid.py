@@ -121,6 +121,12 @@ def ranges_beside_impatient_ones(trial, share):
     trial.rate("impatient", SMALL_RANGE, 1 / TIMEOUT, TIMEOUT / 20)
 
 
+def writes_beside_impatient_ones(trial, share):
+    trial.wait_for_quorum(share)
+    trial.rate("set", SET, CAPACITY / 2)
+    trial.rate("impatient", SET, 1 / TIMEOUT, TIMEOUT / 20)
+
+
 def rate_with_group_commit(trial, share):
     trial.wait_for_disk(share)
     trial.rate("set", SET, CAPACITY)
@@ -180,6 +186,7 @@ LOADS = (
     rate_near_the_capacity,
     rate_with_a_distant_quorum,
     ranges_beside_impatient_ones,
+    writes_beside_impatient_ones,
     rate_with_group_commit,
     pool_with_group_commit,
     short_timeouts_beside_a_pool,
