@@ -24,13 +24,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("port", type=int, help="the port to listen on, such as 8000")
     port = parser.parse_args().port
-    with zraft.Client() as client, Mirror(client, "config/") as config:
+    with zraft.Client() as client, Mirror(client, "config/", stale=True) as config:
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:  # noqa: N802 (http.server requires this name)
+                try:
+                    greeting = config.get("config/greeting", b"Hello")  # from memory: no request to zraft
+                except zraft.Unavailable:  # the server has started in an outage, and the mirror is still loading
+                    self.send_error(503, "The configuration is not loaded yet")
+                    return
                 self.send_response(200)
                 self.end_headers()
-                self.wfile.write(config.get("config/greeting", b"Hello") + b"\n")  # from memory: no request to zraft
+                self.wfile.write(greeting + b"\n")
 
         try:
             server = Server(("127.0.0.1", port), Handler)

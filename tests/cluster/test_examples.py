@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -80,18 +81,26 @@ def port():
         yield ports.take()
 
 
-def test_a_running_server_picks_up_configuration_changes(start, cluster, port):
-    server = start("live_config.py", str(port))
-
+def test_a_server_starts_in_an_outage_and_picks_up_configuration_changes(start, cluster, port):
     def page():
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{port}", timeout=5) as answer:
                 return answer.read()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
         except OSError:
             return b""
 
-    assert server.stdout.readline() == f"serving http://127.0.0.1:{port}/\n"
-    assert page() == b"Hello\n"
+    for name in cluster.nodes:
+        cluster.pause(name)
+    try:
+        assert f"serving http://127.0.0.1:{port}/\n" in start("live_config.py", str(port)).stdout
+        assert page() == 503
+    finally:
+        for name in cluster.nodes:
+            cluster.resume(name)
+    eventually("it has the default greeting", lambda: page() == b"Hello\n", 30)
     with cluster.client() as client:
         client.set("config/greeting", "Good morning")
     eventually("it has the new greeting", lambda: page() == b"Good morning\n")

@@ -2,6 +2,7 @@
 
 import asyncio
 import multiprocessing
+import shutil
 from unittest.mock import AsyncMock
 
 import pytest
@@ -13,10 +14,22 @@ from zraft.auth import directory
 from zraft.client import pages
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
-from zraft.recipes import AsyncMirror, Mirror, stale_copy
+from zraft.recipes import AsyncMirror, Mirror, mirror, stale_copy
 from zraft.testing import Cluster
 
 SECONDS = 30
+
+
+@pytest.fixture(autouse=True)
+def _patient_starts(monkeypatch):
+    """Only the client's timeout ends a start, so that it loads the keys on a busy machine too."""
+    monkeypatch.setattr(stale_copy, "SEARCH_SECONDS", SECONDS)
+    monkeypatch.setattr(mirror, "START_SECONDS", 2 * SECONDS)
+
+
+def check_not_loaded(flags):
+    with pytest.raises(Unavailable, match="not loaded yet"):
+        flags.get("flags/a")
 
 
 def lose_quorum(cluster, survivor="n3"):
@@ -99,7 +112,7 @@ def test_it_catches_up_and_reports_only_what_it_has_missed(cluster, is_compacted
 def test_it_starts_if_the_quorum_is_lost_during_the_read(cluster, monkeypatch):
     with cluster.client(3) as client:
         read = client.range
-        monkeypatch.setattr(client, "range", lambda prefix: lose_quorum(cluster) or read(prefix))
+        monkeypatch.setattr(client, "range", lambda prefix, timeout: lose_quorum(cluster) or read(prefix))
         with Mirror(client, "flags/", stale=True) as flags:
             assert (flags["flags/a"], type(flags.error)) == (b"old", Unavailable)
 
@@ -122,7 +135,7 @@ def test_it_follows_a_restore(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_it_fails_if_only_a_restarted_and_a_joining_node_run(cluster, has_snapshot):
+def test_it_does_not_load_if_only_a_restarted_and_a_joining_node_run(cluster, has_snapshot):
     with cluster.client(SECONDS) as client:
         if has_snapshot:
             client.snapshot(cluster.nodes["n3"].endpoint)
@@ -133,8 +146,9 @@ def test_it_fails_if_only_a_restarted_and_a_joining_node_run(cluster, has_snapsh
         cluster.kill_node(name)
     cluster.nodes["n3"].start()
     wait_leaderless(cluster, "n3")
-    with Client([joining.endpoint, cluster.nodes["n3"].endpoint], 3) as client, pytest.raises(Unavailable):
-        Mirror(client, "later/", stale=True)
+    endpoints = [joining.endpoint, cluster.nodes["n3"].endpoint]
+    with Client(endpoints, 3) as client, Mirror(client, "later/", stale=True) as flags:
+        check_not_loaded(flags)
 
 
 def test_a_leader_with_a_snapshot_and_an_uncommitted_entry_does_not_count_as_restarted(make_cluster):
@@ -164,15 +178,49 @@ def test_a_damaged_node_does_not_win(cluster):
     with cluster.client(SECONDS) as client, Mirror(client, "flags/", stale=True) as flags:
         assert flags["flags/a"] == b"old" and str(flags.error).endswith("on n3")
     cluster.kill_node("n3")
-    with cluster.client(2) as client, pytest.raises(Unavailable):
-        Mirror(client, "flags/", stale=True)
+    with cluster.client(2) as client, Mirror(client, "flags/", stale=True) as flags:
+        check_not_loaded(flags)
 
 
-def test_it_fails_if_no_node_runs(cluster):
+def test_it_starts_if_no_node_runs_and_loads_once_they_do(cluster):
     for name in cluster.nodes:
         cluster.kill_node(name)
-    with cluster.client(1) as client, pytest.raises(Unavailable, match="timed out"):
-        Mirror(client, "flags/", stale=True)
+    with cluster.client(1) as client, Mirror(client, "flags/", stale=True) as flags:
+        check_not_loaded(flags)
+        for node in cluster.nodes.values():
+            node.start()
+        assert flags.wait_for(0, SECONDS)
+        wait_current(flags, {b"flags/a": b"old"})
+
+
+def test_it_loads_a_copy_in_the_background_without_a_quorum(cluster):
+    lose_quorum(cluster)
+    cluster.pause("n3")
+    with cluster.client(1) as client, Mirror(client, "flags/", stale=True) as flags:
+        check_not_loaded(flags)
+        cluster.resume("n3")
+        assert flags.wait_for(0, SECONDS) and flags["flags/a"] == b"old"
+        assert isinstance(flags.error, Unavailable)
+
+
+@pytest.mark.parametrize("has_credentials", [False, True])
+def test_a_rejected_handshake_is_no_outage(has_credentials):
+    with Cluster(1, auth=True) as cluster:
+        cluster.start()
+        credentials = None
+        if has_credentials:
+            shutil.copytree(cluster.folder / "keys", cluster.folder / "unknown")
+            directory.add(cluster.folder / "unknown", "app", Role.READ, [], [])
+            credentials = cluster.folder / "unknown/app.key"
+        text = "rejected these credentials" if has_credentials else "requires authentication"
+        cluster.pause("n1")
+        with Client(cluster.endpoints, 1, credentials) as client, Mirror(client, "flags/", stale=True) as flags:
+            check_not_loaded(flags)
+            cluster.resume("n1")
+            with pytest.raises(PermissionDenied, match=text):
+                flags.wait_for(0, SECONDS)
+        with Client(cluster.endpoints, 5, credentials) as client, pytest.raises(PermissionDenied, match=text):
+            Mirror(client, "flags/", stale=True)
 
 
 def test_a_node_of_another_cluster_does_not_win(cluster, make_cluster):

@@ -1,5 +1,6 @@
 """Which copy a mirror accepts without a leader, if an endpoint does not always lead to the same node."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -7,7 +8,9 @@ import pytest
 
 from zraft.client.values import Entries
 from zraft.client.waiting import finish
-from zraft.recipes.stale_copy import _read_newest_copy
+from zraft.errors import PermissionDenied
+from zraft.recipes.stale_copy import _check_credentials, _read_newest_copy
+from zraft.recipes.waiting import Deadline
 
 SURVEYED = {
     "node": "n1", "endpoint": "tcp://127.0.0.1:1", "store_id": "first", "members": [{"id": "n1"}], "revision": 20,
@@ -22,5 +25,16 @@ SURVEYED = {
 )
 def test_a_copy_must_be_from_the_surveyed_node_and_as_new_as_its_status(revision, store_id, is_accepted):
     entries = Entries([], 0, False, revision)
-    client = SimpleNamespace(run=AsyncMock(return_value=entries), send=AsyncMock(return_value={"store_id": store_id}))
-    assert finish(_read_newest_copy(client, b"flags/", [SURVEYED])) == ((entries, "n1") if is_accepted else None)
+    run, send = AsyncMock(return_value=entries), AsyncMock(return_value={"store_id": store_id})
+    copy = finish(_read_newest_copy(SimpleNamespace(timeout=1, run=run, send=send), b"flags/", [SURVEYED], Deadline()))
+    assert copy == ((entries, "n1") if is_accepted else None)
+
+
+@pytest.mark.parametrize(
+    ("other", "is_rejected"),
+    [({"error": "status: tcp://127.0.0.1:2 cannot be reached"}, True), (SURVEYED, False)],
+    ids=["down", "accepts"],
+)
+def test_a_rejected_handshake_counts_unless_another_node_accepts_the_credentials(other, is_rejected):
+    with pytest.raises(PermissionDenied, match=":1 rejected") if is_rejected else nullcontext():
+        _check_credentials([other, {"error": "status: tcp://127.0.0.1:1 rejected these credentials"}])
