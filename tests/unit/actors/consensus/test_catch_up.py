@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.unit.actors.consensus_harness import ConsensusHarness, propose, stored
+from tests.unit.actors.consensus_harness import NO_SNAPSHOT, ConsensusHarness, propose, stored
 from zraft.actors.consensus.catch_up import SAMPLE_INTERVAL_MS
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
 from zraft.messages import (
+    AccessDigest,
     AppendEntries,
     AppendResponse,
     CommitNotice,
@@ -166,6 +167,23 @@ def test_a_deposed_leader_reports_no_commit_wait():
     assert commit_wait_after(scene, 1_000) == 1_000
     scene.peers_say(("n2", HeartbeatResponse(2, 0)))
     assert scene.actor.status()["commit_wait_ms"] == 0
+
+
+def test_a_leader_announces_a_new_access_list_without_waiting_for_a_tick():
+    scene = ConsensusHarness().lead()
+    commit_wait_after(scene, 1_000)
+    scene.to_peers()
+    scene.say("frontend", AccessDigest(77))
+    notices = {peer: message.access for peer, message in scene.to_peers() if type(message) is CommitNotice}
+    assert notices == {"n2": 77, "n3": 77}
+
+
+def test_an_access_list_that_arrives_during_recovery_is_in_force_afterwards():
+    scene = ConsensusHarness(recovered=None)
+    scene.say("frontend", AccessDigest(77))
+    scene.say("log_writer", stored(5))
+    scene.say("snapshot_writer", NO_SNAPSHOT)
+    assert scene.raft.access == 77
 
 
 def reports(follower):

@@ -54,6 +54,10 @@ def test_consensus_gets_a_digest_that_differs_exactly_if_the_rights_do(scene):
     assert scene.set_access_list(dict(reversed(ROLES.items()))) == [AccessDigest(digests[0])]
 
 
+def test_a_restarted_consensus_gets_the_digest_again(scene):
+    assert ("consensus", AccessDigest(scene.actor.access.digest)) in scene.restarted("consensus")
+
+
 def test_each_request_in_a_frame_is_authorized_separately(scene):
     sent = scene.ask(READER, RequestKind.WRITE, RequestKind.READ, RequestKind.MEMBERS, RequestKind.PING)
     assert [type(message) for message in sent] == [Read]
