@@ -49,6 +49,7 @@ class SimNetwork:
         self._counts = shared.counts
         self.lag_us: dict[tuple[str, str], int] = {}  # (sender, receiver) -> extra delay
         self.distance_us: dict[tuple[str, str], int] = {}  # likewise, but it does not heal
+        self.no_bulk_until_us: dict[str, int] = {}  # receiver -> until when its entries and snapshots are lost
         self._cut_from_leader = shared.cut_from_leader
         self._held: dict[tuple[str, str], list[bytes]] = {}
         self._latest: dict[tuple[str, str], int] = {}  # (sender, receiver) -> arrival of the last frame
@@ -86,6 +87,7 @@ class SimNetwork:
 
     def heal(self) -> None:
         self.lag_us.clear()
+        self.no_bulk_until_us.clear()
         self._cut_from_leader.clear()
         self._bulk_bytes_per_second = 0
         self._latest |= dict.fromkeys(self._free_us, self._scheduler.now_us)
@@ -101,6 +103,8 @@ class SimNetwork:
     def is_healthy(self, one: str, other: str) -> bool:
         """Return whether frames pass in both directions without extra delay."""
         pairs = (one, other), (other, one)
+        if any(self._scheduler.now_us < self.no_bulk_until_us.get(name, 0) for name in (one, other)):
+            return False
         return not any(pair in self.cut or pair in self.lag_us or self.distance_us.get(pair) for pair in pairs)
 
     # --- frames
@@ -125,7 +129,8 @@ class SimNetwork:
                 if len(held) < HELD_FRAMES:
                     held.append(frame)
             return self.cut[pair]
-        if self.loss and self._random() < self.loss:
+        is_withheld = bulky and self._scheduler.now_us < self.no_bulk_until_us.get(receiver, 0)
+        if is_withheld or (self.loss and self._random() < self.loss):
             self._counts["lost-frames"] += 1
             self._trace.frame(self._scheduler.now_us, sender, receiver, "lost", frame)
             return True
@@ -167,14 +172,14 @@ class SimNetwork:
     def send_client(self, sender: str, receiver: str, frame: bytes, is_response: bool) -> bool:
         """Send a frame from a client to a node, or back (`is_response`). Return False if there is no connection."""
         pair = (sender, receiver)
-        if pair in self.cut or (sender in self._cut_from_leader and self._leads(receiver)):
+        if pair in self.cut or (sender in self._cut_from_leader and self.leads(receiver)):
             return False
         arrival_us = max(self._latest.get(pair, 0) + 1, self._scheduler.now_us + self._draw_delay_us())
         self._latest[pair] = arrival_us
         self._scheduler.at(arrival_us, self._arrive_on_connection, sender, receiver, frame, is_response)
         return True
 
-    def _leads(self, name: str) -> bool:
+    def leads(self, name: str) -> bool:
         consensus = self.machines[name].actor("consensus") if name in self.machines else None
         return consensus is not None and consensus.raft is not None and consensus.raft.leader is not None
 

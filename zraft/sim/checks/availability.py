@@ -69,6 +69,10 @@ class Availability:
         """Record that a fault affected a node's process, which restarts the node's grace periods."""
         self._health[name].disturbed_us = self._shared.scheduler.now_us
 
+    def disturbed_us(self, name: str) -> int:
+        """Return when a node was last restarted, paused or killed, in whole or in part."""
+        return self._health[name].disturbed_us
+
     def unsettle(self) -> None:
         """Stop expecting a stable leader, for example because a transfer was requested or delayed frames arrive."""
         self._leader = ("", 0)

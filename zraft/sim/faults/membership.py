@@ -21,6 +21,7 @@ CUT_US = (200_000, 2_000_000)
 SPREAD_US = 60_000
 MOVE_US = 1_400_000  # shorter than the time after which a node counts as healthy
 FINALIZE_RETRY_US = 1_000_000
+LEARNER_RETRY_US = 200_000
 
 
 class MemberFaults(LinkFaults):
@@ -164,6 +165,15 @@ class MemberFaults(LinkFaults):
             change = MemberChange(as_json(op="finalize-upgrade"), "finalize the upgrade")
             self._ask(change, self._rng.choice(self._shared.names))
             self._scheduler.at(self._scheduler.now_us + FINALIZE_RETRY_US, self._finalize_upgrade)
+
+    def _add_learners(self) -> None:
+        """Add one learner after another until there are enough. Later changes may promote or remove them."""
+        if not self._active or len(self._configurations.newest.learners) >= self._shared.options.learners:
+            return
+        leader = self._leader()
+        if leader is not None and not self._members_may_change() and (node := self._ready_joiner()):
+            self._ask(self._add(node, learner=True), leader.name)
+        self._scheduler.at(self._scheduler.now_us + LEARNER_RETRY_US, self._add_learners)
 
     def _members(self, machine: SimMachine) -> str:
         change = self._draw_change()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from zraft.sim.checks.availability import raft_of
 from zraft.sim.faults.links import SEEK_US, both_ways
 from zraft.sim.faults.volumes import VolumeFaults
@@ -14,6 +16,8 @@ PAUSE_US = (20_000, 100_000)
 STALL_US = (100_000, 1_400_000)
 SEEK_EXPIRY_US = 3_000_000
 BEFORE_EXPIRY_MS = 100
+WITHHELD_US = (500_000, 5_000_000)
+TAIL_US = 1_500_000
 
 
 class RaceFaults(VolumeFaults):
@@ -81,14 +85,33 @@ class RaceFaults(VolumeFaults):
             return
         self._shared.counts["cut-at-expiry"] += 1
         self._cut_pairs(both_ways(machine.name, self._others(machine)))
-        self._seek_successor(machine, now_us + SEEK_EXPIRY_US)
+        self._seek_successor(machine, now_us + SEEK_EXPIRY_US, self._lead_again)
 
-    def _seek_successor(self, former: SimMachine, end_us: int) -> None:
+    def _seek_successor(self, former: SimMachine, end_us: int, then: Callable[[SimMachine], None]) -> None:
         now_us, leader = self._scheduler.now_us, self._leader()
         if not self._active:
             return
         if leader in (None, former) and now_us < end_us:
-            self._scheduler.at(now_us + 10 * SEEK_US, self._seek_successor, former, end_us)
+            self._scheduler.at(now_us + 10 * SEEK_US, self._seek_successor, former, end_us, then)
             return
         self._heal_pairs(both_ways(former.name, self._others(former)))
-        self._lead_again(former)
+        then(former)
+
+    def _withhold_entries(self, machine: SimMachine, withheld_us: int = 0) -> str:
+        """Lose a node's entries, while it still gets heartbeats and read indexes (lagging-follower-gives-back)."""
+        withheld_us = withheld_us or self._rng.randint(*WITHHELD_US)
+        self._network.no_bulk_until_us[machine.name] = self._scheduler.now_us + withheld_us
+        return f"from {machine.name} for {withheld_us} us"
+
+    def _follow_with_tail(self, machine: SimMachine) -> str:
+        """Isolate the leader until it has a successor, and keep the entries from it that would replace its own.
+
+        It then serves clients with a log that conflicts with the leader's (follower-commits-the-same-entry).
+        """
+        leader = self._leader()
+        if leader is None or self._network.cut:
+            return ""
+        self._cut_pairs(both_ways(leader.name, self._others(leader)))
+        self._withhold_entries(leader, TAIL_US)
+        self._seek_successor(leader, self._scheduler.now_us + TAIL_US, lambda former: None)
+        return leader.name

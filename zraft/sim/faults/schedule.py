@@ -97,6 +97,8 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults, RaceFaults):
             "interrupt-transfer": self._interrupt_transfer,
             "fail-together": self._fail_together,
             "cut-at-expiry": self._cut_at_expiry,
+            "withhold-entries": self._withhold_entries,
+            "follow-with-tail": self._follow_with_tail,
         }
         self._wiped_initial_members: set[str] = set()
 
@@ -110,6 +112,8 @@ class SimFaults(DamageFaults, SlowFaults, OverloadFaults, RaceFaults):
         self._schedule_next(self._shared.options.first_fault_ms * 1000)
         if self._shared.options.finalizes_upgrade:
             self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade)
+        if self._shared.options.learners:
+            self._add_learners()
 
     def _schedule_next(self, delay_us: int = 0) -> None:
         mean_us = self._shared.options.fault_interval_ms * 1000

@@ -15,6 +15,7 @@ from zraft.sim.mutants import (
     resources,
     slowness,
     snapshots,
+    spreading,
     transactions,
     watches,
 )
@@ -22,5 +23,5 @@ from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
     "MUTANTS", "consensus", "damage", "forwarding", "histories", "membership", "mutated", "overload", "recipes",
-    "replicated", "resources", "slowness", "snapshots", "transactions", "watches",
+    "replicated", "resources", "slowness", "snapshots", "spreading", "transactions", "watches",
 ]  # fmt: skip
