@@ -64,6 +64,7 @@ def check_all_holds(done, kinds, not_checked=()):
     # pytest would shorten any message but a string, and cut out the row that failed.
     assert done.returncode == 0, f"{verdict.get('rows')}\n{verdict.get('explanation')}\n{done.stderr[-3000:]}"
     rows = (*ROWS, "damage repaired") if "damage" in kinds else ROWS
+    rows += ("spreading",) if verdict["plan"]["spreads"] else ()
     assert {row["name"]: row["holds"] for row in verdict["rows"]} == dict.fromkeys(rows, "holds")
     expected = set(not_checked)
     if any(row["detail"].startswith("0 transfers") for row in verdict["rows"]):  # a short run on a busy machine
@@ -92,6 +93,15 @@ def test_a_short_run_with_every_kind_of_fault_but_damage(tmp_path):
 
 def test_a_run_with_every_kind_of_fault():
     check_all_holds(chaos("run", "--duration", "30", "--seed", "5", "--faults", "all", "-o", "json"), KINDS)
+
+
+@pytest.mark.exclusive  # on a busy machine, six nodes lag so much that the followers give their clients back
+def test_followers_and_a_learner_serve_in_a_run_that_spreads():
+    kinds = ["actors", "partitions"]
+    done = chaos("run", "--spread", "--duration", "10", "--faults", ",".join(kinds), "-o", "json")
+    verdict = check_all_holds(done, kinds)
+    assert verdict["plan"]["nodes"] == 6
+    assert {sample["node"] for sample in verdict["roles"] if sample["role"] == "learner"} == {"n6"}
 
 
 @pytest.mark.exclusive

@@ -45,17 +45,19 @@ def _overwrite(path: Path, file: str, kind: str, rng: Random) -> str:
     return f"{'flipped a bit' if kind == 'flip' else f'zeroed {len(written)} bytes'} at byte {offset} of {path}"
 
 
-def reported_damage(report: Report) -> str:
-    """Return why a status does not show an undamaged voter, or "" if it does."""
+def reported_damage(report: Report, is_learner: bool = False) -> str:
+    """Return why a status does not show an undamaged voter, or with `is_learner` a learner, or "" if it does."""
     if "repair" in report:
         return report["repair"]["reason"]
     if found := report.get("log_damage") or report.get("snapshot_damage"):
         return found
-    if report.get("role") not in ("leader", "follower") or not report.get("caught_up"):
+    if report.get("role") not in ("leader", "follower", "learner") or not report.get("caught_up"):
         return "it has not caught up with a leader"
     is_voter = any(member["id"] == report["node"] and member["role"] == "voter" for member in report["members"])
     is_settled = not report.get("change") and has_committed_members(report)
-    return "" if is_voter and is_settled else "it is a learner, or the membership is changing"
+    if is_voter != is_learner and is_settled:
+        return ""
+    return f"it is a {'voter' if is_learner else 'learner'}, or the membership is changing"
 
 
 def damage_on_disk(directory: Path, snapshot_index: int = 0) -> str:
@@ -75,6 +77,6 @@ def damage_on_disk(directory: Path, snapshot_index: int = 0) -> str:
     return f"{directory}: the snapshot of entry {snapshot_index} is missing" if newest < snapshot_index else ""
 
 
-def remaining_damage(report: Report, directory: Path) -> str:
+def remaining_damage(report: Report, directory: Path, is_learner: bool = False) -> str:
     """Return why a running node with this status does not count as repaired, or "" if it does."""
-    return reported_damage(report) or damage_on_disk(directory, report["snapshot_index"])
+    return reported_damage(report, is_learner) or damage_on_disk(directory, report["snapshot_index"])

@@ -65,5 +65,6 @@ class Damager:
             watch, directory = self._watches[repair.node], self._target.directories[repair.node]
             # A response that arrives just after the damage may have been sent before it.
             if (report := watch.fresh_report) and watch.responded_at_seconds > repair.start_s + POLL_SECONDS:
-                repair.remaining = await asyncio.to_thread(remaining_damage, report, directory)
+                is_learner = repair.node in self._target.learners
+                repair.remaining = await asyncio.to_thread(remaining_damage, report, directory, is_learner)
                 repair.end_s = None if repair.remaining else self._clock()

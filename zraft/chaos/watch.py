@@ -51,6 +51,10 @@ class NodeMonitor:
         """The number of restarts of each actor since the first status."""
         self.hashes: dict[int, str] = {}
         """Last applied index -> hash of its state."""
+        self.follower_reads = 0
+        """How many reads it has served as a follower or learner. Those just before a crash are missing."""
+        self.follower_watches = 0
+        """In how many statuses it held watches as a follower or learner."""
         self.report: Report | None = None
         self.responded_at_seconds = -1.0
         self._clock = clock
@@ -111,6 +115,9 @@ class NodeMonitor:
         report = ClusterView(await self._client.status()).responses.get(self.name)
         if report is None:  # also if a load balancer has moved the connection to another node
             return
+        if self.report is not None and report.get("role") in ("follower", "learner"):
+            self.follower_reads += max(0, _spread_reads(report) - _spread_reads(self.report))  # a restart resets it
+            self.follower_watches += bool(report.get("client_watches"))
         self.report = report
         self.responded_at_seconds = self._clock()
         if report.get("state_hash"):
@@ -152,6 +159,11 @@ class NodeMonitor:
             role, term = report.get("role") or "starting", report.get("term") or 0
         if not self.samples or (self.samples[-1].role, self.samples[-1].term) != (role, term):
             self.samples.append(Sample(self._clock(), self.name, role, term))
+
+
+def _spread_reads(report: Report) -> int:
+    histogram = report.get("requests", {}).get("read_any", {}).get("ok")
+    return sum(histogram["counts"]) if histogram else 0
 
 
 def leader_of(watches: dict[str, NodeMonitor]) -> Leadership | None:
