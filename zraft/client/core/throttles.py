@@ -10,7 +10,6 @@ behind a heavy one.
 from __future__ import annotations
 
 from collections.abc import Hashable
-from contextvars import ContextVar
 from math import inf
 
 from zraft.client.core.call import Call
@@ -18,11 +17,9 @@ from zraft.client.core.calls import Calls
 from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.request_types import OPEN_SESSION, READ_ANYTHING
 from zraft.client.core.throttle import Throttle
+from zraft.flow.callers import CALLER
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
-
-CALLER: ContextVar[Hashable] = ContextVar("zraft caller", default=None)
-"""On whose behalf a call is submitted. A server whose connections share one client sets it for each of them."""
 
 
 def _class_of(call: Call) -> Hashable:

@@ -10,7 +10,6 @@ from typing import Any
 from aiohttp import web
 from google.protobuf.message import Message
 
-from zraft.client.core.throttles import CALLER
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.auth.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.documents import dump_error, dump_message, dump_stream_error, read_first, read_stream
@@ -30,6 +29,7 @@ from zraft.etcd.load import (
 )
 from zraft.etcd.probes import Probes
 from zraft.etcd.transport.websocket import WebSocket, is_websocket, offered_token
+from zraft.flow.callers import CALLER
 
 MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_RESPONSE_BYTES = 64 * 1024

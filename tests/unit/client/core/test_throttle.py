@@ -11,10 +11,11 @@ from zraft import OutcomeUnknown, Unavailable
 from zraft.client import requests
 from zraft.client.core.renewals import renew
 from zraft.client.core.request_types import Origin
-from zraft.client.core.throttles import CALLER, Throttles
+from zraft.client.core.throttles import Throttles
 from zraft.client.pages import PAGE_BYTES, page_request, read_pages, read_values
 from zraft.client.values import Entries
 from zraft.flow import limits
+from zraft.flow.callers import CALLER
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.txn_schema import Read
 

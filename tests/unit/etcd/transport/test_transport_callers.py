@@ -9,8 +9,8 @@ from grpclib.client import Channel, UnaryUnaryMethod
 
 from tests.unit.etcd.http_client import post
 from tests.unit.etcd.memory_client import MemoryClient
-from zraft.client.core.throttles import CALLER
 from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse
+from zraft.flow.callers import CALLER
 
 
 @pytest.fixture
