@@ -1,5 +1,7 @@
 """Clients and nodes together, in virtual time: who serves the reads and watches, and how a follower gives them back."""
 
+from statistics import mean
+
 import pytest
 
 from tests.simulation.leader_faults import FAULTS
@@ -14,6 +16,7 @@ from zraft.errors import FutureRevision
 from zraft.messages import AccessDigest, StopRequest
 from zraft.protocol.codec import Query, encode_query
 from zraft.protocol.kinds import RequestKind
+from zraft.raft.follower_reads import POLL_PAUSE_MS
 
 pytestmark = pytest.mark.slow
 
@@ -44,6 +47,18 @@ def test_followers_serve_current_reads_and_prompt_events(nodes):
     assert scene.has_all_events(watcher)
     assert reader.longest < 0.03 and watcher.longest < 0.03
     assert not spread_reads(scene.pick("leader"))
+
+
+def test_the_watcher_of_a_busy_key_does_not_wait_for_the_pause_between_polls():
+    scene = SpreadScene()
+    scene.write_every(1)
+    watcher = scene.watcher()
+    scene.run_for(600)
+    watcher.durations.clear()
+    scene.run_for(400)
+    times = actor(scene.home_of(watcher), "frontend").pending.times
+    assert {status for kind, status in times if kind is RequestKind.STREAM_ANY} == {0} and scene.has_all_events(watcher)
+    assert 1_000 * mean(watcher.durations) < POLL_PAUSE_MS / 4
 
 
 def test_a_learner_serves_reads_and_watches():
