@@ -152,3 +152,13 @@ def test_a_follower_that_does_not_get_the_entries_for_its_watches_stops_serving(
     cluster.propose(cluster["n1"], b"x")
     cluster.run(MAX_TIMEOUT_MS + 30)
     assert cluster["n2"].raft.serving is None
+
+
+@pytest.mark.parametrize("is_polling", [False, True])
+def test_a_follower_outside_the_preferred_quorum_gets_entries_at_once_while_it_polls(cluster, is_polling):
+    if is_polling:
+        cluster.deliver(Packet("n3", "n1", IndexRequest(1, POLL, cluster["n1"].raft.commit_index)))
+    quorum = cluster["n1"].raft.leader.preferred_quorum
+    quorum.members, quorum.batched = ("n2",), ("n3",)
+    cluster.propose(cluster["n1"], b"x")
+    assert ("n3" in {packet.receiver for packet in in_flight(cluster, AppendEntries)}) == is_polling
