@@ -135,20 +135,20 @@ def test_it_follows_a_restore(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_it_does_not_load_if_only_a_restarted_and_a_joining_node_run(cluster, has_snapshot):
+def test_it_loads_from_a_restarted_node_and_not_from_a_joining_one(cluster, has_snapshot):
     with cluster.client(SECONDS) as client:
         if has_snapshot:
             client.snapshot(cluster.nodes["n3"].endpoint)
         client.set("later/a", "")
     cluster.wait_converged()
     joining = cluster.start_joining("n4")
-    for name in ("n1", "n2", "n3"):
-        cluster.kill_node(name)
+    cluster.kill_node("n1"), cluster.kill_node("n2")
+    cluster.nodes["n3"].stop()
     cluster.nodes["n3"].start()
     wait_leaderless(cluster, "n3")
     endpoints = [joining.endpoint, cluster.nodes["n3"].endpoint]
-    with Client(endpoints, 3) as client, Mirror(client, "later/", stale=True) as flags:
-        check_not_loaded(flags)
+    with Client(endpoints, SECONDS) as client, Mirror(client, "later/", stale=True) as flags:
+        assert flags.wait_for(0, SECONDS) and flags.snapshot() == {b"later/a": b""}
 
 
 def test_a_leader_with_a_snapshot_and_an_uncommitted_entry_does_not_count_as_restarted(make_cluster):

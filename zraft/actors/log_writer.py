@@ -41,6 +41,7 @@ from zraft.messages import (
     Recovered,
     ReplaceStore,
     SaveClusterId,
+    SaveCommit,
     StoreChanged,
     TermAndVote,
 )
@@ -100,6 +101,7 @@ class LogWriter(Actor):
             ReadLog: self.on_read_log,
             CompactLog: self.on_compact_log,
             SaveClusterId: self.on_save_cluster_id,
+            SaveCommit: lambda _, message: self.log.save_commit_hint(*message.position),
         }
 
     def on_start(self) -> None:
@@ -157,6 +159,7 @@ class LogWriter(Actor):
             is_replacement=marker is not None and bool(marker.repaired_at),
             successor_id=marker.new_store_id if marker is not None and marker.store_id == log.store_id else 0,
             marks=tuple(log.indexes_every(MARK_BYTES)),
+            commit_hint=None if log.commit_hint is None else LogPosition(*log.commit_hint),
         )
 
     def read_tail(self) -> list[Batch]:

@@ -7,7 +7,7 @@ from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.snapshot_writer import SnapshotWriter
-from zraft.messages import Apply, Entry, EntryKind, Recover, TakeSnapshot, WriteSnapshot
+from zraft.messages import Apply, Entry, EntryKind, Recover, ServeFrom, TakeSnapshot, WriteSnapshot
 from zraft.protocol.codec import Op, encode_command
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
@@ -68,6 +68,7 @@ class ApplierHarness:
         self.context.rng.random = lambda: 0.0
         self.applier = Applier(self.context, self.policy, self.history_bytes)
         self.applier.on_start()
+        self.applier.serve_from = ServeFrom(1)
         self.writer_context.sent.clear()
 
     def restart_writer(self):

@@ -24,6 +24,7 @@ from zraft.messages import (
     MeasureVolume,
     Outbound,
     Probe,
+    SaveCommit,
     Tick,
 )
 from zraft.protocol import codec
@@ -107,7 +108,7 @@ def is_background_traffic(message: Any) -> bool:
         return not is_replication(tuple(body for *_, body in message.messages))
     if isinstance(message, Inbound):
         return not any(is_replication(bodies) for *_, bodies in message.frames)
-    return isinstance(message, Tick | CpuSample | MeasureVolume | Applied | Arm | Probe)
+    return isinstance(message, Tick | CpuSample | MeasureVolume | Applied | Arm | Probe | SaveCommit)
 
 
 class Client:

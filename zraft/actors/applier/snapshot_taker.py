@@ -19,6 +19,7 @@ from zraft.messages import (
     TakeSnapshot,
     VolumeMeasured,
 )
+from zraft.protocol.rejections import CATCHING_UP, NO_RECENT_STATE
 from zraft.protocol.wire.clients import ResponseStatus
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
@@ -32,6 +33,9 @@ NEEDED_RETRY_MS = 10_000
 
 MAX_REQUESTS = 1_000
 """The maximum number of pending snapshot requests. Beyond it, the oldest is rejected."""
+
+NOT_ADMITTED = 1 << 64
+"""The minimum revision of a request that has named none, while the node serves no stale reads. No state has it."""
 
 APPLIED_COUNTS = 64
 """The number of (index, command count) samples retained. They span twice `SnapshotPolicy.keep` commands."""
@@ -230,11 +234,23 @@ class SnapshotTaker:
 
     def request(self, message: TakeSnapshot) -> None:
         """Queue a client's request for a snapshot that includes a given revision."""
-        self.requests.append((message.token, message.revision))
+        self.requests.append((message.token, message.revision or NOT_ADMITTED))
         if len(self.requests) > MAX_REQUESTS:
             token, revision = self.requests.pop(0)
-            text = f"revision {revision} has not been applied yet".encode()
-            self.responses.append((token, ResponseStatus.REFUSED, text))
+            text = CATCHING_UP if revision == NOT_ADMITTED else f"revision {revision} has not been applied yet"
+            self.responses.append((token, ResponseStatus.REFUSED, text.encode()))
+
+    def admit(self, refusal: str, revision: int) -> None:
+        """Treat requests without a revision as stale reads, except that they wait while the node catches up.
+
+        They get the current `revision`, because a snapshot in progress may have begun before the node caught up.
+        """
+        if not refusal:
+            self.requests = [(token, revision if at == NOT_ADMITTED else at) for token, at in self.requests]
+        elif refusal == NO_RECENT_STATE:
+            refused = [token for token, at in self.requests if at == NOT_ADMITTED]
+            self.responses += [(token, ResponseStatus.REFUSED, refusal.encode()) for token in refused]
+            self.requests = [(token, at) for token, at in self.requests if at != NOT_ADMITTED]
 
     def complete_requests(self, revision: int) -> None:
         """Complete the requests that are satisfied by the newest snapshot, whose state is at `revision`."""

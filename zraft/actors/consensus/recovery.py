@@ -49,4 +49,5 @@ def durable_from(recovered: Recovered, snapshot: SavedSnapshot) -> Durable:
         tuple(configs_from(recovered.configs)),
         recovered.store_id,
         recovered.successor_id,
+        recovered.commit_hint,
     )

@@ -16,6 +16,7 @@ from zraft.messages import (
     ReadSnapshot,
     Recover,
     Responses,
+    ServeFrom,
     SnapshotRead,
     StatusRequest,
     StatusResponse,
@@ -228,9 +229,8 @@ def test_the_remaining_ttl_uses_the_leader_clock(scene):
     assert decode_result(responses.responses[0][2])[:3] == (0, 5_000, 2_000)
 
 
-def test_a_local_read_needs_only_a_loaded_state(scene):
-    assert scene.say(ReadAt(0, ((1, GET_K),))) == [("frontend", Responses(((1, ResponseStatus.BUSY, b""),)))]
-    scene.say(entries(1, OPEN, put(1, 1, b"a")), ReadAt(9, ((2, GET_K),)))
+def test_a_local_read_does_not_wait_behind_linearizable_ones(scene):
+    scene.say(ServeFrom(1), entries(1, OPEN, put(1, 1, b"a")), ReadAt(9, ((2, GET_K),)))
     [(_, responses)] = scene.say(ReadAt(0, ((3, GET_K),)))
     [(token, status, body)] = responses.responses
     assert (token, status, decode_result(body)[1][1]) == (3, ResponseStatus.OK, b"a")

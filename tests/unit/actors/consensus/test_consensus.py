@@ -39,6 +39,7 @@ from zraft.messages import (
     RequestVote,
     Responses,
     SaveClusterId,
+    ServeFrom,
     StatusRequest,
     StatusResponse,
     Tick,
@@ -92,6 +93,7 @@ def test_recovery_completes_in_any_order_of_responses(order):
     assert scene.taken() == [
         ("transport", Identity(0, 77, False, PEERS)),
         ("frontend", Endpoints(("client 1", "client 2", "client 3"), 0)),
+        ("applier", ServeFrom(0, is_leaderless=True)),
         ("election_timer", Arm(Settings().heartbeat_ms // 2)),
     ]
 
@@ -174,7 +176,7 @@ def test_entries_are_replayed_once_a_restarted_applier_has_reported_its_index(sc
     scene.commit_all()
     assert scene.context.taken_for("applier") == []
     scene.restarted("applier")
-    assert scene.context.taken_for("applier") == [Recover()]
+    assert scene.context.taken_for("applier") == [Recover(), ServeFrom(2)]
     scene.say("applier", applied_response(0))
     [apply] = scene.apply()
     assert apply.first_index == 1

@@ -20,6 +20,7 @@ from zraft.messages import (
     AppendEntries,
     AppendResponse,
     Applied,
+    Apply,
     CompactLog,
     Entry,
     EntryKind,
@@ -28,6 +29,7 @@ from zraft.messages import (
     ReadSnapshot,
     Recover,
     RestoreSnapshot,
+    ServeFrom,
     SnapshotFailed,
     SnapshotRead,
     SnapshotSaved,
@@ -81,7 +83,7 @@ def replicate(scene):
     entries = (Entry(5, 0, EntryKind.COMMAND, b"x"), Entry(5, 0, EntryKind.COMMAND, b"y"))
     scene.peers_say(("n2", AppendEntries(5, 100, 3, 102, entries)))
     scene.sync()
-    return [apply.first_index for apply in scene.context.taken_for("applier")]
+    return [apply.first_index for apply in scene.context.taken_for("applier") if type(apply) is Apply]
 
 
 def test_a_superseded_applier_response_releases_no_entries():
@@ -94,7 +96,7 @@ def test_a_superseded_applier_response_releases_no_entries():
         scene = follower()
         scene.restarted("applier")
         install(scene, 100)
-        assert scene.context.taken_for("applier") == [Recover(), RestoreSnapshot(100)]
+        assert scene.context.taken_for("applier") == [Recover(), ServeFrom(0), RestoreSnapshot(100)]
         handed = []
         for answer in answers:
             handed += replicate(scene)
@@ -108,7 +110,7 @@ def test_an_applier_response_in_the_same_batch_as_a_new_snapshot_is_stale(scene)
     deliver(scene.actor, "snapshot_writer", saved(100, "n2"))
     deliver(scene.actor, "applier", applied_response(100))
     scene.actor.end_batch()
-    assert scene.context.taken_for("applier") == [Recover(), RestoreSnapshot(100)]
+    assert scene.context.taken_for("applier") == [Recover(), ServeFrom(0), RestoreSnapshot(100)]
     assert replicate(scene) == []
     scene.say("applier", applied_response(100))
     assert [message.first_index for message in scene.context.taken_for("applier")] == [101]
@@ -118,7 +120,7 @@ def test_an_applier_that_dies_while_it_restores_is_asked_again(scene):
     install(scene, 100)
     scene.taken()
     scene.restarted("applier")
-    assert scene.context.taken_for("applier") == [Recover()]
+    assert scene.context.taken_for("applier") == [Recover(), ServeFrom(0)]
     scene.say("applier", applied_response(60))  # the newest was damaged
     assert scene.context.taken_for("applier") == [RestoreSnapshot(100)]
     scene.say("applier", applied_response(100))
@@ -139,7 +141,7 @@ def test_a_new_applier_may_know_of_a_snapshot_before_consensus_does(scene, news_
         scene.restarted("snapshot_writer")
         assert scene.context.taken_for("snapshot_writer") == [Recover(), ReadSnapshot("", 0, 100, 1)]
         scene.say("snapshot_writer", saved(100), answer)
-    assert scene.context.taken_for("applier")[1:] == [RestoreSnapshot(100)]
+    assert scene.context.taken_for("applier")[1:] == [ServeFrom(0), RestoreSnapshot(100)]
     scene.say("applier", applied_response(100))
     assert replicate(scene) == [101]
 

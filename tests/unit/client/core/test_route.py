@@ -16,6 +16,7 @@ from zraft.client.core.question import REPEAT_AFTER_SECONDS
 from zraft.client.core.route import BUSY_SECONDS, MAX_HOLD_SECONDS, MIN_HOLD_SECONDS
 from zraft.errors import Unavailable
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.rejections import CATCHING_UP, NO_RECENT_STATE, Reason, reason_of
 
 D = "tcp://127.0.0.1:7199"
 
@@ -266,6 +267,32 @@ def test_a_stale_read_leaves_silent_nodes_without_waiting_for_a_leader(script):
     assert [attempt.endpoint for attempt in attempts] == [A, B, C], "once each, since the response may be large"
     script.response(attempts[-1], body=ok(None, 1))
     assert (outcome.times, outcome.error) == (1, None)
+
+
+STALE_GET = requests.get_value(b"k")._replace(kind=RequestKind.READ_HERE)
+
+
+@pytest.mark.parametrize(("text", "next_node"), [(NO_RECENT_STATE, B), (CATCHING_UP, B), ("", A)])
+def test_a_stale_read_leaves_a_node_without_a_recent_state_at_once(script, text, next_node):
+    script.submit(STALE_GET)
+    script.response(script.next_attempt(), BUSY, text.encode())
+    assert script.next_attempt().endpoint == next_node
+
+
+def test_a_stale_read_times_out_with_the_refusal_although_other_nodes_fail_later(script):
+    outcome = script.submit(STALE_GET)
+    script.response(script.next_attempt(), BUSY, NO_RECENT_STATE.encode())
+    script.down = {B, C}
+    script.sent(after=6)
+    assert type(outcome.error) is Unavailable and str(outcome.error).endswith(
+        f"{A} serves no stale reads: {NO_RECENT_STATE}"
+    )
+
+
+def test_a_stale_read_for_one_node_fails_with_its_refusal(script):
+    outcome = script.submit(STALE_GET, endpoint=B)
+    script.response(script.next_attempt(), BUSY, NO_RECENT_STATE.encode())
+    assert (type(outcome.error), reason_of(outcome.error)) == (Unavailable, Reason.NO_RECENT_STATE)
 
 
 def test_a_leader_that_was_silent_because_of_a_large_value_gets_the_next_one(script):
