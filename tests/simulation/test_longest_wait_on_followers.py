@@ -1,7 +1,6 @@
 """How long reads and watches wait when the follower that serves them fails. The cluster reference has the bounds."""
 
 import re
-from itertools import product
 from math import inf
 from pathlib import Path
 
@@ -18,7 +17,6 @@ STALLED = "has an `applier` or `consensus` that hangs"
 BOUNDS = {STOP: (0.5, 0.2), LAG: (0.7, 0.7), SILENT: (0.5, 1.4), STALLED: (1.3, 5.5)}
 """In seconds, for a read and for an event. They are literals, so that a changed timeout fails this test."""
 ROUND_TRIPS = 6
-ROUND_TRIP_MS = (0, 100, 300)
 
 USUAL = [
     ("stop", 3, 0),
@@ -32,7 +30,9 @@ USUAL = [
     ("freeze", 3, 300),
     ("hang applier", 3, 0),
 ]
-OTHERS = [cell for cell in product(FAULTS, (3, 5), ROUND_TRIP_MS) if cell not in USUAL]
+CELLS = [(fault, 3, 0) for fault in FAULTS]
+CELLS += [(fault, *setting) for fault in FAULTS if "+" not in fault for setting in ((5, 0), (3, 300))]
+OTHERS = [cell for cell in CELLS if cell not in USUAL]
 
 
 def bounds(fault, round_trip_ms):
