@@ -105,7 +105,7 @@ class Home:
             self.skip(self.link, now)
 
     def _is_slow(self, seconds: float, now: float) -> bool:
-        if seconds <= SLOW_SECONDS or self.is_forced or self._route.is_forwarding:  # forwarding would be no faster
+        if seconds <= SLOW_SECONDS or self.is_forced:
             return False
         return seconds > 2 * self._leader_seconds or now > self._leader_at + COMPARABLE_SECONDS
 

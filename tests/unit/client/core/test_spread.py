@@ -1,6 +1,6 @@
 """Clients and nodes together, in virtual time: who serves the reads and watches, and how a follower gives them back."""
 
-from statistics import mean
+from statistics import mean, median
 
 import pytest
 
@@ -157,6 +157,16 @@ def test_a_forwarded_client_is_served_by_the_follower_that_it_reaches():
     _, watcher = (new(forced=False, nodes=[follower.name]) for new in (scene.reader, scene.watcher))
     scene.run_for(2_500)
     assert spread_reads(follower) > 10 and spread_watches(follower) == 1 and scene.has_all_events(watcher)
+
+
+def test_a_forwarded_client_reads_from_the_leader_if_its_follower_has_a_slow_disk():
+    scene = SpreadScene()
+    follower = scene.followers[0]
+    scene.slow_down(sync_ms=80, names=[follower.name])
+    scene.write_every(20)
+    reader = scene.reader(forced=False, nodes=[follower.name])
+    scene.run_for(4_500)
+    assert spread_reads(follower) and median(reader.durations) < 0.02
 
 
 def test_a_few_clients_stay_on_the_leader():
