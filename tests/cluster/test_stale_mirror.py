@@ -15,6 +15,7 @@ from zraft.client import pages
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
 from zraft.recipes import AsyncMirror, Mirror, mirror, stale_copy
+from zraft.storage.log import format as layout
 from zraft.testing import Cluster
 
 SECONDS = 30
@@ -149,6 +150,46 @@ def test_it_loads_from_a_restarted_node_and_not_from_a_joining_one(cluster, has_
     endpoints = [joining.endpoint, cluster.nodes["n3"].endpoint]
     with Client(endpoints, SECONDS) as client, Mirror(client, "later/", stale=True) as flags:
         assert flags.wait_for(0, SECONDS) and flags.snapshot() == {b"later/a": b""}
+
+
+def stored_commit_index(folder):
+    with max(folder.glob("*.wal")).open("rb") as segment:
+        header, block = layout.decode_header(segment.read(layout.HEADER_BYTES)), segment.read(layout.HEADER_BYTES)
+    checkpoint = layout.decode_checkpoint(block, layout.identity_of(header.store_id, header.number))
+    return checkpoint.commit_hint[0] if checkpoint and checkpoint.commit_hint else 0
+
+
+def test_after_a_kill_of_all_nodes_it_starts_from_the_one_that_returns(cluster):
+    with cluster.client(SECONDS) as client:
+        client.snapshot(cluster.nodes["n3"].endpoint)
+        client.set_many({"flags/a": "new", "flags/b": "added"})
+    cluster.wait_converged()
+    committed = cluster.nodes["n3"].status()["commit_index"]
+    eventually("n3 has stored its hint", lambda: stored_commit_index(cluster.folder / "n3") >= committed, SECONDS)
+    for name in cluster.nodes:
+        cluster.kill_node(name)
+    with cluster.client(1) as early_client, Mirror(early_client, "flags/", stale=True) as early:
+        check_not_loaded(early)
+        cluster.nodes["n3"].start()
+        with cluster.client(SECONDS) as client, Mirror(client, "flags/", stale=True) as flags:
+            assert flags.snapshot() == {b"flags/a": b"new", b"flags/b": b"added"}
+            assert str(flags.error).endswith("from the copy on n3")
+        assert early.wait_for(0, SECONDS) and early.snapshot() == flags.snapshot()
+
+
+def test_it_does_not_load_from_a_joining_or_a_restored_node(cluster, tmp_path):
+    cluster.run("zraft-cli", "backup", str(tmp_path / "backup"))
+    joining = cluster.start_joining("n4")
+    for name in ("n1", "n2", "n3"):
+        cluster.kill_node(name)
+    restored = cluster.nodes["n3"]
+    shutil.rmtree(restored.config["data_dir"])
+    cluster.run("zraft-cli", "-c", str(restored.config_path), "restore", str(tmp_path / "backup"))
+    restored.start()
+    wait_leaderless(cluster, "n3")
+    for node in (joining, restored):
+        with Client(node.endpoint, 2) as client, Mirror(client, "flags/", stale=True) as flags:
+            check_not_loaded(flags)
 
 
 def test_a_leader_with_a_snapshot_and_an_uncommitted_entry_does_not_count_as_restarted(make_cluster):

@@ -8,14 +8,11 @@ import pytest
 
 from zraft.client.values import Entries
 from zraft.client.waiting import finish
-from zraft.errors import PermissionDenied
+from zraft.errors import PermissionDenied, Unavailable
 from zraft.recipes.stale_copy import _check_credentials, _read_newest_copy
 from zraft.recipes.waiting import Deadline
 
-SURVEYED = {
-    "node": "n1", "endpoint": "tcp://127.0.0.1:1", "store_id": "first", "members": [{"id": "n1"}], "revision": 20,
-    "last_applied": 9, "commit_index": 9, "last_index": 9, "snapshot_index": 0,
-}  # fmt: skip
+SURVEYED = {"node": "n1", "endpoint": "tcp://127.0.0.1:1", "store_id": "first", "revision": 20}
 
 
 @pytest.mark.parametrize(
@@ -28,6 +25,13 @@ def test_a_copy_must_be_from_the_surveyed_node_and_as_new_as_its_status(revision
     run, send = AsyncMock(return_value=entries), AsyncMock(return_value={"store_id": store_id})
     copy = finish(_read_newest_copy(SimpleNamespace(timeout=1, run=run, send=send), b"flags/", [SURVEYED], Deadline()))
     assert copy == ((entries, "n1") if is_accepted else None)
+
+
+def test_the_next_newest_node_is_asked_if_one_refuses():
+    entries, newest = Entries([], 0, False, 20), {**SURVEYED, "node": "n2", "revision": 30}
+    run, send = AsyncMock(side_effect=[Unavailable("serves no stale reads"), entries]), AsyncMock(return_value=SURVEYED)
+    client, statuses = SimpleNamespace(timeout=1, run=run, send=send), [{"node": "damaged"}, SURVEYED, newest]
+    assert finish(_read_newest_copy(client, b"flags/", statuses, Deadline())) == (entries, "n1")
 
 
 @pytest.mark.parametrize(
