@@ -19,5 +19,5 @@ a key just after writing it. Further clients only watch. The same checks apply, 
 clients back.
 
 In a third of the seeds without a profile, clients also send stale reads to random nodes. Each result must equal the
-committed state at the revision that it reports.
+committed state at the revision that it reports. In all seeds, a restarted node may offer only a recent state to them.
 """

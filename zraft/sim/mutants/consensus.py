@@ -11,7 +11,7 @@ from zraft.actors.log_writer import LogWriter
 from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.term_check import TermChecks
 from zraft.flow.parts import Part, PartReceiver
-from zraft.messages import Applied, EntryKind, VoteResponse
+from zraft.messages import Applied, EntryKind, LogPosition, ServeFrom, VoteResponse
 from zraft.protocol.wire.clients import TermCondition
 from zraft.raft import follower, identity, membership, replication
 from zraft.raft.applying import ApplyQueue
@@ -39,6 +39,20 @@ def _commit_old_term(original: Any, self: Leader) -> None:
     match = {peer: progress.match_index for peer, progress in self.progress.items()}
     match[self.node.id] = self.log.durable_index
     self.node.commit_index = max(self.node.commit_index, self.node.membership.quorum_index(match))
+
+
+@mutant("hint-covers-the-whole-log", "hint-is-committed")
+@instead_of(RaftState, "adopt_hint")
+def _hint_covers_the_whole_log(original: Any, self: RaftState, hint: LogPosition | None) -> None:
+    """Applies the entries after the commit hint too, which may be uncommitted."""
+    original(self, hint and LogPosition(self.log.last_index, self.log.last_term))
+
+
+@mutant("serves-the-last-snapshot", "stale-is-not-ancient")
+def _serves_the_last_snapshot(patch: Any) -> None:
+    """Ignores the commit hint, and serves stale reads from any state that is not empty."""
+    patch(RaftState, "adopt_hint", lambda self, hint: None)
+    patch(Applier, "on_serve_from", lambda self, sender, message: setattr(self, "serve_from", ServeFrom(1)))
 
 
 @mutant("read-before-noop", "own-commit-first")
