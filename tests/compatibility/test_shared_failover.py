@@ -41,7 +41,7 @@ def fail_over(cluster, leader, meanwhile=lambda: None):
 @pytest.mark.parametrize("order", [1, -1], ids=["old holds", "new holds"])
 def test_holders_keep_their_places_and_hand_over_to_waiters_of_the_other_version(cluster, programs, order):
     holder, waiter = programs[::order]
-    for program in reversed(programs):  # a current semaphore would wait for the permit of 0.14.0, as for a lock
+    for program in programs:
         program(f"(lock := Lock(client, 'lock', {TTL})), (election := Election(client, 'election', {TTL}))")
         program(f"(permit := Semaphore(client, 'permits', 2, {TTL})), (queue := Queue(client, 'jobs', {TTL}))")
         assert program("permit.acquire(timeout=15)")

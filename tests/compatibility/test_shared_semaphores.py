@@ -1,4 +1,4 @@
-"""A semaphore stays within its limit in a rolling deploy, although released ones write the same keys as locks."""
+"""A semaphore stays within its limit in a rolling deploy, and locks of either version exclude it."""
 
 from __future__ import annotations
 
@@ -74,6 +74,16 @@ def test_a_released_semaphore_counts_current_holders(old_and_new):
     assert not new("Semaphore(client, name, 2).acquire(timeout=0.2)")
     old("permit.release()")
     new("held.release()")
+
+
+def test_a_deploy_can_raise_the_limit_beside_released_holders(old_and_new):
+    old, new = old_and_new
+    assert old("(held := Semaphore(client, name, 2)).acquire()")
+    assert new("(permits := Semaphore(client, name, 3)).acquire(timeout=15) and permits.acquire(timeout=15)")
+    assert not new("Semaphore(client, name, 3).acquire(timeout=0.2)")
+    old("(waiter := pool.submit(Semaphore(client, name, 2).acquire))")
+    new("permits.release(), permits.release()")
+    assert old("waiter.result(15)")
 
 
 def test_the_limit_holds_through_a_rolling_deploy_and_a_failover(old_and_new, cluster, tmp_path):

@@ -1,6 +1,7 @@
 """Contenders of different kinds for one name, and members that replace their keys."""
 
 import asyncio
+import random
 
 import pytest
 
@@ -29,7 +30,7 @@ def test_a_semaphore_waits_for_a_lock(client, other):
         assert len(lock.holders()) == 2 and not semaphore.locked()
 
 
-@pytest.mark.parametrize("value", ["writer", "reader", "", "10.0.0.7:80", "semaphore 4", "semaphore 0"])
+@pytest.mark.parametrize("value", ["writer", "reader", "", "10.0.0.7:80", "semaphore x", "semaphore 0"])
 @in_virtual_time
 async def test_permits_are_granted_together_once_another_kind_has_left(node, value):
     key = await contend(node.client, value)
@@ -43,12 +44,40 @@ async def test_permits_are_granted_together_once_another_kind_has_left(node, val
     await asyncio.wait(waiters)
 
 
+@pytest.mark.parametrize("old", [1, 2])
+def test_each_semaphore_applies_its_own_limit(client, old):
+    lower, higher = Semaphore(client, "a", old), Semaphore(client, "a", 3)
+    assert lower.acquire(blocking=False) and not higher.locked()
+    assert [higher.acquire(blocking=False) for _ in range(3)] == [True, True, False]
+    assert higher.locked() and not Lock(client, "a").acquire(blocking=False)
+    lower.release()
+    assert lower.locked() and not lower.acquire(blocking=False)
+
+
+@pytest.mark.parametrize("seed", range(5))
+@in_virtual_time
+async def test_a_contender_enters_as_soon_as_its_own_limit_allows(node, seed):
+    rng, line = random.Random(seed), []
+    for limit in rng.choices([None, 1, 2, 3, 5], [1, 2, 3, 3, 4], k=12):
+        lock = AsyncSemaphore(node.client, "a", limit) if limit else AsyncLock(node.client, "a")
+        line.append((limit, lock, asyncio.create_task(lock.acquire())))
+        await asyncio.sleep(0.05)
+    while line:
+        limits = [limit for limit, _, _ in line]
+        expected = [not ahead or (all(limits[: ahead + 1]) and ahead < limit) for ahead, limit in enumerate(limits)]
+        assert [task.done() for _, _, task in line] == expected
+        _, lock, task = line.pop(rng.randrange(len(line)))
+        await lock.release() if task.done() else task.cancel()
+        await asyncio.sleep(0.1)
+
+
+@pytest.mark.parametrize("limit", [3, 4])
 @pytest.mark.parametrize("others", [1, 4])
 @in_virtual_time
-async def test_a_lock_is_found_among_the_keys_of_a_semaphore(node, others):
+async def test_a_lock_is_found_among_the_keys_of_a_semaphore(node, others, limit):
     ahead = [await contend(node.client, "semaphore 3") for _ in range(others)]
     lock = await contend(node.client, "writer")
-    nearest = await contend(node.client, "semaphore 3")
+    nearest = await contend(node.client, f"semaphore {limit}")
     waiter = await start_waiting(node.client, 3)
     for key in ahead:
         await node.client.delete(key)

@@ -110,6 +110,25 @@ async def test_a_cancellation_is_not_replaced(node, create, take_turn):
         await take_turn(create(node.client, "a"), work)
 
 
+@turns
+@in_virtual_time
+async def test_a_turn_after_a_cancellation_reports_its_loss_unless_it_is_canceled_too(node, create, take_turn):
+    async def lose():
+        node.block(FROZEN_SECONDS)
+
+    async def lose_and_cancel():
+        await lose()
+        raise asyncio.CancelledError
+
+    try:
+        raise asyncio.CancelledError
+    except asyncio.CancelledError:
+        with pytest.raises(LockBroken):
+            await take_turn(create(node.client, "a"), lose)
+        with pytest.raises(asyncio.CancelledError):
+            await take_turn(create(node.client, "b"), lose_and_cancel)
+
+
 @in_virtual_time
 async def test_a_lease_that_expires_during_the_release_is_no_loss(node):
     async with AsyncLock(node.client, "a", ttl=1) as lock:
@@ -146,6 +165,15 @@ def held(lock):
 def test_a_blocking_lock_raises_too(client, hold):
     with pytest.raises(LockBroken), hold(Lock(client, "a")) as lock:
         revoke(client, lock)
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, KeyError])
+def test_a_release_reports_a_loss_inside_an_except_block(client, error):
+    try:
+        raise error
+    except error:
+        with pytest.raises(LockBroken), held(Lock(client, "a")) as lock:
+            revoke(client, lock)
 
 
 def test_a_blocking_election_raises_too(client):

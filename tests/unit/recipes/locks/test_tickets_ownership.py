@@ -9,7 +9,8 @@ from math import inf
 import pytest
 
 from tests.unit.recipes.locks.steps import dependency, keys, lose
-from zraft import InvalidRequest, LockLost, LockTimeout
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft import InvalidRequest, LockBroken, LockLost, LockTimeout
 from zraft.recipes import AsyncSemaphore, Election, Lock, ReadWriteLock, Semaphore
 from zraft.recipes.locks.acquisition import Acquisition
 from zraft.recipes.waiting import Deadline
@@ -250,12 +251,41 @@ def test_a_pushed_permit_does_not_end_the_block_of_another_thread(client, on):
 # ---- subclasses --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("base", "name"), [(Lock, "__exit__"), (AsyncSemaphore, "__aexit__")])
-def test_a_subclass_cannot_replace_the_end_of_a_block(base, name):
-    mixin = type("Mixin", (), {name: lambda *_: None})
-    for bases, methods in (((base,), {name: lambda *_: None}), ((mixin, base), {})):
-        with pytest.raises(TypeError, match=f"Own cannot override {name}: override release"):
-            type("Own", bases, methods)
+@pytest.mark.parametrize("calls_inherited", [True, False])
+def test_a_subclass_can_replace_the_end_of_a_block(client, calls_inherited):
+    class Suppressing:
+        def __exit__(self, *error):
+            super().__exit__(*error) if calls_inherited else self.release()
+            return True
+
+    class Own(Suppressing, Lock):
+        pass
+
+    lock = Own(client, "a")
+    for _ in range(2):
+        with lock:
+            raise KeyError
+        assert keys(client) == set() and not lock.lost and not lock._tickets._open
+
+
+@pytest.mark.parametrize("calls_inherited", [True, False])
+@in_virtual_time
+async def test_a_subclass_can_handle_a_loss_at_the_end_of_each_block(node, calls_inherited):
+    class Own(AsyncSemaphore):
+        async def __aexit__(self, *error):
+            try:
+                await (super().__aexit__(*error) if calls_inherited else self.release())
+            except LockBroken:
+                losers.append(asyncio.current_task())
+
+    async def work(loses):
+        async with semaphore:
+            await (node.client.delete(semaphore.key) if loses else asyncio.sleep(1))
+
+    semaphore, losers = Own(node.client, "a", 2), []
+    tasks = [asyncio.create_task(work(loses)) for loses in (False, True, False)]
+    await asyncio.gather(*tasks)
+    assert losers == [tasks[1]] and await node.client.range("a/") == [] and not semaphore._tickets._open
 
 
 def test_a_subclass_can_be_reentrant(client):
