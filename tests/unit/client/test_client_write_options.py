@@ -103,7 +103,7 @@ def test_puts_that_are_not_executed_leave_no_lease(client):
     with pytest.raises(LockLost):
         client.set_many({"a": "", "b": ""}, ttl=60, fence=SimpleNamespace(held=key("lock").version == 1))
     with pytest.raises(KeyNotFound):
-        client.txn([], [put("absent", None, ttl=60)])
+        client.txn([], [put("absent", ttl=60)])
     client.txn([key("a").version == 0], [put("b", "", ttl=60), put("c", "", ttl=7)], [put("d", "", ttl=7)])
     assert [(lease.id, lease.ttl) for lease in client.leases()] == [(client.get_entry("d").lease, 7)]
 

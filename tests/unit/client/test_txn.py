@@ -134,7 +134,7 @@ def test_an_invalid_transaction_is_not_sent(operations, why, node, client):
 
 def test_a_missing_key_or_lease_aborts_the_transaction(client):
     with pytest.raises(zraft.KeyNotFound, match=facts("key b'a'")):
-        client.txn([], [put("b", "1"), put("a", None)])
+        client.txn([], [put("b", "1"), put("a")])
     with pytest.raises(zraft.LeaseNotFound, match="lease 7"):
         client.txn([], [put("b", "1", lease=7)])
     assert client.get("b") is None

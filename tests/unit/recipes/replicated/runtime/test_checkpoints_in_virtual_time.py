@@ -153,7 +153,7 @@ async def test_a_trim_that_fails_after_the_checkpoint_is_retried(node):
     async with opened(node) as journal:
         await journal.call.add("a")
         undo = before_writes_to(node, "live/log", fail)
-        await node.client.txn([], [zraft.txn.put("j/live/request", b""), zraft.txn.put("j/live/head", None)])
+        await node.client.txn([], [zraft.txn.put("j/live/request", b""), zraft.txn.put("j/live/head")])
         await asyncio.sleep(RETRY_SECONDS / 2)
         assert len(await entries(node)) == 1
         await asyncio.sleep(RETRY_SECONDS)

@@ -60,7 +60,7 @@ EVERYWHERE, NOWHERE = release(*ERRORS), release()
 
 async def append(node, call, name="left"):
     """Append a call as a process that then dies."""
-    writes = [put(f"j/live/log/{name}", CommandEntry(-1, b"", [call]).encode()), put("j/live/head", None)]
+    writes = [put(f"j/live/log/{name}", CommandEntry(-1, b"", [call]).encode()), put("j/live/head")]
     await node.client.txn([], writes)
 
 
@@ -237,7 +237,7 @@ async def test_the_hash_of_a_replica_that_missed_the_decision_is_ignored(node):
     async with opened(node, EVERYWHERE) as caller:
         assert await failure_of(caller.call.add("overflow")) is OSError
         stale = CommandEntry(1, b"with the call", [add("a")]).encode()
-        await node.client.txn([], [put("j/live/log/late", stale), put("j/live/head", None)])
+        await node.client.txn([], [put("j/live/log/late", stale), put("j/live/head")])
         assert await caller.call.read() == ["a"]
 
 

@@ -74,7 +74,7 @@ async def test_running_replicas_stop_before_they_apply_overwritten_keys(node, pa
         await journal.call.add("b")
         if part == "j/live/manifest":
             await journal.checkpoint()
-        head = [put("j/live/head", None)] if part == "j/live/log/" else []
+        head = [put("j/live/head")] if part == "j/live/log/" else []
         await node.client.txn([], [*(put(*each) for each in old), *head])
         await asyncio.sleep(0.1)
         assert type(journal.error) is ReplicaFailed
@@ -90,7 +90,7 @@ async def test_a_partial_copy_is_refused(node, copied):
     found = await node.client.range("j/")
     log = [put(*each) for each in found if b"/log/" in each.key]
     rest = [put(*each) for each in found if b"/log/" not in each.key and b"checksum" not in each.key]
-    checksum, head = put("j/live/checksum", await node.client.get("j/live/checksum")), put("j/live/head", None)
+    checksum, head = put("j/live/checksum", await node.client.get("j/live/checksum")), put("j/live/head")
     groups = {
         "backwards": [[each] for each in rest[::-1]],
         "all but the log": [[*rest, checksum]],
@@ -307,7 +307,7 @@ async def test_a_state_from_before_a_restore_is_not_published(node, part, item):
         async def restore():
             undo()
             node.holds_watches_below = node.restore(backup)
-            await node.client.txn([], [put("j/live/log/new", other), put("j/live/head", None)])
+            await node.client.txn([], [put("j/live/log/new", other), put("j/live/head")])
 
         other = CommandEntry(-1, b"", [pack(["add", ["restored"], {}])]).encode()
         undo = before_writes_to(node, part, restore)
