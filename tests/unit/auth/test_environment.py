@@ -76,6 +76,13 @@ def test_paths_take_precedence_and_credentials_can_be_disabled(path, monkeypatch
     assert find_credentials(None) is None
 
 
+def test_a_file_with_the_name_of_a_reference_does_not_replace_the_variable(path, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MY_SECRET", path.read_text())
+    (tmp_path / "env:MY_SECRET").touch()
+    assert find_credentials("env:MY_SECRET").security == read_credentials(path)
+
+
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
 def test_a_pickled_client_carries_the_variable_name_but_not_the_secret(path, monkeypatch, kind):
     monkeypatch.setenv("MY_SECRET", path.read_text())
