@@ -120,7 +120,7 @@ def test_only_administrators_set_quotas_and_applications_see_only_themselves(sha
         assert mentions(application, "application hog ... 99%") and mentions(prefix, "'big/' ... 99%")
         assert admin.set_quota("big/", MIB) == (b"big/", MIB, 1_704_614, True)
         with pytest.raises(InvalidRequest, match=facts("'big/1' ... 'big/'")):
-            admin.set_quota("big/1", MIB)
+            admin.set_quota("big/1", MIB, allow_overlap=True)
 
         seen = repr([shop.usage(), shop.quotas(), shop.status(), [lease.owner for lease in shop.leases()]])
         assert ("hog" in seen, "big/" in seen, shop.usage().applications) == (False, False, [("shop", 1, 271, 1, 768)])

@@ -547,7 +547,9 @@ class AsyncMethods(BaseClient):
         """
         return await self._run(self._operations.quotas(), timeout)
 
-    async def set_quota(self, prefix: Data, size_bytes: int, *, timeout: Duration | None = None) -> PrefixQuota:
+    async def set_quota(
+        self, prefix: Data, size_bytes: int, *, allow_overlap: bool = False, timeout: Duration | None = None
+    ) -> PrefixQuota:
         """Limit the space that the keys under a prefix may take. This requires the admin role.
 
         A write that would grow them beyond it raises `QuotaExceeded`. Existing data stays intact, even above the limit.
@@ -555,12 +557,13 @@ class AsyncMethods(BaseClient):
         Args:
             prefix: The prefix, of 1 to 1,024 bytes. If it already has a quota, that is changed.
             size_bytes: The limit on the size of the keys and values, plus 256 bytes for each key.
+            allow_overlap: Accept a new prefix that ends with a letter or digit. Then `shop` also covers `shopping/`.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Raises:
-            InvalidRequest: The prefix overlaps another that has a quota, or 1,000 prefixes already have one.
+            InvalidRequest: A new prefix lacks a separator or overlaps another with a quota, or 1,000 have one.
         """
-        return await self._run(self._operations.set_quota(prefix, size_bytes), timeout)
+        return await self._run(self._operations.set_quota(prefix, size_bytes, allow_overlap=allow_overlap), timeout)
 
     async def remove_quota(self, prefix: Data, *, timeout: Duration | None = None) -> bool:
         """Remove the quota of a prefix, and keep its keys. This requires the admin role.

@@ -43,6 +43,8 @@ async def handler():
 MISTAKES = [
     (lambda client: client.delete("a", expected=None), TypeError, "expected ... None ... omit"),
     (lambda client: client.watch("a/", since=0), zraft.InvalidRequest, "'a/' ... prefix=True ... prefix=False"),
+    (lambda client: client.namespace("a/").watch("", since=0), zraft.InvalidRequest, "'a/' ... prefix=True"),
+    (lambda client: client.txn([], [put("a", None)]), TypeError, "value ... None ... omit"),
     (lambda client: client.lease(10, on_lost=handler), TypeError, "on_lost ... plain function"),
     (lambda client: client.lease(10, on_lost="stop"), TypeError, "on_lost ... plain function"),
     (lambda client: client.set("a", "", ttl=True), zraft.InvalidRequest, "ttl ... not True"),
@@ -69,6 +71,9 @@ async def test_a_key_that_ends_with_a_slash_can_be_watched(node):
         async with await node.client.watch(**selection) as watch:
             await node.client.set_many({"a/1": "", "a/": ""})
             assert (await watch.next(1)).key == b"a/"
+    async with await node.client.namespace("a/").watch("", prefix=False) as watch:
+        await node.client.set_many({"a/1": "", "a/": ""})
+        assert (await watch.next(1)).key == b""
 
 
 @pytest.mark.parametrize("kind", [zraft.Client, zraft.AsyncClient])
@@ -76,7 +81,7 @@ async def test_a_key_that_ends_with_a_slash_can_be_watched(node):
 def test_a_namespace_that_includes_longer_names_must_be_asked_for(kind, prefix):
     client = kind("tcp://127.0.0.1:1")
     for outer in (client, client.namespace("a/")):
-        with pytest.raises(zraft.InvalidRequest, match=facts("separator ... allow_overlap=True")):
+        with pytest.raises(zraft.InvalidRequest, match=facts("allow_overlap=True ... separator")):
             outer.namespace(prefix)
         meant = outer.namespace(prefix, allow_overlap=True)
         full = meant.namespace_prefix

@@ -19,7 +19,7 @@ class Wrapper:
 
 @pytest.mark.parametrize("recipe", [AsyncLock, Counter, Lock, Queue])
 def test_a_wrapper_of_a_client_is_rejected(client, recipe):
-    with pytest.raises(TypeError, match=rf"^{recipe.__name__} requires a zraft\.(Async)?Client, not Wrapper$"):
+    with pytest.raises(TypeError, match=rf"^{recipe.__name__} requires a zraft\.(\w+), not Wrapper: .* spec=\1$"):
         recipe(Wrapper(client), "a")
 
 

@@ -33,7 +33,7 @@ def test_an_invalid_size_is_a_usage_error(client, size):
 
 
 def test_a_quota_below_the_usage_is_set_with_a_warning(client):
-    client.set_quota = lambda _, prefix, size_bytes: PrefixQuota(prefix, size_bytes, 2048, True)
+    client.set_quota = lambda _, prefix, size_bytes, allow_overlap: PrefixQuota(prefix, size_bytes, 2048, True)
     below, above = run("quota", "set", "a/", "1KiB", "-o", "json"), run("quota", "set", "a/", "3KiB")
     assert json.loads(below.stdout) == {"prefix": "a/", "quota_bytes": 1024, "used_bytes": 2048, "is_counted": True}
     assert (below.exit_code, "a/" in below.stderr, above.stderr) == (0, True, "")
@@ -43,7 +43,7 @@ def test_a_quota_below_the_usage_is_set_with_a_warning(client):
 def test_a_new_prefix_without_a_separator_needs_consent(client, prefix):
     quotas = []
     client.quotas = lambda _: quotas
-    client.set_quota = lambda _, *limit: quotas.append(PrefixQuota(*limit, 0, True)) or quotas[-1]
+    client.set_quota = lambda _, *limit, allow_overlap: quotas.append(PrefixQuota(*limit, 0, True)) or quotas[-1]
     refused = run("quota", "set", prefix, "1kB")
     assert (refused.exit_code, quotas) == (2, []) and "--allow-overlap" in refused.stderr
     run("quota", "set", prefix, "2kB", "--allow-overlap")
