@@ -1,11 +1,13 @@
 """Mirrors apply whole revisions, and are never silently empty or stale."""
 
 import asyncio
+import copy
 import gc
 import pickle
 import sys
 import threading
 import weakref
+from collections import ChainMap
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -191,16 +193,16 @@ def test_a_load_that_is_always_compacted_times_out(node, other, between_pages):
         Mirror(client, "c/")
 
 
-def test_a_key_without_the_prefix_is_an_error_and_not_absent(client):
+def test_a_key_without_the_prefix_is_absent_but_has_no_default(client):
     client.set("c/a", "1")
     with Mirror(client, "c/") as config:
         for mapping in (config, config.snapshot()):
             assert (mapping["c/a"], mapping.get("c/a"), mapping.get("c/b", 7)) == (b"1", b"1", 7)
             assert "c/a" in mapping and b"c/b" not in mapping
-            for lookup in (mapping.get, mapping.__getitem__, mapping.__contains__, config.get_text, config.get_json):
-                with pytest.raises(zraft.InvalidRequest, match="never have the key 'a'.*'c/a'"):
+            assert "a" not in mapping and ChainMap(mapping, {"a": b"2"})["a"] == b"2"
+            for lookup in (mapping.get, config.get_text, config.get_json):
+                with pytest.raises(zraft.InvalidRequest, match="'c/' can never have the key 'a'"):
                     lookup("a")
-        assert pickle.loads(pickle.dumps(config.snapshot())) == {b"c/a": b"1"}
 
 
 def test_a_mirror_that_has_outlived_its_client_does_not_serve_old_values(client):
@@ -370,14 +372,15 @@ def test_a_callback_that_raises_a_base_exception_does_not_stop_the_mirror(client
     assert "on_change failed" in caplog.text
 
 
-def test_a_snapshot_changes_the_keys_that_it_looks_up(client):
-    client.set_many(dict.fromkeys(["c/a", "c/b", "c/c", "c/d", "c/e"], "1"))
+def test_a_snapshot_is_read_only_and_its_copies_and_views_accept_text(client):
+    client.set("c/a", "1")
     with Mirror(client, "c/") as config:
         snapshot = config.snapshot()
-    assert (snapshot.pop("c/a"), snapshot.pop("c/a", None), snapshot.setdefault("c/b", b"2")) == (b"1", None, b"1")
-    del snapshot["c/c"]
-    snapshot["c/d"] = b"3"
-    snapshot.update({"c/e": b"4"})
-    assert snapshot == {b"c/b": b"1", b"c/d": b"3", b"c/e": b"4"}
-    with pytest.raises(KeyError):
-        del snapshot["c/c"]
+        config.wait_for(client.set("c/a", "2"), 10)
+    for each in (snapshot, copy.copy(snapshot), copy.deepcopy(snapshot), pickle.loads(pickle.dumps(snapshot))):
+        assert each == {b"c/a": b"1"} and each.get("c/a") == b"1"
+        assert {"c/a"} <= each.keys() and ("c/a", b"1") in each.items()
+    with pytest.raises(TypeError):
+        snapshot["c/a"] = b"3"
+    with pytest.raises(TypeError):
+        {"c/a": b"0"} | snapshot

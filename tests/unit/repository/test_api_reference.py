@@ -103,7 +103,7 @@ def test_every_type_that_users_receive_is_exported():
     everything = [entry for module in MODULES for entry in entries(module)]
     results = [re.findall(r"(?:-> |^\w+: )(.*)", entry.declaration) for entry in everything]
     received = {name for result in results for name in re.findall(r"\b[A-Z]\w+", "".join(result))}
-    standard = {"Exception", "Any", "ItemsView", "Iterator", "KeysView", "None", "ValuesView"}
+    standard = {"Exception", "Any", "ItemsView", "Iterator", "KeysView", "Mapping", "None", "ValuesView"}
     assert received - {entry.name for entry in everything} - standard == set()
 
 
