@@ -46,7 +46,7 @@ async def import_keys(scene: Scene, count: int | None = None) -> None:
     count, prefix = count or scene.settings.large, secrets.token_hex(4).encode() + b"/"
     keys = keys_of(prefix, range(count))
     with tempfile.NamedTemporaryFile("w", suffix=".jsonl") as file:
-        # The exclamation mark keeps the values from looking like base64.
+        # The exclamation mark keeps 0.15.0, as a baseline, from refusing the values as base64.
         file.writelines(json.dumps({"key": key.decode(), "value": f"{SMALL.decode()}!"}) + "\n" for key in keys)
         file.flush()
         with scene.timed():

@@ -48,7 +48,7 @@ def test_export_and_import(run, tmp_path):
 
 def test_an_invalid_import_writes_nothing(run):
     lines = b'{"key": "x/1", "value": "1"}\n\n{"key": "x/2", "value": 2}\n'
-    assert mentions(run("import", stdin=lines, status=2).stderr, 'stdin: line 3: value: ... string ... "base64" ... 2')
+    assert mentions(run("import", stdin=lines, status=2).stderr, "stdin: line 3: value: ... string ... a number")
     assert run("range", "x/").stdout == ""
 
 
@@ -101,17 +101,17 @@ def test_json_output_shows_when_keys_expire(run):
     in_txn = json.loads(run("txn", "-o", "json", stdin=nested).stdout)["results"][0]["results"][0][0]
     for entry in (leased, in_txn, json.loads(run("get", "expiring/a", "-o", "json").stdout)):
         assert (entry["lease"], entry["ttl"]) == (leased["lease"], 600) and 0 < entry["left"] <= 600
-    assert not permanent.keys() & {"lease", "ttl", "left"}
+    assert not permanent.keys() & {"lease", "ttl", "left", "expires_at"}
     watched = run("watch", "--since", str(revision - 1), "-n", "1", "expiring/a", "-o", "json").stdout
     exported = run("export", "expiring/a").stdout
     assert json.loads(watched)["lease"] == json.loads(exported)["lease"] == leased["lease"]
 
     run("delete", "--prefix", "expiring/")
     past = run("range", "expiring/a", "--revision", str(revision), "-o", "json").stdout
-    assert json.loads(past) == [{**leased, "ttl": None, "left": None}], "the lease ended with its key"
+    assert json.loads(past) == [{**leased, "ttl": None, "left": None, "expires_at": None}], "the lease has ended"
     assert "time left is unknown" in run("import", stdin=past, status=1).stderr
     run("import", stdin=listed)
-    assert 0 < json.loads(run("get", "expiring/a", "-o", "json").stdout)["left"] <= leased["left"]
+    assert 0 < json.loads(run("get", "expiring/a", "-o", "json").stdout)["left"] <= leased["left"] + 1  # rounded up
 
 
 def test_import_overwrites_expiring_keys_only_on_request(run, cluster):

@@ -48,7 +48,8 @@ TYPED = [
     ("get -token=hunter2 k", USAGE, "No such option"),
     ("delete -recurse config/", USAGE, "delete --prefix PREFIX"),
     ("operator raft list-peers", USAGE, "members list"),
-    ("set k @keys.yaml", USAGE, "@FILE ... - <keys.yaml"),
+    ("set k @keys.yaml", WORKS, "7"),
+    ("set k my hunter2", USAGE, "needs quotes"),
     ("set k @alice", WORKS, "7"),
     # redis-cli
     ("keys '*'", USAGE, "range --keys-only PREFIX"),

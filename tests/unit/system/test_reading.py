@@ -16,7 +16,7 @@ SIZES = [0, 1, CHUNK_SIZE - 1, CHUNK_SIZE, CHUNK_SIZE + 1, 2 * CHUNK_SIZE]
 READERS = {
     "access list": auth_files.read_text,
     "txn": lambda path: cli_files.read_text(path, txn.MAX_FILE_BYTES),
-    "import": lambda path: list(ImportFile(path, "keys.json", None, False).records()),
+    "import": lambda path: list(ImportFile(path, "keys.json", None, False, False).records()),
 }
 
 

@@ -71,7 +71,6 @@ def test_a_password_is_read_from_stdin(folder, fast_hash, ending, encoding):
         (["admin", "--password=hunter2"], "", "prompt ... stdin"),
         (["nobody"], "hunter2", "nobody.key"),
         (["cluster"], "hunter2", "cluster's secret key"),
-        (["admin"], "hunter2 \r\n", "whitespace"),
         (["../admin"], "hunter2", "not a valid name"),
     ],
 )
@@ -80,6 +79,12 @@ def test_bad_input_changes_nothing_and_is_not_printed(folder, arguments, stdin, 
     assert_error(result, 2, f"zraft-cli ... {template}")
     assert "hunter2" not in result.output
     assert not list(folder.glob("*.password"))
+
+
+def test_surrounding_whitespace_is_kept_with_a_warning(folder, fast_hash):
+    result = run("auth", "set-password", folder, "admin", stdin="hunter22 \r\n")
+    assert read_password(folder / "admin.password").matches(b"hunter22 ")
+    assert (result.exit_code, "whitespace" in result.stderr, "hunter22" in result.output) == (0, True, False)
 
 
 @pytest.mark.parametrize(("password", "warns"), [("1234567", True), ("12345678", False)])

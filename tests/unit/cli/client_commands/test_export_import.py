@@ -1,7 +1,9 @@
 """`export`, `import` and `range` against a state machine: expiry, locks, queues and streaming."""
 
 import json
+import time
 from contextlib import nullcontext
+from datetime import datetime, timezone
 
 import pytest
 
@@ -11,6 +13,7 @@ from tests.wording import mentions
 from zraft import txn
 from zraft.cli.client_commands import import_checks
 from zraft.errors import InvalidRequest, Unavailable
+from zraft.node.offline.backup_stamp import Stamp, stamped
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.raft import Address, Membership
 from zraft.recipes.queue.layout import Layout
@@ -25,6 +28,19 @@ def store(monkeypatch):
     with DirectClient() as client:
         monkeypatch.setattr("zraft.cli.shared.session.CliSession.connect", lambda session: nullcontext(client))
         yield client
+
+
+@pytest.fixture
+def wait(store, monkeypatch):
+    """Stop the wall clock, and return a function that advances it together with the cluster's."""
+
+    def advance(seconds):
+        now = time.time() + seconds
+        monkeypatch.setattr(time, "time", lambda: now)
+        store.advance(seconds)
+
+    advance(0)
+    return advance
 
 
 def lines(*records):
@@ -55,15 +71,59 @@ def test_a_key_returns_with_the_time_that_it_had_left(store):
     assert (left(store, "app/voucher"), left(store, "app/plain")) == (pytest.approx(600, abs=5), None)
 
 
-def test_an_export_of_a_backup_has_the_time_left_at_the_backup(store, tmp_path):
+def export_of_a_backup(store, path, stale=False, is_stamped=True):
+    members = Membership(1, {"n1": Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")})
+    header = SnapshotHeader(store.machine.last_applied, 1, members.encode())
+    stamp = Stamp(datetime.fromtimestamp(time.time(), timezone.utc), "n1", stale)
+    encoder = SnapshotEncoder(stamped(header, stamp) if is_stamped else header)
+    parts = [encoder.begin(), *map(encoder.add, iter(store.machine.freeze().next_chunk, None)), encoder.finish()]
+    path.write_bytes(b"".join(parts))
+    return lambda: run_cli("export", "--backup", str(path)).stdout
+
+
+@pytest.mark.parametrize("source", ["export", "range -o json", "backup"])
+def test_a_key_keeps_its_time_of_expiry_however_old_the_file_is(store, wait, tmp_path, source):
+    store.set("app/link", "1", ttl=500), store.set("app/voucher", "1", ttl=1000)
+    wait(400)
+    from_backup = export_of_a_backup(store, tmp_path / "backup")
+    text = "" if source == "backup" else run_cli(*source.split()).stdout
+    wait(200)
+    store.delete_prefix("app/")
+    result = run_cli("import", "-o", "json", stdin=text or from_backup())
+    assert json.loads(result.stdout) == {"imported": 1, "skipped": 1}
+    assert (store.get("app/link"), left(store, "app/voucher")) == (None, pytest.approx(400, abs=5))
+
+
+@pytest.mark.parametrize("options", [{"stale": True}, {"is_stamped": False}])
+def test_a_backup_of_unknown_age_needs_a_choice(store, tmp_path, options):
     store.set("app/voucher", "1", ttl=1000)
     store.advance(400)
-    members = Membership(1, {"n1": Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")})
-    encoder = SnapshotEncoder(SnapshotHeader(store.machine.last_applied, 1, members.encode()))
-    parts = [encoder.begin(), *map(encoder.add, iter(store.machine.freeze().next_chunk, None)), encoder.finish()]
-    (tmp_path / "backup").write_bytes(b"".join(parts))
-    record = json.loads(run_cli("export", "--backup", str(tmp_path / "backup")).stdout)
-    assert (record["ttl"], record["left"]) == (1000, pytest.approx(600, abs=5))
+    text = export_of_a_backup(store, tmp_path / "backup", **options)()
+    record = json.loads(text)
+    assert (record["ttl"], record["left"], record["expires_at"]) == (1000, pytest.approx(600, abs=5), None)
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing ... --leased-ttl ... --skip-leased")
+
+
+def test_a_slow_export_does_not_postpone_the_expiry(store, wait, monkeypatch):
+    def scan(*arguments, scan=store.scan, **options):
+        for entry in scan(*arguments, **options):
+            yield entry
+            wait(100)
+
+    lease, end = store.grant_lease(1000).id, time.time() + 1000
+    store.set("a", "", lease=lease), store.set("b", "", lease=lease)
+    monkeypatch.setattr(store, "scan", scan)
+    times = [json.loads(line)["expires_at"] for line in run_cli("export").stdout.splitlines()]
+    assert times == pytest.approx([end, end], abs=5)
+
+
+def test_an_interrupted_import_of_an_export_continues_however_late(store, wait):
+    store.set("app/a", "1", ttl=1000), store.set("app/b", "1", ttl=1000)
+    text = export_and_delete(store)
+    run_cli("import", stdin=text.splitlines()[0])
+    wait(400)
+    assert outcome(run_cli("import", stdin=text)) == (0, "imported 1 keys\n", "")
+    assert [left(store, "app/a"), left(store, "app/b")] == pytest.approx([600, 600], abs=5)
 
 
 def test_more_leases_than_are_looked_up_one_by_one(store):

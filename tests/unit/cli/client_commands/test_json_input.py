@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 from contextlib import redirect_stdout
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -86,7 +87,8 @@ def test_import_accepts_a_plain_object(client, indent, encoding):
         ('{"a": "1", "b": 2}', 'field "b": value: expected a string'),
         ('{"a": "1", "a": "2"}', "twice"),
         ('{"key": "a", "value": "1", "ttl": 0}', "ttl: expected more than 0"),
-        ('{"key": "a", "value": "1", "lease": 7, "left": "1h"}', "left: expected 0 to"),
+        ('{"key": "a", "value": "1", "lease": 7, "left": "1h"}', "left: expected a number"),
+        ('{"key": "a", "value": "1", "expires_at": 1800000000000}', "expires_at: expected 0 to"),
         ('{"key": "a", "value": "1", "ttl": NaN}', "ttl: expected 0 to"),
         ('{\n"a": "1"\n"b": "2"}', "line 3, column 1"),
     ],
@@ -105,17 +107,17 @@ def test_import_accepts_an_empty_object_or_list(client, text):
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ('```json\n{"a": "1"}\n```\n', "line 1, column 1 ... '```json"),
-        ('{\n  # keys\n  "a": "1"\n}\n', "line 2, column 3 ... '# keys"),
-        ('{\n  "a": "1"\n}\n/* end */\n', "line 4, column 1 ... '/* end */"),
-        ('{"key": "a", "value": "1"} // one\n', "line 1, column 28 ... '// one"),
-        ("{\u201ca\u201d: \u201c1\u201d}", r"line 1, column 2 ... double quotes at '\u201ca"),
+        ('```json\n{"a": "1"}\n```\n', "line 1, column 1 ... '`'"),
+        ('{\n  # keys\n  "a": "1"\n}\n', "line 2, column 3 ... '#'"),
+        ('{\n  "a": "1"\n}\n/* end */\n', "line 4, column 1 ... '/'"),
+        ('{"key": "a", "value": "1"} // one\n', "line 1, column 28 ... '/'"),
+        ("{\u201ca\u201d: \u201c1\u201d}", r"line 1, column 2 ... double quotes at '\u201c'"),
         ('{"a":\u00a0"1"}', r"line 1, column 6 ... '\xa0"),
-        ("db:\n  host: x\n", "line 1, column 1: not JSON ... 'db:"),
-        ('{"key": "a', "line 1, column 9 ... Unterminated string starting at '\"a'"),
+        ("db:\n  host: x\n", "line 1, column 1: not JSON"),
+        ('{"key": "a', "line 1, column 9 ... Unterminated string at '\"'"),
     ],
 )
-def test_a_syntax_error_shows_its_position_and_text(client, command, text, cause):
+def test_a_syntax_error_shows_its_position_and_symbol(client, command, text, cause):
     assert_error(run_cli(command, stdin=text), 2, f"zraft-cli: stdin: {cause}")
 
 
@@ -126,6 +128,48 @@ def test_a_syntax_error_shows_no_part_of_a_secret_key(client, command, text):
     result = run_cli(command, stdin=text % secret)
     assert_error(result, 2, "zraft-cli: stdin: line 1")
     assert secret[:4] not in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("import", b'{"a": Zq97531}'),
+        ("import", b'{"a": "b"Zq97531"}'),
+        ("import", b'{"a": "Zq97531'),
+        ("import", b"A=Zq97531"),
+        ("import", b'{"a": 97531}'),
+        ("import", b'{"a": 97531975319753197531975319}'),
+        ("import", b'{"a": ["Zq97531"]}'),
+        ("import", b'{"a": {"b": "Zq97531"}}'),
+        ("import", b'{"a": "\xe9Zq97531"}'),
+        ("import", b'["Zq97531"]'),
+        ("import", b'{"key": "a", "value": "", "ttl": "Zq97531"}'),
+        ("import", b'{"key": "a", "flags": 0, "value": "Zq97531"}'),
+        ("import", b'{"kvs": ["Zq97531"]}'),
+        ("txn", b'{"then": {"put": "a", "value": "Zq97531"}}'),
+        ("txn", b'{"then": [["put", "a", "Zq97531"]]}'),
+        ("txn", b'{"then": [{"put": "a", "value": 97531}]}'),
+        ("txn", b'{"then": [{"put": "a", "value": "", "ttl": "Zq97531"}]}'),
+        ("txn", b'{"compare": [{"key": "a", "version": "Zq97531"}]}'),
+    ],
+)
+def test_no_error_shows_a_value(client, command, text):
+    result = run_cli(command, stdin=text)
+    assert_error(result, 2, "zraft-cli: stdin: ")
+    assert "Z" not in result.stderr and "975" not in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "function", "status", "message"),
+    [
+        ("import", "import_file._parse", 2, "stdin: not enough memory ... one record per line"),
+        ("txn", "txn.parse", 2, "stdin: not enough memory ... split"),
+        ("import", "bulk.check_keys", 1, "not enough memory"),
+    ],
+)
+def test_a_lack_of_memory_is_an_error_of_one_line(client, monkeypatch, command, function, status, message):
+    monkeypatch.setattr(f"zraft.cli.client_commands.{function}", Mock(side_effect=MemoryError))
+    assert_error(run_cli(command, stdin="[]"), status, f"zraft-cli: {message}")
 
 
 @pytest.mark.parametrize("command", ["import", "txn"])
@@ -175,11 +219,13 @@ def test_a_repeated_key_is_found_without_comparing_all_pairs():
     assert len(compared) < 300
 
 
-@pytest.mark.parametrize("valid_lines", [0, 700])
-def test_import_shows_text_in_another_encoding(valid_lines):
-    valid = '{"key": "\ufffd", "value": "1"}\r\n'.encode() * valid_lines
-    result = run_cli("import", stdin=valid + '{"key": "café", "value": "1"}'.encode("cp1252"))
-    assert_error(result, 2, r"""zraft-cli: stdin: not UTF-8 ... \xe9", "value" ... save""")
+@pytest.mark.parametrize("command", ["import", "txn"])
+@pytest.mark.parametrize("valid_lines", [0, 3000])
+@pytest.mark.parametrize(("encoding", "invalid"), [("utf-8", "é.".encode("cp1252")), ("utf-16", b"\xdc\xdc\0\0")])
+def test_text_in_another_encoding_is_located(command, valid_lines, encoding, invalid):
+    valid = '{"key": "\ufffd\u010a", "value": "1"}\r\n' * valid_lines + '{"key": "caf'
+    result = run_cli(command, stdin=valid.encode(encoding) + invalid)
+    assert_error(result, 2, f"zraft-cli: stdin: line {valid_lines + 1}: not {encoding.upper()} ... save")
 
 
 def test_import_names_the_command_that_reads_a_backup(tmp_path):

@@ -13,14 +13,14 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.unit.cli.programs import run_cli
+from zraft.cli.client_commands.expiry import Expiry
 from zraft.cli.shared import output
-from zraft.client.leases import LeaseState
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
 from zraft.system.platforms import IS_UNIX
 
 DATA = st.binary(max_size=20) | st.text(max_size=20).map(str.encode)
-LEASES = {7: LeaseState(7, 60.0, 0.125, 0)}
+LEASES = {7: Expiry(60.0, 0.125, 1_800_000_000.125)}
 
 
 @pytest.fixture
