@@ -168,6 +168,13 @@ async def test_a_handler_gets_a_request_larger_than_the_window_and_the_leader_fl
     assert seen == [(1536 * 1024, True), (0, False)]
 
 
+@scenario
+async def test_a_successful_call_ends_with_both_trailers_of_etcd(rig):
+    stream = rig.client.start(PUT, SMALL)
+    assert await rig.client.status(stream) == OK
+    assert list(rig.client.headers[stream].items())[-2:] == [(b"grpc-status", b"0"), (b"grpc-message", b"")]
+
+
 @pytest.mark.thorough
 @scenario
 async def test_a_connection_carries_1000_half_closed_watches(rig):
