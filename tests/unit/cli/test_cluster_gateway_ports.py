@@ -31,3 +31,13 @@ def test_a_port_conflict_is_reported_before_anything_starts(tmp_path):
 
 def test_init_repeats_the_option_in_the_next_command(tmp_path):
     assert run_cluster("--init", tmp_path, "--etcd").stdout.endswith(" --etcd\n")
+
+
+@pytest.mark.parametrize("options", [["--etcd"], ["--etcd-port", 4000]])
+def test_no_gateway_opens_a_cluster_with_authentication(tmp_path, monkeypatch, options):
+    monkeypatch.setattr("zraft.cli.cluster.ClusterRunner", None)  # nothing may start
+    results = [run_cluster("--init", tmp_path, "--auth", *options)]
+    assert not any(tmp_path.iterdir())
+    write_configs(tmp_path, auth=True)
+    results.append(run_cluster("--configs", tmp_path, *options))
+    assert [(each.exit_code, "--credentials-dir" in each.stderr) for each in results] == [(2, True)] * 2
