@@ -163,8 +163,28 @@ def test_the_command_of_a_watch_gets_a_large_value_and_may_leave_a_process_behin
     assert process.communicate(timeout=20)[0].split() == ["500000", "survived"]
 
 
+def test_the_end_of_a_watch_spares_what_an_earlier_run_has_left_behind(cluster, tmp_path):
+    os.mkfifo(fifo := tmp_path / "fifo")
+    script = f'if [ "$(cat)" = first ]; then exec 3<>{fifo}; head -n 1 <&3 & echo started; else {SCRIPT}; fi'
+    process = watch_with(cluster, b"first", script)
+    assert process.stdout.readline() == "started\n"
+    with cluster.client() as client:
+        client.set("watched", "second")
+    assert process.stdout.readline() == "ready\n"
+    process.terminate()
+    process.wait(timeout=20)
+    with open(fifo, "r+b", 0) as pipe:
+        pipe.write(b"survived\n")
+        assert process.communicate(timeout=20)[0] == "survived\n"
+
+
+def test_the_command_of_a_watch_fails_if_its_watchdog_is_killed(cluster):
+    process = watch_with(cluster, b"", "kill -KILL $PPID; exec sleep 60", "-n", "1")
+    assert "sh was killed by signal 9" in process.communicate(timeout=20)[1]
+
+
 def test_a_watch_reuses_its_watchdog_and_replaces_a_dead_one(cluster):
-    process = watch_with(cluster, b"", "pgrep -P $PPID -f 'watchdog[.]py'; echo $ZRAFT_WATCH_KEY", "-n", "3")
+    process = watch_with(cluster, b"", "echo $PPID; echo $ZRAFT_WATCH_KEY", "-n", "3")
     first, key = int(process.stdout.readline()), process.stdout.readline().strip()
     with cluster.client() as client:
         client.set(key, "")
@@ -172,7 +192,8 @@ def test_a_watch_reuses_its_watchdog_and_replaces_a_dead_one(cluster):
         process.stdout.readline()
         if second == first:
             os.kill(first, signal.SIGKILL)
-            eventually("it dies", lambda: b"Z" in subprocess.check_output(["ps", "-o", "stat=", "-p", str(first)]))
+            state = ["ps", "-o", "stat=", "-p", str(first)]  # empty if it was reaped, because the run was not over yet
+            eventually("it dies", lambda: subprocess.run(state, capture_output=True).stdout.strip()[:1] in b"Z")
         client.set(key, "")
     third = int(process.communicate(timeout=20)[0].split()[0])
     assert first == second != third

@@ -24,7 +24,7 @@ class JobControl:
 
     def __init__(self, shares_terminal: bool) -> None:
         self._own_group = os.getpgrp()
-        self._is_whole_job = not shares_terminal and self._own_group == os.getpid() and os.isatty(1)
+        self.is_whole_job = not shares_terminal and self._own_group == os.getpid() and os.isatty(1)
         self._stop_requested = False
         self._terminal = -1
         with suppress(OSError):  # there may be no controlling terminal
@@ -45,11 +45,6 @@ class JobControl:
         except OSError:
             return None
 
-    def offer_terminal(self, group: int) -> None:
-        """Put the command in the foreground, unless another process may need the terminal."""
-        if self._is_whole_job:
-            self._move_terminal(self._own_group, group)
-
     def take_terminal(self, group: int) -> bool:
         """Take the terminal back. Return whether the command had it."""
         return self._move_terminal(group, self._own_group)
@@ -59,7 +54,7 @@ class JobControl:
         if number == signal.SIGCONT:
             self._resume(group)
         elif number in _TERMINAL_ACCESS and self.foreground() in (group, self._own_group):
-            self._is_whole_job = False
+            self.is_whole_job = False
             self.take_terminal(group)
             signal_group(self._own_group, signal.SIGCONT)
         else:
@@ -81,7 +76,8 @@ class JobControl:
 
     def _resume(self, group: int) -> None:
         self._stop_requested = False
-        self.offer_terminal(group)
+        if self.is_whole_job:  # otherwise another process may need the terminal
+            self._move_terminal(self._own_group, group)
         signal_group(group, signal.SIGCONT)
 
     def _move_terminal(self, source: int, target: int) -> bool:

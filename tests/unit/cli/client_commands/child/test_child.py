@@ -71,7 +71,15 @@ def test_the_children_of_a_script_end_with_the_job(number, status):
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 143), (signal.SIGKILL, -9)])
 def test_a_signal_that_arrives_while_the_command_starts_ends_it(number, status):
-    setup = f"os.register_at_fork(after_in_child=lambda: os.kill(os.getppid(), {number:d}))"
+    setup = f"""
+from zraft.cli.client_commands.child.watchdog_client import CommandWatchdog as Watchdog
+read = Watchdog._read_report
+def interrupt(self):
+    Watchdog._read_report = read
+    os.kill(os.getpid(), {number:d})
+    return read(self)
+Watchdog._read_report = interrupt
+"""
     assert finish(start("exec sleep 60", setup)) == ("", status)
 
 
@@ -117,6 +125,31 @@ def test_a_descendant_that_was_orphaned_earlier_ends_with_the_job():
     assert [process.stdout.readline() for _ in range(2)] == ["ready\n"] * 2
     process.kill()
     assert finish(process) == ("", -9)
+
+
+@on_linux
+def test_an_orphan_without_the_inherited_environment_ends_with_the_command():
+    """A process that sets its title overwrites its environment in /proc too."""
+    process = start(f"env -i {WORK} & read _", stdin=subprocess.PIPE)
+    assert process.stdout.readline() == "ready\n"
+    assert finish(process) == ("", 1)
+
+
+@on_linux
+def test_as_the_first_process_of_a_container_it_inherits_no_zombie_to_wait_for():
+    setup = """
+import atexit, ctypes
+assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0  # a subreaper inherits orphans, like process 1
+def report_children():
+    try:
+        print(os.wait())
+    except ChildProcessError:
+        print("no children")
+atexit.register(report_children)
+"""
+    process = start(f"{WORK} & read _", setup, stdin=subprocess.PIPE)
+    assert process.stdout.readline() == "ready\n"
+    assert finish(process) == ("no children\n", 1)
 
 
 @on_linux
