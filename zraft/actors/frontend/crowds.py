@@ -2,7 +2,8 @@
 
 One node serves a few clients best: its groups are larger, and a serial read takes one round trip. So clients spread
 only while a node is *crowded*, and tells them so. A crowd begins only on the leader. A much smaller one sustains it on
-any node, or it would end as soon as its clients have spread.
+any node, or it would end as soon as its clients have spread. Idle watchers are no crowd: they cost the leader little,
+and a follower that holds them must keep polling it.
 
 The advice is a response to the CLUSTER request of a frame. It joins the next frame for that connection, so it causes no
 frame of its own, and it costs nothing without a crowd. A connection gets it once between two sweeps. Older clients
@@ -15,7 +16,7 @@ from collections.abc import Callable, Iterable
 
 from zraft.protocol.wire.clients import CROWD_OF_READS, CROWD_OF_WATCHES, WATCH_MS
 
-CROWD, LASTING_CROWD = 32, 8  # the pending reads, or watching connections, that begin a crowd, and that sustain it
+CROWD, LASTING_CROWD = 32, 8  # the pending reads, or woken connections, that begin a crowd, and that sustain it
 
 # How long one sample counts. Requests are answered in groups, so many samples of a crowd show none.
 READS_LAST_MS, WATCHES_LAST_MS = 2_000, WATCH_MS + 1_000
@@ -28,14 +29,16 @@ class Crowds:
         self.advice = b""
         self.listeners: dict[bytes, int] = {}
         self.advised: set[bytes] = set()
+        self.woken: set[bytes] = set()  # the connections whose watches have got changes since the last sample
         self._reads_until_ms = self._watches_until_ms = 0
 
-    def measure(self, reads: int, connections: int, watchers: int, is_leader: bool, now_ms: int) -> None:
-        """Take a sample: the pending reads, and the connections with pending reads or writes, and with watches."""
+    def measure(self, reads: int, connections: int, is_leader: bool, now_ms: int) -> None:
+        """Take a sample: the pending reads, and the connections with pending reads or writes."""
         if connections > 1 and reads >= _threshold(is_leader and now_ms >= self._reads_until_ms):
             self._reads_until_ms = now_ms + READS_LAST_MS
-        if watchers >= _threshold(is_leader and now_ms >= self._watches_until_ms):
+        if len(self.woken) >= _threshold(is_leader and now_ms >= self._watches_until_ms):
             self._watches_until_ms = now_ms + WATCHES_LAST_MS
+        self.woken.clear()
         flags = CROWD_OF_READS if now_ms < self._reads_until_ms else 0
         flags |= CROWD_OF_WATCHES if now_ms < self._watches_until_ms else 0
         if (advice := bytes([flags]) if flags else b"") != self.advice:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.frontend_harness import CLUSTER, DONE, INVALID, OK, PING, READ, WATCH, FrontendHarness
+from tests.unit.actors.frontend_harness import CLUSTER, DONE, INVALID, OK, PING, READ, FrontendHarness
 from zraft.actors.frontend.actor import APPLIER_WORKS_MS, SWEEP_INTERVAL_MS
 from zraft.actors.frontend.crowds import CROWD, LASTING_CROWD, READS_LAST_MS, Crowds
 from zraft.messages import Endpoints, LeaderChanged, Responses
@@ -10,10 +10,22 @@ from zraft.protocol.codec import Query, encode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.spreading import follower_may_serve
-from zraft.protocol.wire.clients import CROWD_OF_READS, CROWD_OF_WATCHES, WHAT_IS_PENDING, cluster_text, unpack_ids
+from zraft.protocol.wire.clients import (
+    CROWD_OF_READS,
+    CROWD_OF_WATCHES,
+    WHAT_IS_PENDING,
+    ResponseStatus,
+    cluster_text,
+    unpack_ids,
+)
 
 HEADING = 0, CLUSTER, cluster_text(7).encode()
 GET = encode_query(Query.GET, b"k")
+STREAM, PARTIAL = RequestKind.STREAM, ResponseStatus.PARTIAL
+
+
+def respond_to_all(scene, status):
+    scene.say("applier", Responses(tuple((token, status, DONE) for token in scene.actor.pending.by_token)))
 
 
 def leader():
@@ -22,24 +34,36 @@ def leader():
     return scene
 
 
-@pytest.mark.parametrize(("kind", "flag"), [(READ, CROWD_OF_READS), (WATCH, CROWD_OF_WATCHES)])
+@pytest.mark.parametrize(("kind", "status", "flag"), [(READ, OK, CROWD_OF_READS), (STREAM, PARTIAL, CROWD_OF_WATCHES)])
 @pytest.mark.parametrize("others", [CROWD - 2, CROWD])
-def test_the_advice_joins_the_response_to_a_frame_that_names_the_cluster(kind, flag, others):
+def test_the_advice_joins_the_response_to_a_frame_that_names_the_cluster(kind, status, flag, others):
     scene = leader()
     for number in range(others - 1):
         scene.ask((1, kind, GET), client=b"other %d" % number)
     scene.ask((1, kind, GET), client=b"plain")
+    if kind == STREAM:
+        respond_to_all(scene, PARTIAL)
+    scene.port.sent.clear()
     scene.ask(HEADING, (1, kind, GET))
     assert not scene.port.sent
-    scene.say("applier", Responses(tuple((token, OK, DONE) for token in scene.actor.pending.by_token)))
-    assert scene.answers() == [(1, OK, DONE)] + [(0, OK, bytes([flag]))] * (others == CROWD)
-    assert scene.answers(b"plain") == [(1, OK, DONE)]
+    respond_to_all(scene, status)
+    assert scene.answers() == [(1, status, DONE)] + [(0, OK, bytes([flag]))] * (others == CROWD)
+    assert scene.answers(b"plain") == [(1, status, DONE)]
+
+
+def test_idle_watchers_are_no_crowd():
+    scene = leader()
+    for number in range(10 * CROWD):
+        scene.ask((1, STREAM, GET), client=b"other %d" % number)
+    respond_to_all(scene, OK)  # as at their timeout
+    assert not scene.actor.crowds.advice
 
 
 def test_a_connection_is_advised_once_between_two_sweeps():
     scene, counts = leader(), []
     for number in range(CROWD):
-        scene.ask((1, WATCH, GET), client=b"other %d" % number)
+        scene.ask((1, STREAM, GET), client=b"other %d" % number)
+    respond_to_all(scene, PARTIAL)
     for pause_ms in (0, 0, SWEEP_INTERVAL_MS):
         scene.context.clock.now_ms += pause_ms
         scene.ask(HEADING, (1, PING, b""))
@@ -49,14 +73,14 @@ def test_a_connection_is_advised_once_between_two_sweeps():
 
 def test_one_connection_is_no_crowd():
     crowds = Crowds()
-    crowds.measure(100 * CROWD, 1, 1, True, 1)
+    crowds.measure(100 * CROWD, 1, True, 1)
     assert not crowds.advice
 
 
 def test_a_smaller_crowd_lasts_until_it_ends():
     crowds, advice = Crowds(), []
     for step, reads in enumerate((LASTING_CROWD, CROWD, LASTING_CROWD, LASTING_CROWD, 0, 0, LASTING_CROWD)):
-        crowds.measure(reads, 2, 0, True, step * (READS_LAST_MS - 1))
+        crowds.measure(reads, 2, True, step * (READS_LAST_MS - 1))
         advice.append(bool(crowds.advice))
     assert advice == [False, True, True, True, True, False, False]
 
