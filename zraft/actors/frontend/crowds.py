@@ -20,6 +20,7 @@ CROWD, LASTING_CROWD = 32, 8  # the pending reads, or woken connections, that be
 
 # How long one sample counts. Requests are answered in groups, so many samples of a crowd show none.
 READS_LAST_MS, WATCHES_LAST_MS = 2_000, WATCH_MS + 1_000
+WOKEN_MS = WATCH_MS // 2  # a long poll that ends sooner has changes
 
 
 class Crowds:

@@ -13,6 +13,7 @@ from zraft.protocol.spreading import follower_may_serve
 from zraft.protocol.wire.clients import (
     CROWD_OF_READS,
     CROWD_OF_WATCHES,
+    WATCH_MS,
     WHAT_IS_PENDING,
     ResponseStatus,
     cluster_text,
@@ -51,12 +52,15 @@ def test_the_advice_joins_the_response_to_a_frame_that_names_the_cluster(kind, s
     assert scene.answers(b"plain") == [(1, status, DONE)]
 
 
-def test_idle_watchers_are_no_crowd():
+@pytest.mark.parametrize(("waited_ms", "is_crowd"), [(0, True), (WATCH_MS, False)])
+def test_watchers_are_a_crowd_only_if_they_are_woken(waited_ms, is_crowd):
     scene = leader()
-    for number in range(10 * CROWD):
-        scene.ask((1, STREAM, GET), client=b"other %d" % number)
-    respond_to_all(scene, OK)  # as at their timeout
+    for number in range(2 * CROWD):
+        scene.ask((1, RequestKind.WATCH, GET), client=b"other %d" % number)
     assert not scene.actor.crowds.advice
+    scene.context.clock.now_ms += waited_ms
+    respond_to_all(scene, OK)
+    assert bool(scene.actor.crowds.advice) == is_crowd
 
 
 def test_a_connection_is_advised_once_between_two_sweeps():
