@@ -65,13 +65,11 @@ async def test_a_fatal_exception_names_its_job_and_ends_its_claim(node, kind, ca
 
 
 @in_virtual_time
-async def test_a_plain_function_is_rejected_before_it_runs_a_job(node):
+async def test_a_generator_is_rejected_but_a_plain_function_may_return_a_coroutine(node):
     ran = []
 
-    def blocking(item):
-        if item.value:
-            ran.append(item)
-            return
+    async def generator(item):
+        yield ran.append(item)
 
     async def asynchronous(item):
         ran.append(item)
@@ -81,7 +79,7 @@ async def test_a_plain_function_is_rejected_before_it_runs_a_job(node):
 
     queue = await filled(node, "a")
     with pytest.raises(TypeError, match="async def"):
-        await queue.work(blocking)
+        await queue.work(generator)
     assert ran == []
     for handler in (decorated, functools.partial(asynchronous), lambda item: asynchronous(item)):
         await queue.work(handler, until_empty=True)
