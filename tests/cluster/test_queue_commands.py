@@ -214,6 +214,15 @@ def test_a_purge_removes_only_what_was_confirmed(client, run, monkeypatch):
     assert [entry.value for entry in client.range("app/jobs/")] == [b"added during the prompt"]
 
 
+def test_a_purge_removes_results(client, run):
+    queue = Queue(client, "app/jobs")
+    queue.put("done")
+    queue.work(lambda job: "answer", until_empty=True, keep_results=600)
+    queue.put("waiting")
+    assert "purged 1 result" in run("purge", "app/jobs", "--state", "done", "--yes")
+    assert [entry.value for entry in client.range("app/jobs/")] == [b"waiting"]
+
+
 def test_keys_that_only_resemble_a_queue_are_not_purged(client, run):
     client.set("app/shop/items/42", "shoes")
     assert "kept 1 key not written by a queue: app/shop/items/42" in run("purge", "app/shop", "--yes", status=1)

@@ -11,7 +11,7 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import AsyncLock, AsyncQueue, JobStatus, Queue, ResultLost
 
 
-async def apply(job, transaction, result=None):
+async def apply(job, transaction, result=...):
     transaction.set_json("count", await transaction.get_json("count", default=0) + 1)
     job.done_in(transaction, result)
 
@@ -63,7 +63,7 @@ async def test_nothing_after_the_commit_runs_the_job_again(node, caplog, then):
 
     await queue.work(handler, until_empty=True, keep_results=60)
     assert (await node.client.get("count"), await queue.result(job_id)) == (b"1", b"first")
-    assert ("too late" if then == "raises" else "pass the result to `done_in`") in caplog.text
+    assert ("too late" in caplog.text) == (then == "raises") and "is not kept" not in caplog.text
     assert "dead letter" not in caplog.text
 
 
@@ -215,3 +215,39 @@ def test_threads_and_child_processes_keep_results(node, client, caplog, isolate)
         queue.result(unpicklable)
     assert shop.get("effect") == commits.encode()
     assert len([each for each in caplog.records if each.levelno > 20]) == 1
+
+
+@pytest.mark.parametrize(
+    ("keep", "result", "kind", "text"),
+    [(None, "paid", zraft.InvalidRequest, "keep_results"), (None, None, zraft.InvalidRequest, "keep_results"),
+     (60, {}, TypeError, "not dict"), pytest.param(60, bytes(2**21), zraft.InvalidRequest, "the limit", id="large")],
+)  # fmt: skip
+@in_virtual_time
+async def test_a_result_that_cannot_be_kept_raises_before_the_commit(node, keep, result, kind, text):
+    queue = AsyncQueue(node.client, "jobs", max_attempts=1)
+    job_id = await queue.put("job")
+
+    async def handler(job):
+        await node.client.transact(partial(apply, job, result=result))
+
+    await queue.work(handler, until_empty=True, keep_results=keep)
+    status = await queue.find(job_id)
+    assert status.state == "dead" and kind.__name__ in status.error and text in status.error
+    assert await node.client.get("count") is None
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+@in_virtual_time
+async def test_results_share_leases_and_replace_one_that_has_ended(node, is_purged):
+    queue = AsyncQueue(node.client, "jobs", max_attempts=1)
+    jobs = [await queue.put("job") for _ in range(10)]
+
+    async def handler(job):
+        if is_purged and job.id == jobs[5]:
+            await node.client.delete_prefix("jobs/.results/")
+        await node.client.transact(partial(apply, job, result="x" * 100))
+
+    await queue.work(handler, until_empty=True, keep_results=600)
+    assert [await queue.result(job) for job in jobs[5:]] == [b"x" * 100] * 5
+    assert len({each.lease for each in await node.client.range("jobs/.results/")}) <= 2
+    assert await node.client.get("count") == b"10"

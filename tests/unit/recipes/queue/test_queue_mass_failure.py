@@ -117,18 +117,25 @@ async def test_a_lease_is_not_shared_after_a_suspend(node, monkeypatch):
     assert len(await delays_by_lease(node)) == 3
 
 
-@pytest.mark.parametrize("limit", ["space", "leases"])
 @in_virtual_time
-async def test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay(node, limit, monkeypatch):
+async def test_a_queue_drains_in_order_if_a_quota_rejects_both_records_and_delays(node, monkeypatch):
+    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 500)  # one claim, and no delay
+    queue = await filled(node, 2, "a/jobs", retry_delay=5.3, max_attempts=3)
+    await queue.put("good")
+    limit_to_usage(node)
+    handler = Failing(node)
+    await run_for(node, queue, 25, handler)
+    assert len(handler.times[b"good"]) == 1 and min(handler.gaps) >= 5.3
+    assert (await queue.size(), await queue.dead_letters.size(), len(handler.gaps)) == (0, 2, 4)
+
+
+@in_virtual_time
+async def test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay(node, monkeypatch):
     queue = await filled(node, 7, "a/jobs", retry_delay=5.3, max_attempts=3)
     await queue.put("good")
-    if limit == "space":
-        monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 500)  # one claim, and no delay
-        limit_to_usage(node)
-    else:
-        monkeypatch.setattr(quota, "MAX_LEASES", 0)
-        monkeypatch.setattr(quota, "RESERVE_LEASES", 2)
-        node.store.machine.set_quota(10**6)
+    monkeypatch.setattr(quota, "MAX_LEASES", 0)
+    monkeypatch.setattr(quota, "RESERVE_LEASES", 2)
+    node.store.machine.set_quota(10**6)
     handler = Failing(node)
     await run_for(node, queue, 9, handler)
     assert len(handler.times[b"good"]) == 1
@@ -191,3 +198,30 @@ async def test_errors_that_change_their_length_do_not_use_up_the_reserve(node, l
     assert errors == ["ValueError: " + "x" * lengths[0]] * 9
     (usage,) = node.store.machine.usage["prefix_quotas"]
     assert usage["used_bytes"] <= usage["quota_bytes"] + 900 // 2 + 9 * 4
+
+
+@pytest.mark.parametrize("delay", [0, 3])
+@pytest.mark.parametrize("reserve", [500, 3000])
+@in_virtual_time
+async def test_jobs_keep_their_ids_if_a_quota_rejects_their_records(node, monkeypatch, reserve, delay):
+    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: reserve)
+    queue = AsyncQueue(node.client, "a/jobs", retry_delay=delay)
+    jobs = [await queue.put(str(number)) for number in range(7)]
+    limit_to_usage(node)
+    handler = Failing(node)
+    await run_for(node, queue, 7 if delay else 0.5, handler)
+    assert None not in [await queue.find(job) for job in jobs]
+    assert min(handler.gaps) >= delay
+
+
+@in_virtual_time
+async def test_a_job_without_a_record_or_a_delay_is_not_early_for_any_worker(node, monkeypatch):
+    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 500)
+    queue = await filled(node, 1, "a/jobs", retry_delay=5)
+    limit_to_usage(node)
+    item = await queue.take()
+    await item.give_back(delay=30)
+    assert await queue.take(20) is None
+    other, began = AsyncQueue(node.client, "a/jobs", retry_delay=5), node.now
+    again = await other.take(9)
+    assert (again.id, again.attempts) == (item.id, 2) and node.now - began >= 5

@@ -9,7 +9,6 @@ from tests.unit.recipes.queue.fleet import add, record_requests
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import (
-    AsyncLock,
     AsyncQueue,
     JobFailed,
     JobNotFound,
@@ -160,21 +159,21 @@ async def test_a_result_that_a_quota_rejects_finishes_its_job_once(node, caplog)
 
 
 @in_virtual_time
-async def test_workers_wait_for_space_once_small_results_have_used_up_the_reserve(node, monkeypatch):
-    monkeypatch.setattr("zraft.statemachine.quota.MIN_PREFIX_RESERVE_BYTES", 2000)
+async def test_a_purge_of_results_keeps_jobs_newer_results_and_foreign_keys(node, monkeypatch):
+    monkeypatch.setattr("zraft.recipes.queue.admin.purge.MAX_LIST", 2)
     queue = AsyncQueue(node.client, "a/jobs")
-    for _ in range(20):
-        await queue.put("job")
+    for _ in range(5):
+        await queue.put("old")
+    await finish_with(queue, "answer")
+    purge = Purge(awaited(node.client), b"a/jobs", "done", await node.client.set("a/jobs/.results/notes", ""))
+    newer = await queue.put("newer")
+    await finish_with(queue, "answer")
+    await queue.put("waiting")
     limit_to_usage(node)
-    working = asyncio.create_task(finish_with(queue, b"x" * 200))
-    await asyncio.sleep(20)
-    assert 0 < await queue.size() < 20
-    with pytest.raises(zraft.QuotaExceeded):
-        await AsyncLock(node.client, "a/" + "lock" * 50).acquire()
-    while not working.done():
-        await expire(node, 70_000)
-        await asyncio.sleep(6)
-    assert await working == 20
+    while await purge.remove_page():
+        pass
+    assert (purge.removed, purge.foreign, await queue.size(), await queue.result(newer)) == (5, 1, 1, b"answer")
+    assert len(await node.client.range("a/jobs/.results/")) == 2
 
 
 @in_virtual_time
