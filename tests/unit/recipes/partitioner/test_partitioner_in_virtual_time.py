@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -14,13 +15,14 @@ from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.recipes import AsyncLock, AsyncPartitioner
 from zraft.recipes.partitioner import member
+from zraft.recipes.partitioner.assignment import Assignment
 from zraft.recipes.partitioner.member import Member
 
 
 class Process:
     """Runs a partitioner until the test ends. `started` has the argument of each call of the handler."""
 
-    def __init__(self, node, count, handler=lambda partition: partition.wait(), *, name="a", ttl=15, grace=5):
+    def __init__(self, node, count, handler=lambda partition: partition.wait(), *, name="a", ttl=15, **options):
         self.started = []
 
         async def serve(partition):
@@ -28,7 +30,7 @@ class Process:
             await handler(partition)
 
         self.partitioner = AsyncPartitioner(node.client, name, count, ttl=ttl)
-        self.task = asyncio.create_task(self.partitioner.run(serve, grace=grace))
+        self.task = asyncio.create_task(self.partitioner.run(serve, **options))
         node.exits.push_async_callback(self.stop)
 
     @property
@@ -111,13 +113,12 @@ async def test_a_stop_hands_each_partition_over_when_its_handler_returns_or_afte
     assert list(first.held.values()) == stubborn and not first.task.done()
     await asyncio.sleep(0.5)
     assert len(second.held) == 8 and not first.held and first.task.result() is None
-    assert caplog.messages == [
-        f"the handler of partition {stubborn[0].number} of 'a' has not returned within its grace period, and loses it"
-    ]
+    late = "has not returned within its grace period, and keeps the partition until it does"
+    assert caplog.messages == [f"the handler of partition {stubborn[0].number} of 'a' {late}"]
 
 
 @in_virtual_time
-async def test_a_handler_that_ignores_a_move_loses_its_partition_after_the_grace(node):
+async def test_a_handler_that_ignores_a_move_is_canceled_after_the_grace(node):
     first = await started(node, 2, never_return, grace=2)
     second = await started(node, 2)
     await asyncio.sleep(1.4)
@@ -207,10 +208,10 @@ async def test_a_late_write_of_a_handler_cannot_commit_after_its_restart(node, e
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_a_restart_moves_no_partition(node):
+async def test_a_restart_after_an_error_of_an_outage_moves_no_partition(node):
     async def fail(partition):
         await partition.wait(1)
-        raise ValueError
+        raise Unavailable("an outage")
 
     processes = [await started(node, 5, fail) for _ in range(3)]
     await asyncio.sleep(5)
@@ -312,12 +313,12 @@ async def test_a_loss_without_a_grace_between_two_calls_of_the_handler_does_not_
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_an_outage_ends_the_handlers_with_the_lease_and_moves_nothing(node):
+async def test_an_outage_ends_the_handlers_before_the_lease_and_moves_nothing(node):
     processes = [await started(node, 200, ttl=3) for _ in range(2)]
     before = [each.held for each in processes]
     node.is_down = True
     began = node.now
-    assert await next(iter(before[0].values())).wait() and 2 <= node.now - began <= 3
+    assert await next(iter(before[0].values())).wait() and 0.5 <= node.now - began <= 1.5
     await asyncio.sleep(10)
     assert not any(each.held for each in processes)
     node.is_down = False
@@ -364,10 +365,12 @@ async def test_a_join_writes_only_what_moves(node):
     revision = await node.client.revision()
     processes.append(await started(node, 1000))
     assert Counter(len(each.held) for each in processes) == {100: 10} and len(processes[-1].started) == 100
-    assert await node.client.revision() - revision <= 25  # one join, and the batches of releases and claims
+    assert (
+        await node.client.revision() - revision <= 35
+    )  # one join, its roll call, and the batches of releases and claims
 
 
-@pytest.mark.parametrize("handler", [lambda partition: None, partial(print, end="")], ids=["seen", "called"])
+@pytest.mark.parametrize("handler", [lambda partition: None, partial(print, end="")], ids=["function", "partial"])
 @in_virtual_time
 async def test_a_blocking_handler_is_an_error(node, handler):
     with pytest.raises(TypeError, match="use Partitioner for blocking code"):
@@ -404,3 +407,182 @@ async def test_a_member_that_loses_the_race_for_one_partition_claims_the_next(no
     with patch.object(member, "BATCH", 1), patch.object(Member, "_write", write_after_a_rival):
         process = await started(node, 2)
     assert list(process.held) == [1 - taken[0]]
+
+
+async def block(seconds):
+    """Sleep like a thread, which cannot be canceled."""
+    now = asyncio.get_running_loop().time
+    end = now() + seconds
+    while now() < end:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(end - now())
+
+
+async def fail(partition):
+    raise OSError("read-only file system")
+
+
+@in_virtual_time
+async def test_a_move_waits_for_a_late_handler_which_can_still_write(node, caplog):
+    async def save_late(partition):
+        await partition.wait()
+        await block(20 if len(first.held) == 2 else 0)
+        await node.client.set("position", "saved", fence=partition)
+
+    first = await started(node, 2, save_late)
+    second = await started(node, 2)
+    await asyncio.sleep(19)
+    assert not second.held and len(caplog.messages) == 1 and "keeps the partition" in caplog.text
+    await asyncio.sleep(1)
+    assert len(second.held) == 1 and await node.client.get("position") == b"saved"
+
+
+@in_virtual_time
+async def test_after_a_stop_each_late_handler_keeps_its_partition_until_it_returns(node):
+    async def return_late(partition):
+        await partition.wait()
+        await block(20 * partition.number)
+
+    first = await started(node, 3, return_late, grace=1)
+    await first.stop()
+    second = await started(node, 3)
+    for held in [0], [0, 1], [0, 1, 2]:
+        assert sorted(second.held) == held
+        await asyncio.sleep(20)
+    assert node.store.machine.lease_count == 1
+
+
+@pytest.mark.parametrize(("grace", "asked_at"), [(2, 13), (5, 10), (60, 7.5)])
+@in_virtual_time
+async def test_a_handler_is_asked_to_return_before_the_lease_can_expire(node, grace, asked_at):
+    began = node.now
+    partition = (await started(node, 1, never_return, grace=grace)).held[0]
+    node.is_down = True
+    await partition.wait()
+    assert node.now - began == pytest.approx(asked_at, abs=0.1) and not partition.lost
+
+
+@in_virtual_time
+async def test_a_handler_restarts_when_an_overdue_renewal_succeeds(node):
+    process = await started(node, 1)
+    node.is_down = True
+    await asyncio.sleep(10)
+    assert not process.held
+    node.is_down = False
+    await asyncio.sleep(8)
+    assert len(process.started) == 2 and process.held
+
+
+@in_virtual_time
+async def test_a_process_whose_handlers_fail_gives_its_partitions_away_and_tries_again_later(node):
+    healthy, broken = await started(node, 4), await started(node, 4, fail)
+    await asyncio.sleep(2)
+    assert (len(healthy.held), len(broken.started)) == (4, 6)
+    await asyncio.sleep(member.PASSIVE_SECONDS + 2)
+    assert len(healthy.held) == 4 and 6 < len(broken.started) <= 12
+
+
+@in_virtual_time
+async def test_a_partition_that_fails_everywhere_is_retried_and_disturbs_no_other(node):
+    async def fail_one(partition):
+        await (partition.wait() if partition.number else fail(partition))
+
+    def calls(numbers):
+        return sum(each.number in numbers for process in processes for each in process.started)
+
+    processes = [await started(node, 6, fail_one, ttl=60) for _ in range(2)]
+    await asyncio.sleep(10)
+    processes.append(await started(node, 6, fail_one, ttl=60))
+    await asyncio.sleep(10)
+    assert all(1 <= len(each.held) <= 3 for each in processes)
+    failed, others = calls([0]), calls(range(1, 6))
+    await asyncio.sleep(130)
+    assert 2 <= calls([0]) - failed <= 20 and calls(range(1, 6)) == others
+
+
+@pytest.mark.parametrize(("seconds", "moves_at"), [(0, 3), (20, 4)], ids=["canceled", "blocked"])
+@in_virtual_time
+async def test_a_handler_that_does_not_call_wait_loses_its_partition(node, caplog, seconds, moves_at):
+    async def hang(partition):
+        await (block(seconds) if seconds else never_return(partition))
+
+    hanging = await started(node, 1, hang, timeout=3, grace=1)
+    await asyncio.sleep(2)
+    assert hanging.held
+    with patch("zraft.recipes.partitioner.member.secrets.token_hex", lambda size: "f" * 2 * size):
+        healthy = await started(node, 1, timeout=3)
+    await asyncio.sleep(0.1)
+    assert not hanging.held and (moves_at == 3 or not healthy.held)
+    await asyncio.sleep(moves_at - 2.6)
+    assert healthy.held
+    await asyncio.sleep(20)
+    assert len(healthy.started) == 1  # the time in `wait` does not count
+    assert caplog.messages == ["the handler of partition 0 of 'a' has not called wait for 3 s, and loses it"]
+
+
+@in_virtual_time
+async def test_handlers_that_run_on_after_their_timeout_are_bounded(node, monkeypatch):
+    monkeypatch.setattr(member, "MAX_STUCK", 2)
+    process = await started(node, 1, lambda partition: block(20), timeout=1, grace=0)
+    await asyncio.sleep(30)
+    assert len(process.started) == 3 and "3 handlers still run" in str(process.task.exception())
+
+
+async def register_silently(node, ttl):
+    """Write the key of a member that answers no roll call: it has crashed, or runs 0.15.0."""
+    lease = await node.client.grant_lease(ttl)
+    await node.client.set(f"a/.partitions/{lease.id:x}", "12 partitions, member 00", lease=lease)
+    return lease
+
+
+@in_virtual_time
+async def test_a_new_process_takes_nothing_while_a_crashed_one_has_a_share(node):
+    healthy = await started(node, 12)
+    lease = await register_silently(node, 60)
+    new = await started(node, 12)
+    await asyncio.sleep(5)
+    assert (len(healthy.held), len(new.held)) == (6, 0)
+    await node.client.revoke_lease(lease.id)
+    await asyncio.sleep(0.5)
+    assert (len(healthy.held), len(new.held)) == (6, 6)
+
+
+@in_virtual_time
+async def test_a_member_that_never_answers_delays_a_new_one_by_one_ttl(node):
+    await register_silently(node, 60)
+    new = await started(node, 12, ttl=3)
+    assert not new.held
+    await asyncio.sleep(4)
+    assert len(new.held) == 6
+
+
+@pytest.mark.parametrize("milliseconds", [*range(12), 25, 30, 500])
+@in_virtual_time
+async def test_a_cancellation_at_every_await_leaves_nothing_behind(node, caplog, milliseconds):
+    process = Process(node, 4)
+    await asyncio.sleep(milliseconds / 1000)
+    while process.task.cancel():
+        await asyncio.sleep(0)
+    await asyncio.sleep(0.5)
+    assert (await node.client.range("a"), node.store.machine.lease_count, caplog.messages) == ([], 0, [])
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@in_virtual_time
+async def test_canceling_all_tasks_logs_nothing_and_leaves_nothing_behind(node, caplog, order):
+    tasks = asyncio.get_running_loop().tasks.copy()
+    process = await started(node, 4)
+    for task in asyncio.get_running_loop().tasks[::order]:
+        if task not in tasks:
+            task.cancel()
+    await asyncio.wait([process.task])
+    assert (await node.client.range("a"), caplog.messages) == ([], [])
+
+
+@pytest.mark.slow
+@in_virtual_time
+async def test_a_start_makes_a_few_plans_and_not_one_for_each_batch(node):
+    with patch.object(Assignment, "plan", autospec=True, side_effect=Assignment.plan) as plan:
+        process = Process(node, 3200)
+        await asyncio.sleep(1)
+    assert len(process.held) == 3200 and plan.call_count <= 6

@@ -1,6 +1,7 @@
 """What `Partitioner` does differently: threads, signals, and handlers that cannot be canceled."""
 
 import signal
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -10,6 +11,7 @@ import pytest
 from zraft import Closed, InvalidRequest, LockLost
 from zraft.local.cluster import eventually
 from zraft.recipes import Partitioner
+from zraft.recipes.partitioner.runners import PartitionThreads
 
 
 @pytest.fixture
@@ -47,19 +49,38 @@ def test_processes_share_the_partitions_and_hand_them_over(client, other, start)
     eventually("the other has all", lambda: owners() == [b"second"] * 4)
 
 
-def test_a_handler_that_runs_on_after_the_grace_is_fenced(client, other, start):
+def test_a_handler_that_outlasts_a_stop_keeps_its_partition_until_it_returns(client, other, start, monkeypatch):
+    monkeypatch.setattr(PartitionThreads, "return_seconds", 0.01)
     may_end, old, new = threading.Event(), [], []
     first = Partitioner(client, "a", 1)
     running = start(first, lambda partition: old.append(partition) or may_end.wait(60), grace=0.05)
     eventually("the handler runs", lambda: old)
     first.stop()
     start(Partitioner(other, "a", 1), lambda partition: new.append(partition) or partition.wait())
+    running.result(30)
+    client.set("data", "late", fence=old[0])
+    assert old[0].wait(60) and not old[0].lost and not new
+    may_end.set()
     eventually("the partition moves", lambda: new)
     with pytest.raises(LockLost):
-        client.set("data", "late", fence=old[0])
-    assert old[0].lost and old[0].wait(60)
+        client.set("data", "too late", fence=old[0])
+
+
+def test_a_handler_that_hangs_is_fenced_after_its_timeout(client, start):
+    may_end, calls = threading.Event(), []
+    start(Partitioner(client, "a", 1), lambda each: calls.append(each) or may_end.wait(60), timeout=0.2, grace=0)
+    eventually("the handler is called again", lambda: len(calls) > 1)
+    with pytest.raises(LockLost):
+        client.set("data", "late", fence=calls[0])
     may_end.set()
-    running.result(30)
+
+
+def test_an_exit_with_an_error_status_is_logged_as_an_error(client, caplog):
+    with pytest.raises(SystemExit):
+        Partitioner(client, "a", 1).run(lambda partition: sys.exit(3))
+    assert [(each.levelname, each.message) for each in caplog.records] == [
+        ("ERROR", "partitioner 'a' has ended with SystemExit(3)")
+    ]
 
 
 def test_a_handler_that_raises_is_logged_and_restarted(client, caplog):
@@ -75,18 +96,20 @@ def test_a_handler_that_raises_is_logged_and_restarted(client, caplog):
     assert len(calls) == 2 and calls[0] < calls[1] and [each.exc_info[0] for each in caplog.records] == [ValueError]
 
 
-def test_a_signal_stops_the_run_and_a_second_interrupt_skips_the_grace(client):
-    previous, was_lost = signal.getsignal(signal.SIGTERM), []
+def test_a_signal_stops_the_run_and_a_second_interrupt_skips_the_grace(client, monkeypatch):
+    monkeypatch.setattr(PartitionThreads, "return_seconds", 0.01)
+    previous, may_end = signal.getsignal(signal.SIGTERM), threading.Event()
 
     def serve(partition):
         signal.raise_signal(signal.SIGTERM)
         partition.wait()
-        was_lost.append(partition.lost)
         signal.raise_signal(signal.SIGINT)
-        eventually("the grace ends", lambda: partition.lost)
+        may_end.wait()
 
     Partitioner(client, "a", 1).run(serve, grace=3600, handle_signals=True)
-    assert was_lost == [False] and client.range("a/") == [] and signal.getsignal(signal.SIGTERM) is previous
+    assert signal.getsignal(signal.SIGTERM) is previous
+    may_end.set()
+    eventually("the keys are gone", lambda: client.range("a/") == [])
 
 
 def test_closing_the_client_ends_the_run(client, start):
