@@ -26,6 +26,7 @@ class CommitHint:
     def __init__(self, context: Context, raft: Raft, stored: LogPosition | None) -> None:
         self.context = context
         self.is_recent = stored is not None and stored.index <= raft.commit_index  # see `RaftState.adopt_hint`
+        self.target_index = 0  # the commit index that makes it recent, once a leader has supplied one
         self.saved_index = 0
         self.save_ms = 0
         self.announced: ServeFrom | None = None
@@ -33,10 +34,20 @@ class CommitHint:
     def advance(self, raft: Raft) -> None:
         """Call this at each tick, and after each batch while the commit index is not recent."""
         if not self.is_recent:
-            self.is_recent = _has_reached_leader(raft)
+            self.is_recent = self._has_reached_leader(raft)
             self.announce(raft)
         if raft.now_ms >= self.save_ms:
             self.save(raft)
+
+    def _has_reached_leader(self, raft: Raft) -> bool:
+        """A new leader's commit index may be as old as this node's, until it has committed an entry of its own term.
+
+        The target is fixed, because under constant writes a follower with a slow disk never has the latest commit.
+        """
+        index = _held_index(raft)
+        if not self.target_index and raft.has_live_leader() and raft.log.has(index, raft.current_term):
+            self.target_index = max(index, raft.leader_commit)
+        return 0 < self.target_index <= index
 
     def save(self, raft: Raft) -> None:
         index = _held_index(raft)
@@ -61,9 +72,3 @@ class CommitHint:
 def _held_index(raft: Raft) -> int:
     """Return the last entry that this node may apply. The followers can commit one before the leader has synced it."""
     return min(raft.commit_index, raft.log.durable_index)
-
-
-def _has_reached_leader(raft: Raft) -> bool:
-    """A new leader's commit index may be as old as this node's, until it has committed an entry of its own term."""
-    index = _held_index(raft)
-    return raft.has_live_leader() and index >= raft.leader_commit and raft.log.has(index, raft.current_term)

@@ -20,6 +20,7 @@ from zraft.messages import (
 from zraft.protocol.wire.peers import unpack_entries
 
 LEADERLESS = ServeFrom(0, is_leaderless=True)
+NOOP = Entry(4, 0, EntryKind.NOOP, b"")
 
 
 def restarted(hint, **options):
@@ -61,15 +62,32 @@ def test_a_snapshot_is_recent_only_if_it_covers_a_hint(hint, expected):
 def test_a_node_without_a_hint_must_reach_a_commit_index_of_the_current_term():
     scene = restarted(None)
     scene.tick()
-    noop = Entry(4, 0, EntryKind.NOOP, b"")
     scene.peers_say(("n2", Heartbeat(4, 5, 1)))  # the leader has restarted too
-    scene.peers_say(("n2", AppendEntries(4, 10, 3, 12, (noop,))))
+    scene.peers_say(("n2", AppendEntries(4, 10, 3, 12, (NOOP,))))
     scene.sync()
     assert (sent(scene, ServeFrom), saved(scene)) == ([LEADERLESS, ServeFrom(0)], [])
-    scene.peers_say(("n2", AppendEntries(4, 11, 4, 12, (noop,))))
+    scene.peers_say(("n2", AppendEntries(4, 11, 4, 12, (NOOP,))))
     assert (sent(scene, ServeFrom), saved(scene)) == ([], [])  # it is not durable yet
     scene.sync()
     assert (sent(scene, ServeFrom), saved(scene)) == ([ServeFrom(12)], [(12, 4)])
+
+
+def test_a_follower_whose_disk_always_trails_the_leader_becomes_recent():
+    scene = restarted(None)
+    scene.tick()
+    for last in range(10, 14):  # the majority commits each entry before this node has it
+        scene.peers_say(("n2", AppendEntries(4, last, 3 if last == 10 else 4, last + 2, (NOOP,))))
+        scene.sync()
+    assert sent(scene, ServeFrom) == [LEADERLESS, ServeFrom(0), ServeFrom(12)]
+
+
+def test_a_joining_node_that_loses_its_leader_halfway_serves_nothing_and_stores_no_hint():
+    scene = restarted(None)
+    scene.peers_say(("n2", AppendEntries(4, 10, 3, 500, (NOOP,))))
+    scene.sync()
+    scene.tick(60_000)
+    scene.say("supervisor", HandOver())
+    assert (scene.raft.commit_index, sent(scene, ServeFrom)[-2:], saved(scene)) == (11, [ServeFrom(0), LEADERLESS], [])
 
 
 def test_the_hint_is_saved_lazily_and_at_a_stop():

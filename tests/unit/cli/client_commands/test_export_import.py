@@ -117,6 +117,12 @@ def test_a_slow_export_does_not_postpone_the_expiry(store, wait, monkeypatch):
     assert times == pytest.approx([end, end], abs=5)
 
 
+def test_an_importer_whose_clock_is_behind_does_not_extend_a_ttl(store):
+    record = {"key": "a", "value": "1", "lease": 7, "ttl": 60, "left": 30, "expires_at": time.time() + 3600 + 30}
+    run_cli("import", stdin=lines(record))
+    assert store.show_lease(store.get_entry("a").lease).ttl == 30
+
+
 def test_an_interrupted_import_of_an_export_continues_however_late(store, wait):
     store.set("app/a", "1", ttl=1000), store.set("app/b", "1", ttl=1000)
     text = export_and_delete(store)
