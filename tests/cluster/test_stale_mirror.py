@@ -9,6 +9,7 @@ import pytest
 
 from tests.cluster.haproxy import balanced_cluster
 from tests.cluster.restoring import wipe_and_restore
+from tests.unit.cli.programs import run_cli
 from zraft import AsyncClient, Client, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.auth import directory
 from zraft.client import pages
@@ -190,6 +191,9 @@ def test_it_does_not_load_from_a_joining_or_a_restored_node(cluster, tmp_path):
     for node in (joining, restored):
         with Client(node.endpoint, 2) as client, Mirror(client, "flags/", stale=True) as flags:
             check_not_loaded(flags)
+        # A client sends no reads before it knows the cluster's ID, so only a backup reaches the node's own rule.
+        result = run_cli("-e", node.endpoint, "backup", "--stale", str(tmp_path / node.name))
+        assert result.exit_code == 1 and "cannot tell which of its data is committed" in result.stderr
 
 
 def test_a_leader_with_a_snapshot_and_an_uncommitted_entry_does_not_count_as_restarted(make_cluster):
