@@ -7,6 +7,7 @@ from zraft.actors.consensus.commit_hint import SAVE_INTERVAL_MS
 from zraft.messages import (
     AppendEntries,
     AppendResponse,
+    Damaged,
     Entry,
     EntryKind,
     HandedOver,
@@ -129,3 +130,8 @@ def test_restarted_actors_are_told_again():
     scene.restarted("log_writer")
     scene.tick(SAVE_INTERVAL_MS)
     assert saved(scene) == [(9, 3)]
+
+
+def test_a_damaged_node_ends_stale_reads():
+    scene = ConsensusHarness(recovered=Damaged("a segment is missing", "", 9, 77, 78, ()))
+    assert sent(scene, ServeFrom) == [LEADERLESS]
