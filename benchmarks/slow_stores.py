@@ -19,7 +19,7 @@ from peers.zraft import Zraft
 from zraft.local.node import Node
 from zraft.testing import Cluster
 
-RUN_SECONDS, PAUSE_SECONDS = 0.001, 0.039
+RUN_SECONDS, PAUSE_SECONDS = 0.002, 0.038
 
 
 @contextmanager
@@ -43,7 +43,7 @@ def _pause_forever(pids: Sequence[int]) -> None:
 
 @contextmanager
 def mostly_paused(pids: Sequence[int]) -> Iterator[None]:
-    """Let these processes run for only 1 of every 40 ms."""
+    """Let these processes run for only 2 of every 40 ms."""
     try:
         with _in_background(_pause_forever, pids):
             yield
