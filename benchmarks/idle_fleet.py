@@ -68,7 +68,7 @@ def finish(fleet: Fleet) -> int:
     """End the clients, and return how many have lost their lease. Raises RuntimeError if a watch has failed."""
     try:
         return sum(int(process.communicate(timeout=CHECK_SECONDS)[0]) for process in fleet)
-    except (subprocess.TimeoutExpired, ValueError):
+    except subprocess.TimeoutExpired, ValueError:
         raise RuntimeError("an idle client failed, or its watch missed a change; retry on an idle machine") from None
 
 

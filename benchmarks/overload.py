@@ -56,7 +56,7 @@ def probe(requests: Sequence[Callable[[], object]], seconds: float) -> list[floa
     def timed(request: Callable[[], object], due: float) -> float:
         try:
             request()
-        except (ZraftError, OSError):
+        except ZraftError, OSError:
             return inf
         return (time.monotonic() - due) * 1000
 

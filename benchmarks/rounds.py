@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from statistics import median
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import click
 from machine import QUIET_CORES, data_directory, is_in_memory
@@ -18,7 +18,6 @@ from peers import NotInstalled, Peer
 from zraft import ZraftError
 from zraft.cli.shared.program import Number
 
-Subject = TypeVar("Subject")
 Row = tuple[str, ...]
 Sample = Mapping[str, Any]
 
@@ -102,7 +101,7 @@ def _sigterm_deferred() -> Iterator[None]:
             signal.raise_signal(signal.SIGTERM)
 
 
-def interleaved(subjects: Sequence[Subject], rounds: int) -> Iterator[Subject]:
+def interleaved[Subject](subjects: Sequence[Subject], rounds: int) -> Iterator[Subject]:
     """Yield each subject once per round, in rotating order, so that changes in the machine's speed affect all."""
     for number in range(rounds):
         log(f"round {number + 1} of {rounds}")

@@ -34,7 +34,7 @@ def open_seats(client: zraft.Client) -> Replicated[Seats]:
     while True:
         try:
             return Replicated(client, "seats", Seats)
-        except (zraft.Unavailable, zraft.OutcomeUnknown):
+        except zraft.Unavailable, zraft.OutcomeUnknown:
             print("waiting for the other copies: the first start needs all three, later ones need two", file=sys.stderr)
 
 

@@ -22,8 +22,6 @@ HERE = Path(__file__).resolve().parents[1]
 START_SECONDS = 60.0
 STOP_SECONDS = 10.0
 
-Found = TypeVar("Found")
-
 
 class NotInstalled(Exception):
     """A required program is missing. The message names it and explains how to install it."""
@@ -143,13 +141,13 @@ def metric(address: str, name: str) -> float:
     return sum(values)
 
 
-def eventually(what: str, condition: Callable[[], Found]) -> Found:
+def eventually[Found](what: str, condition: Callable[[], Found]) -> Found:
     """Poll `condition` and return its first true value. Raises TimeoutError after START_SECONDS."""
     deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline:
         try:
             value = condition()
-        except (OSError, ValueError, LookupError):
+        except OSError, ValueError, LookupError:
             value = None
         if value:
             return value

@@ -101,7 +101,7 @@ def main(name, version):
                     for number in numbers:
                         call(journal, f"{name}.{number}" if rng.random() < 0.6 else None)
                         time.sleep(rng.uniform(0, 2 * PAUSE_SECONDS))
-            except (zraft.Unavailable, zraft.OutcomeUnknown):
+            except zraft.Unavailable, zraft.OutcomeUnknown:
                 time.sleep(PAUSE_SECONDS)
             except VersionMismatch:
                 return OUTDATED

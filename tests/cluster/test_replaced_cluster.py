@@ -29,7 +29,7 @@ class Writer(threading.Thread):
             key, began = b"%s/%d" % (self.name.encode(), number), self.trial.number
             try:
                 self.client.set(key, "")
-            except (OutcomeUnknown, Unavailable):
+            except OutcomeUnknown, Unavailable:
                 self.failed += 1
             else:
                 self.acknowledged.append((key, began, self.trial.number))

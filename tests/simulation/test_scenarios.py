@@ -125,7 +125,7 @@ def transcript_matches(name: str) -> bool:
     text = (DIRECTORY / f"{name}.txt").read_text()
     try:
         return run_scenario(text, check=False) == text
-    except (ScriptError, AssertionError):
+    except ScriptError, AssertionError:
         return False
 
 

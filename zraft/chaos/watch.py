@@ -105,7 +105,7 @@ class NodeMonitor:
     async def _try_inject(self, fault: dict[str, Any]) -> bool:
         try:
             await self._inject(fault)
-        except (Unavailable, Closed, InvalidRequest):
+        except Unavailable, Closed, InvalidRequest:
             return False
         except OutcomeUnknown:
             pass
@@ -141,7 +141,7 @@ class NodeMonitor:
         try:
             await self._inject({"op": "links", "rules": self.rules})
             await self._inject({"op": "disk", **self.disk})
-        except (Unavailable, OutcomeUnknown, InvalidRequest):
+        except Unavailable, OutcomeUnknown, InvalidRequest:
             # A starting node rejects link rules until it knows its peers. The next check retries.
             return
         self._active = wanted

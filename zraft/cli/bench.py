@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -17,7 +17,6 @@ from zraft.cli.shared.program import (
     Duration,
     ExitStatus,
     Failure,
-    Function,
     Group,
     Number,
     WholeNumber,
@@ -72,7 +71,7 @@ def cli() -> None:
 cli.command_class = BenchCommand
 
 
-def load_options(function: Function) -> Function:
+def load_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the options of every command: fields of a `Workload`, and --plot."""
     for option in (
         click.option("--plot", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE.html|FILE.png",

@@ -12,7 +12,7 @@ from typing import Any, overload
 from zraft.client.base import BaseClient
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId, LeaseState
-from zraft.client.operations import Steps, T
+from zraft.client.operations import Steps
 from zraft.client.requests import Data, SavedSnapshot
 from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult
 from zraft.client.usage import PrefixQuota, Usage
@@ -21,7 +21,7 @@ from zraft.client.writes import Fence
 
 
 class AsyncMethods(BaseClient):
-    async def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
+    async def _run[T](self, steps: Steps[T], timeout: Duration | None) -> T:
         raise NotImplementedError
 
     async def set(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
-from typing import TypeVar
 
 from zraft.client.core.core import ClientCore
 from zraft.client.core.position import Selection
@@ -16,8 +15,6 @@ from zraft.client.values import Change, ChangeBatch
 from zraft.client.waiting import TASKS
 from zraft.client.watch import BaseWatch
 from zraft.errors import Closed, ZraftError
-
-T = TypeVar("T")
 
 
 class AsyncWatch(BaseWatch):
@@ -94,7 +91,7 @@ class AsyncWatch(BaseWatch):
         """
         return await self._next(self._reader.next_batch, timeout)
 
-    async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
+    async def _next[T](self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
         loop = asyncio.get_running_loop()
         deadline = self._deadline(timeout)
         has_waited = False

@@ -12,11 +12,9 @@ from collections import deque
 from collections.abc import Hashable
 from contextlib import suppress
 from math import inf
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from zraft.client.waiting import Signal, Waiting
-
-T = TypeVar("T")
 
 STALL_SECONDS = 0.5  # how long a call keeps its turn, before the next one runs beside it
 BURST_ATTEMPTS = 3
@@ -32,7 +30,7 @@ class Turns:
         self.lines: dict[tuple[int, Hashable], deque[Signal]] = {}
         self._shared: dict[tuple[int, type], Any] = {}
 
-    def shared(self, kind: type[T]) -> T:
+    def shared[T](self, kind: type[T]) -> T:
         """Return the client's one instance of `kind`, for callers whose turns need more state than a line."""
         return cast(T, self._shared.setdefault((os.getpid(), kind), kind()))
 

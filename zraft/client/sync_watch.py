@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from zraft.client.core.core import ClientCore
 from zraft.client.core.position import Selection
@@ -17,8 +16,6 @@ from zraft.client.waiting import THREADS
 from zraft.client.watch import BaseWatch
 from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.net.native_threads import native
-
-T = TypeVar("T")
 
 # How often a waiting watch checks that the client's background thread is still alive.
 LIVENESS_CHECK_SECONDS = 1.0
@@ -99,7 +96,7 @@ class Watch(BaseWatch):
         """
         return self._next(self._reader.next_batch, timeout)
 
-    def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
+    def _next[T](self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
         deadline, caller = self._deadline(timeout), native.get_ident()
         # Not a lock, for which a signal handler that interrupts the reader would wait forever.
         if self._read_by.setdefault(os.getpid(), caller) != caller:
@@ -111,7 +108,7 @@ class Watch(BaseWatch):
         finally:
             self._read_by = {}  # not `clear()`: a signal handler can raise after a call, which would lose the change
 
-    def _wait_for(self, take: Callable[[], T | None], deadline: float) -> T | None:
+    def _wait_for[T](self, take: Callable[[], T | None], deadline: float) -> T | None:
         signal = None
         while not self._closed:
             # Checked before the last changes are taken.

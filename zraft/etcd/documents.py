@@ -13,7 +13,7 @@ from binascii import b2a_base64
 from collections.abc import Iterator
 from functools import cache
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
@@ -34,7 +34,6 @@ _BASE64 = re.compile(r"[A-Za-z0-9_-]*={0,2}")
 _TO_URL_SAFE = str.maketrans("+/", "-_", "\r\n")
 """Protobuf decodes with the URL-safe alphabet, in which later versions of Python will discard "+" and "/"."""
 
-SomeMessage = TypeVar("SomeMessage", bound=Message)
 
 _EXPONENTIAL = re.compile(r"([1-9])(?:\.([0-9]{1,18}))?[eE]\+?0*(1[4-8])")  # from 10^14 to the end of 64 bits
 _LEASE_FIELDS = ("ID", "lease")
@@ -78,12 +77,12 @@ def _warn_once() -> None:
     )
 
 
-async def read_first(text: str, schema: type[SomeMessage], load: Load) -> SomeMessage:
+async def read_first[SomeMessage: Message](text: str, schema: type[SomeMessage], load: Load) -> SomeMessage:
     """Parse the request of a unary call, without blocking the event loop. Raises `EtcdError`."""
     return await load.compute(_is_long(text, schema), lambda: next(read_all(text, schema)))
 
 
-async def read_stream(text: str, schema: type[SomeMessage], load: Load) -> Iterator[SomeMessage]:
+async def read_stream[SomeMessage: Message](text: str, schema: type[SomeMessage], load: Load) -> Iterator[SomeMessage]:
     """Validate all requests of a stream, without blocking the event loop, and return them. Raises `EtcdError`."""
     # A message object takes hundreds of bytes, which the request buffers do not count.
     encoded = (message.SerializeToString() for message in read_all(text, schema))
@@ -103,7 +102,7 @@ def _is_long(text: str, schema: type[Message]) -> bool:
     raise EtcdError(Code.RESOURCE_EXHAUSTED, problem)
 
 
-def read_all(text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
+def read_all[SomeMessage: Message](text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
     """Parse the consecutive messages in a body; an empty body yields one empty message. Raises `EtcdError`."""
     position = _skip_space(text, 0)
     while True:

@@ -124,7 +124,7 @@ class Locks:
                     if error.code != Code.UNAVAILABLE:  # a waiter keeps its place during an outage
                         raise
                 await asyncio.sleep(RETRY_SECONDS)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             withdrawal = asyncio.create_task(self._withdraw(enqueuing))
             self._withdrawals.add(withdrawal)
             withdrawal.add_done_callback(self._withdrawals.discard)
@@ -197,7 +197,7 @@ class Locks:
 
     async def _events(
         self, watches: list[pb.WatchCreateRequest], since: int, needs_leader: bool
-    ) -> AsyncGenerator[pb.Event, None]:
+    ) -> AsyncGenerator[pb.Event]:
         """Yield the events of `watches` after revision `since`, until a compaction cancels one of them."""
 
         async def requests() -> AsyncIterator[pb.WatchRequest]:

@@ -164,7 +164,7 @@ async def _failure(name: str, api: Api) -> str:
 async def _within(timeout_seconds: float, check: Awaitable[str]) -> str:
     try:
         return await asyncio.wait_for(check, timeout_seconds)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         return timed_out().message
 
 

@@ -75,6 +75,6 @@ def gateway_urls(settings: Sequence[Config], first_port: int | None) -> dict[str
 def is_free(port: int) -> bool:
     try:
         socket.create_server((HOST, port)).close()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True

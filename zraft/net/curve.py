@@ -63,5 +63,5 @@ def pair_of(secret: str) -> KeyPair:
 def is_key(text: str) -> bool:
     try:
         return len(z85.decode(text)) == KEY_BYTES
-    except (ValueError, KeyError, struct.error):  # five Z85 characters can overflow four bytes
+    except ValueError, KeyError, struct.error:  # five Z85 characters can overflow four bytes
         return False

@@ -5,12 +5,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import Generic, TypeVar
 
 Range = tuple[bytes, bytes | None]
 """(start, exclusive end or None)."""
-Token = TypeVar("Token", bound=Hashable)
-Tokens = dict[Token, None]
+type Tokens[Token: Hashable] = dict[Token, None]
 
 
 def has_key_in(ordered: Sequence[bytes], start: bytes, end: bytes | None) -> bool:
@@ -30,7 +28,7 @@ def enclosing_prefix(start: bytes, end: bytes | None) -> bytes:
     return start[:at]
 
 
-class WatchIndex(Generic[Token]):
+class WatchIndex[Token: Hashable]:
     """The tokens of requests by their key range.
 
     Ranges are grouped by their enclosing prefix. A changed key costs one lookup for each length of those prefixes, and

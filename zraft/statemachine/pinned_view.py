@@ -13,7 +13,7 @@ from zraft.flow.costs import ROW_UNITS
 from zraft.statemachine.history import Run
 from zraft.statemachine.store import Store
 from zraft.statemachine.view import Chunk, View, count_between
-from zraft.statemachine.work import T, Work
+from zraft.statemachine.work import Work
 from zraft.statemachine.write_set import Step
 
 
@@ -35,7 +35,7 @@ class PinnedView(View):
         self._created: SortedList[bytes] = SortedList()  # in the store, but not in the view
         self._deleted: SortedList[bytes] = SortedList()  # in the view, but not in the store
 
-    def run(self, work: Work[T], step: int) -> Work[T]:
+    def run[T](self, work: Work[T], step: int) -> Work[T]:
         """Run work that reads this view, undoing the latest changes before each of its steps."""
         self._store.observers[self] = self._changes.extend
         try:

@@ -298,7 +298,7 @@ class FrozenSessions:
         """End the generator, which forms a reference cycle with this object until it is exhausted."""
         self._rows.close()
 
-    def _all_rows(self) -> Generator[SessionRow | ResultRow, None, None]:
+    def _all_rows(self) -> Generator[SessionRow | ResultRow]:
         for session_id in self._ids:
             session = self._kept.pop(session_id, None) or self._by_use[session_id]
             results = sorted(session.results.items())

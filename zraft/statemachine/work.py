@@ -10,19 +10,18 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from zraft.flow.costs import BYTES_PER_UNIT, ROW_UNITS
 from zraft.protocol.wire.values import Packer
 
-T = TypeVar("T")
-Work = Generator[int, None, T]
+type Work[T] = Generator[int, None, T]
 
 STEP_KEYS = 1024
 """The number of keys per step. It also bounds the calls into C, during which no other thread gets the GIL."""
 
 
-def finish(work: Work[T]) -> T:
+def finish[T](work: Work[T]) -> T:
     """Run work to completion and return its result."""
     try:
         while True:

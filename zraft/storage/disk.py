@@ -8,7 +8,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from zraft.storage.sync import sync_all, sync_data
 from zraft.system.ownership import copy_access, create_directory, create_file
@@ -25,7 +25,6 @@ REPLACEMENT_SUFFIX = ".unfinished"
 OPEN_RETRY_SECONDS = 0.05
 LARGE_READ_BYTES = 16 * 1024 * 1024
 
-Result = TypeVar("Result")
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +103,7 @@ def _open(path: str, flags: int) -> int:
     return _with_descriptor(path, lambda: call(path, flags, 0o600))  # owner only: the files contain user data
 
 
-def _with_descriptor(path: str, call: Callable[[], Result]) -> Result:
+def _with_descriptor[Result](path: str, call: Callable[[], Result]) -> Result:
     """Retry `call` while file descriptors are exhausted, which is temporary and not a disk failure."""
     warned = False
     while True:

@@ -9,7 +9,7 @@ DONE                the new store belongs to a cluster, so it must never bootstr
 from __future__ import annotations
 
 import os
-from enum import Enum
+from enum import StrEnum
 from typing import NamedTuple
 
 from zraft.storage.disk import Disk
@@ -18,7 +18,7 @@ from zraft.storage.errors import CorruptLog
 from zraft.storage.files import COPY_NAME, MARKER_NAME, is_store_file
 
 
-class Stage(str, Enum):
+class Stage(StrEnum):
     """How far a repair has come."""
 
     SUSPECTED = "suspected"  # the files show the damage, so the next start checks whether they have been put back
@@ -49,7 +49,7 @@ def load_marker(disk: Disk, directory: str) -> Marker | None:
             return None
         ids = int(fields["store_id"]), int(fields["new_store_id"])
         return Marker(Stage(fields["stage"]), str(fields["reason"]), *ids, tuple(map(int, fields["repaired_at"])))
-    except (CorruptLog, KeyError, ValueError, TypeError):
+    except CorruptLog, KeyError, ValueError, TypeError:
         return None  # without it the node is identified by its store id alone, which is safe
 
 

@@ -9,6 +9,6 @@ def exists(path: Path) -> bool:
     """Return whether `path` exists. Raises OSError if that cannot be determined."""
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True

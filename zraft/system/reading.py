@@ -7,7 +7,7 @@ from typing import IO, AnyStr
 CHUNK_SIZE = 64 * 1024
 
 
-def read_at_most(file: IO[AnyStr], size: int) -> AnyStr:
+def read_at_most[AnyStr: (bytes, str)](file: IO[AnyStr], size: int) -> AnyStr:
     """Like `file.read(size)`, which allocates all of `size` even for a small file."""
     chunks = []
     while True:

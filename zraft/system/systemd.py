@@ -17,7 +17,7 @@ def is_journal(stream: IO[Any]) -> bool:
     """Return whether `stream` is connected to the systemd journal."""
     try:
         file = os.fstat(stream.fileno())
-    except (OSError, ValueError, AttributeError):  # not an open file
+    except OSError, ValueError, AttributeError:  # not an open file
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{file.st_dev}:{file.st_ino}"
 

@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -59,7 +59,7 @@ class Clock:
         self._replace_conversion("strftime", 1, lambda: localtime(now))
         self._replace_method(date, "today", lambda cls: cls.fromtimestamp(now))
         self._replace_method(datetime, "now", lambda cls, tz=None: cls.fromtimestamp(now, tz))
-        self._replace_method(datetime, "utcnow", lambda cls: cls.fromtimestamp(now, timezone.utc).replace(tzinfo=None))
+        self._replace_method(datetime, "utcnow", lambda cls: cls.fromtimestamp(now, UTC).replace(tzinfo=None))
 
     @contextmanager
     def observing(self) -> Iterator[list[ClockRead]]:

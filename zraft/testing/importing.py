@@ -85,7 +85,8 @@ def _import(name: str, file: str) -> ModuleType:
     if spec is not None and spec.origin == file:
         return importlib.import_module(name)
     loader = SourceFileLoader(name, file)  # a script, or a test module that is not on `sys.path`
-    spec = importlib.util.spec_from_file_location(name, file, loader=loader)
+    # The stubs still require `load_module` of a loader.
+    spec = importlib.util.spec_from_file_location(name, file, loader=loader)  # type: ignore[arg-type]
     assert spec is not None
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     loader.exec_module(module)

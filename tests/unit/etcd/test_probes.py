@@ -2,7 +2,7 @@
 
 import re
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -90,7 +90,7 @@ def test_metrics_show_the_certificate_in_use_and_failed_reloads(tmp_path, monkey
             source.replace(target)
 
     monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.02)
-    pki, end = Pki(tmp_path), datetime(2100, 1, 1, tzinfo=timezone.utc)
+    pki, end = Pki(tmp_path), datetime(2100, 1, 1, tzinfo=UTC)
     errors, expiry = ("zraft_etcd_reload_errors", None), ("zraft_etcd_certificate_expiry_timestamp_seconds", "server")
     with closing(PortReservation()) as ports:
         plain = SimpleNamespace(port=ports.take())

@@ -117,7 +117,7 @@ def set_acl(path, attribute, other=0):
     entries = (1, 6, unnamed), (2, 4, os.geteuid()), (4, 0, unnamed), (16, 4, unnamed), (32, other, unnamed)
     try:
         os.setxattr(path, attribute, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *each) for each in entries))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         pytest.skip("this file system has no POSIX ACLs")
 
 

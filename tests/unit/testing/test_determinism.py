@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -21,7 +21,7 @@ CONSTANT = []
 SOURCES = {
     "set order": lambda: list(set("abcdefgh")),
     "day": lambda: time.time() // 86_400,
-    "year": lambda: datetime.now(timezone.utc).year,
+    "year": lambda: datetime.now(UTC).year,
     "time zone": lambda: datetime.fromtimestamp(0).hour,
     "random": random.random,
     "rare": lambda: random.random() < 1e-9,

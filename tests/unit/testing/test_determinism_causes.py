@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import pytest
@@ -117,7 +117,7 @@ class Unannotated:
         self.seen[name] = True
 
 
-RECORD = (Holds.record, Hold("alice", datetime(2020, 1, 1, tzinfo=timezone.utc)), Decimal("1.50"))
+RECORD = (Holds.record, Hold("alice", datetime(2020, 1, 1, tzinfo=UTC)), Decimal("1.50"))
 
 
 def place(function, text):

@@ -101,7 +101,7 @@ class Http2Connection(asyncio.Protocol):
                 self.transport.pause_reading()
         try:
             self._session.receive_data(self._repair.filter(data))
-        except (ngh2.NGH2Error, MalformedInput):
+        except ngh2.NGH2Error, MalformedInput:
             self._release()
             self.transport.abort()
             return
@@ -146,7 +146,7 @@ class Http2Connection(asyncio.Protocol):
                     self._add_unsent(load, len(data))
                 if trailers:
                     self._session.send_trailers(stream_id, trailers)
-        except (ngh2.StreamProtocolError, ngh2.ConnectionStateError):
+        except ngh2.StreamProtocolError, ngh2.ConnectionStateError:
             pass  # the stream is closed, and the event that says so has yet to be dispatched
         self._flush_soon()
 

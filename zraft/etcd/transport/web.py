@@ -188,7 +188,7 @@ class _Call:
             return await self._read(limit)
         try:
             return await asyncio.wait_for(self._read(limit), RECEIVE_TIMEOUT_SECONDS)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise incomplete_request() from None
 
     async def _read(self, limit: int) -> str:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from enum import Enum
+from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,7 +38,7 @@ from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
 _REPAIR_BEGUN = "a repair has begun, and continues when the node starts"
 
 
-class DataHealth(str, Enum):
+class DataHealth(StrEnum):
     """What a node would do with a directory."""
 
     INTACT = "intact"

@@ -43,7 +43,7 @@ def last_set_aside(data_dir: Path) -> Path | None:
 def _was_in_a_cluster(directory: Path) -> bool:
     try:
         meta = load_meta(RealDisk(), str(directory))
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return True  # damaged data may still be the only copy
     return meta is None or meta.cluster_id != 0
 

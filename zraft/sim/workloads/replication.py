@@ -159,7 +159,7 @@ class Replication:
         except ResultLost:
             self._check_committed(token)
             raise
-        except (Unavailable, QuotaExceeded, VersionMismatch):
+        except Unavailable, QuotaExceeded, VersionMismatch:
             if not program.is_killed:
                 self._replay.rejected.add(token)
             raise

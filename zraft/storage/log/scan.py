@@ -264,7 +264,7 @@ class Scan:
                 self._knows_base = True
             else:
                 raise layout.UnknownVersion(record.kind)
-        except (struct.error, ValueError, OverflowError):
+        except struct.error, ValueError, OverflowError:
             return "a record has a valid checksum, but invalid fields"
         except ImpossibleState as error:
             return str(error)

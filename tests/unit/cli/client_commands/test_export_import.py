@@ -3,7 +3,7 @@
 import json
 import time
 from contextlib import nullcontext
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -74,7 +74,7 @@ def test_a_key_returns_with_the_time_that_it_had_left(store):
 def export_of_a_backup(store, path, stale=False, is_stamped=True):
     members = Membership(1, {"n1": Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")})
     header = SnapshotHeader(store.machine.last_applied, 1, members.encode())
-    stamp = Stamp(datetime.fromtimestamp(time.time(), timezone.utc), "n1", stale)
+    stamp = Stamp(datetime.fromtimestamp(time.time(), UTC), "n1", stale)
     encoder = SnapshotEncoder(stamped(header, stamp) if is_stamped else header)
     parts = [encoder.begin(), *map(encoder.add, iter(store.machine.freeze().next_chunk, None)), encoder.finish()]
     path.write_bytes(b"".join(parts))

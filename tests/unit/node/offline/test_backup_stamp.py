@@ -1,6 +1,6 @@
 """Stamping and reading the header of a damaged backup."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -12,7 +12,7 @@ from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 @pytest.mark.parametrize("config", [b"", b"[]"])
 def test_a_snapshot_with_a_malformed_membership_gets_no_stamp(config):
     with pytest.raises(CorruptSnapshot, match="membership"):
-        stamped(SnapshotHeader(1, 1, config), Stamp(datetime.now(timezone.utc), "n1", False, ""))
+        stamped(SnapshotHeader(1, 1, config), Stamp(datetime.now(UTC), "n1", False, ""))
 
 
 def test_a_backup_that_ends_in_its_header_is_corrupt(tmp_path):

@@ -16,7 +16,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from copy import deepcopy
 from dataclasses import dataclass, replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from random import Random
 
@@ -244,7 +244,7 @@ class Lifetime:
         elif name == "days":
             await call.visit(number)
             self.expected["balance"] += 1
-            self.expected[name] = sorted({*self.expected[name], datetime.fromtimestamp(number, timezone.utc).day})
+            self.expected[name] = sorted({*self.expected[name], datetime.fromtimestamp(number, UTC).day})
         elif name == "payments":
             assert await call.pay(Decimal(number) / 100, number % 2) == Decimal(number) / 100
             self.expected["balance"] += 3 if number % 2 else 6

@@ -47,7 +47,7 @@ class Uploads:
             if self.timeout_factor == 1:
                 return await self._client.txn(conditions, writes)
             return await self._client.txn(conditions, writes, timeout=self.timeout_factor * self._client.timeout)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             self.timeout_factor = min(2 * self.timeout_factor, MAX_TIMEOUT_FACTOR)
             raise
 

@@ -4,7 +4,7 @@ import enum
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
-from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal, localcontext
 from functools import cached_property
 from pathlib import Path
@@ -84,7 +84,7 @@ KEYS = st.recursive(
         st.sampled_from([2**64, -(2**63) - 1]),
         st.text(max_size=3),
         st.binary(max_size=3),
-        st.datetimes(timezones=st.sampled_from([None, timezone.utc, timezone(timedelta(hours=-3, minutes=30))])),
+        st.datetimes(timezones=st.sampled_from([None, UTC, timezone(timedelta(hours=-3, minutes=30))])),
         st.dates(),
         st.times(),
         st.timedeltas(),
