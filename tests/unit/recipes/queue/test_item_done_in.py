@@ -7,7 +7,9 @@ from functools import partial
 import pytest
 
 import zraft
+from tests.unit.recipes.queue.filling import filled
 from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.protocol.limits import MAX_LIST
 from zraft.recipes import AsyncLock, AsyncQueue, JobStatus, Queue, ResultLost
 
 
@@ -251,3 +253,16 @@ async def test_results_share_leases_and_replace_one_that_has_ended(node, is_purg
     assert [await queue.result(job) for job in jobs[5:]] == [b"x" * 100] * 5
     assert len({each.lease for each in await node.client.range("jobs/.results/")}) <= 2
     assert await node.client.get("count") == b"10"
+
+
+@in_virtual_time
+async def test_a_job_without_a_result_takes_only_its_two_deletions_of_the_limit_on_writes(node):
+    queue = await filled(node, ["job"] * (MAX_LIST // 2))
+    jobs = [await queue.take(0) for _ in range(MAX_LIST // 2)]
+
+    async def update(transaction):
+        for job in jobs:
+            job.done_in(transaction)
+
+    await node.client.transact(update)
+    assert await queue.size() == 0
