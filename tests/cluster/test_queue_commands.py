@@ -223,6 +223,15 @@ def test_a_purge_removes_results(client, run):
     assert [entry.value for entry in client.range("app/jobs/")] == [b"waiting"]
 
 
+def test_done_in_keeps_results_with_credentials_that_do_not_own_the_workers_leases(cluster, client):
+    result = b"x" * 100  # somewhat larger than its job, so it needs a ballast
+    with Client(cluster.endpoints, 30, cluster.credentials) as admin:
+        queue = Queue(admin, "app/jobs", max_attempts=1)
+        jobs = [queue.put("job") for _ in range(3)]
+        queue.work(lambda job: client.transact(lambda t: job.done_in(t, result)), until_empty=True, keep_results=600)
+        assert [queue.result(job) for job in jobs] == [result] * 3
+
+
 def test_keys_that_only_resemble_a_queue_are_not_purged(client, run):
     client.set("app/shop/items/42", "shoes")
     assert "kept 1 key not written by a queue: app/shop/items/42" in run("purge", "app/shop", "--yes", status=1)

@@ -2,7 +2,8 @@
 
 Usually the job has moved, and the time is in its name. If its record was rejected too, it has kept its place and its
 name has no such time. Then only the queue object that failed it knows when it is due. Any other waits for the whole
-`retry_delay` from when it first sees the job, so a retry may be late but is not early.
+`retry_delay` from when it first sees the job. So a retry may be late, and is early only after a longer `delay` of
+`give_back`.
 """
 
 from __future__ import annotations

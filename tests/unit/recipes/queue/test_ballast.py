@@ -99,3 +99,21 @@ async def test_the_ballast_costs_no_request_and_ends_with_the_worker(node):
     await queue.work(handler, until_empty=True, keep_results=600)
     assert counts[-1] - counts[1] == 3
     assert len(await node.client.range("jobs/")) == 5
+
+
+@pytest.mark.parametrize(("size", "is_kept"), [(300, True), (550, False)])
+@in_virtual_time
+async def test_the_record_of_a_retried_job_pays_for_its_result_too(node, size, is_kept):
+    queue = AsyncQueue(node.client, "a/jobs")
+    job_id = await queue.put("job")
+    with pytest.raises(ValueError):
+        async with await queue.take():
+            raise ValueError
+    limit_to_usage(node)
+
+    async def handler(job):
+        return b"x" * size
+
+    await queue.work(handler, until_empty=True, keep_results=600)
+    status = await queue.find(job_id)
+    assert (status.state, status.error is None) == ("done", is_kept)

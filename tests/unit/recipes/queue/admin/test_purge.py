@@ -89,3 +89,24 @@ async def test_a_job_that_is_retried_meanwhile_is_removed_but_a_new_one_is_not(n
     await queue.put("newest")
     assert not await run.remove_page()
     assert [entry.value for entry in await node.client.range("jobs/items/")] == [b"new", b"newest"]
+
+
+@in_virtual_time
+async def test_a_purge_of_results_visits_every_page_and_keeps_later_ones(node, monkeypatch):
+    monkeypatch.setattr("zraft.recipes.queue.admin.purge.MAX_LIST", 2)
+    queue = AsyncQueue(node.client, "jobs")
+
+    async def handler(job):
+        return job.value
+
+    async def finish(count):
+        jobs = [await queue.put("job") for _ in range(count)]
+        await queue.work(handler, until_empty=True, keep_results=600)
+        return jobs
+
+    await finish(5)
+    run = Purge(awaited(node.client), b"jobs", "done", await node.client.revision())
+    (later,) = await finish(1)
+    while await run.remove_page():
+        pass
+    assert (run.removed, await queue.result(later)) == (5, b"job")
