@@ -19,23 +19,20 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - { os: ubuntu-24.04, python: "3.10" }
-          - { os: ubuntu-24.04, python: "3.15" }
-          - { os: macos-15, python: "3.14" }
+        os: [ubuntu-24.04, macos-15]
     runs-on: ${{ matrix.os }}
     # zraft has only been simulated on macOS. Remove this line when that job has passed once.
     continue-on-error: ${{ startsWith(matrix.os, 'macos') }}
     timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 120 }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility tests run the releases from the git history
           persist-credentials: false
 
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
 
       - name: Prepare Linux
         if: runner.os == 'Linux'

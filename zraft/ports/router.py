@@ -129,7 +129,7 @@ class RouterPort:
             else:
                 connection.frames_read += 1
                 connection.bytes_read += length
-            sender = connection_of(identity, str(part.get("User-Id"))) if self._requires_auth else identity  # type: ignore[arg-type, unused-ignore]
+            sender = connection_of(identity, str(part.get("User-Id"))) if self._requires_auth else identity
             if part.more or not sender:
                 self.surplus_parts += 1
             elif not is_ours:
@@ -155,7 +155,7 @@ class RouterPort:
         """Read the remaining parts of a message, and return their size."""
         size = 0
         while self._socket.get(zmq.RCVMORE):
-            size += self._wire_size(len(self._socket.recv(NOBLOCK, copy=False)))  # type: ignore[arg-type, unused-ignore]
+            size += self._wire_size(len(self._socket.recv(NOBLOCK, copy=False)))
         return size
 
     def _identify(self, identity: bytes, part: zmq.Frame, is_ours: bool) -> Connection | None:
@@ -163,7 +163,7 @@ class RouterPort:
             descriptor = int(part.get(zmq.SRCFD))
         except zmq.ZMQError:  # the connection was reset before libzmq could look at it
             return None
-        return self._guard.identify(identity, descriptor, int(part.get(SERIAL_PROPERTY)), is_ours)  # type: ignore[arg-type, unused-ignore]
+        return self._guard.identify(identity, descriptor, int(part.get(SERIAL_PROPERTY)), is_ours)
 
     def _drop_misdirected(self, connection: Connection | None) -> None:
         self.surplus_parts += 1

@@ -92,7 +92,7 @@ def test_only_plain_pytest_skips_and_only_for_another_package(tmp_path, module, 
     (tmp_path / "test_file.py").write_text(f"import {module}")
     (tmp_path / "test_function.py").write_text(f"def test_it(): import {module}")
     options = "-p", "tests.missing_packages", "--continue-on-collection-errors", "-c", os.devnull, "--rootdir", tmp_path
-    # Without --confcutdir, pytest 8.2 also searches the parent directories, where other users may deny access.
+    # --confcutdir keeps pytest out of the parent directories, where other users may deny access.
     assert outcome in plain_pytest(*options, "--confcutdir", tmp_path, tmp_path, **variables)[1]
 
 

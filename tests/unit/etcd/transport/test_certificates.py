@@ -95,14 +95,8 @@ def test_a_server_chain_may_have_names_in_latin_1():
 
 
 def test_an_invalid_name_is_not_reported_as_invalid_pem(pki):
-    content = pem("root", place=AMPERSAND)
-    try:
-        x509.load_pem_x509_certificates(content.encode())
-    except ValueError:
-        with pytest.raises(ConfigError, match="PrintableString"):
-            trusting(pki, content)
-    else:  # older versions of cryptography accept it
-        trusting(pki, content)
+    with pytest.raises(ConfigError, match="PrintableString"):
+        trusting(pki, pem("root", place=AMPERSAND))
 
 
 def test_cas_with_one_name_are_reported_once_if_their_keys_differ(pki, caplog):
