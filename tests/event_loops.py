@@ -38,7 +38,7 @@ def _starts_loop(test):
 
 @pytest.fixture(autouse=True)
 def loop_kind(request):
-    """Select the loop that `asyncio.run` creates. Policies are deprecated, and `loop_factory` needs Python 3.12."""
+    """Select the loop that `asyncio.run` creates. The tests call it themselves, without `loop_factory`."""
     kind = getattr(request, "param", "asyncio")
     with pytest.MonkeyPatch.context() as patch:  # not `monkeypatch`, which a test may undo
         if kind == "uvloop":

@@ -13,7 +13,6 @@ import urllib.request
 from collections.abc import Callable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TypeVar
 
 from machine import data_directory
 from workload import KEYS, Cell, Loaded

@@ -1,7 +1,6 @@
 """Deeply nested input ends no program, even with the thread stacks of 1 MiB that Alpine's images have.
 
-glibc takes that size from `ulimit -s`. It is Python 3.12 and 3.13 that overflow it, and `OVERFLOW` makes the other
-versions do the same.
+glibc takes that size from `ulimit -s`. `OVERFLOW` imitates an interpreter that misjudges it.
 """
 
 import socket

@@ -20,7 +20,6 @@ def archives_since(first: str, name: str, last: str = PREVIOUS) -> dict[str, Pat
 
 def extract(archive: Path, folder: Path) -> Path:
     with tarfile.open(archive) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.12 and 3.13 warn without one
         files.extractall(folder)
     return folder
 

@@ -17,7 +17,6 @@ from types import FrameType
 from zraft.errors import ZraftError
 from zraft.local.ports import HOST, is_free
 from zraft.node.config import Config
-from zraft.system.platforms import SAFE_PATH
 
 STOP_SECONDS = 10.0
 """Nodes that take longer than this to shut down are killed."""
@@ -51,14 +50,14 @@ def find_interpreter() -> str:
 
 
 def python_command(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs `main` of a module."""
-    return [find_interpreter(), *SAFE_PATH, "-c", f"{_PRELUDE}; from {module} import main; main()", *arguments]
+    """Return the command that runs `main` of a module. -P keeps Python's own imports out of the working directory."""
+    return [find_interpreter(), "-P", "-c", f"{_PRELUDE}; from {module} import main; main()", *arguments]
 
 
 def program_command(name: str, *arguments: str) -> list[str]:
     """Return the command that runs the program `zraft-NAME`, under that name in the process list."""
     code = f"{_PRELUDE}; del sys.argv[0]; from zraft.cli.{name} import main; main()"
-    return [sys.executable, *SAFE_PATH, "-c", code, f"zraft-{name}", *arguments]
+    return [sys.executable, "-P", "-c", code, f"zraft-{name}", *arguments]
 
 
 def python_environment(**variables: str) -> dict[str, str]:

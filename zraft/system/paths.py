@@ -1,4 +1,4 @@
-"""Tests for files that do not mistake an I/O error for a missing file, as `pathlib` does since Python 3.14."""
+"""Tests for files that do not mistake an I/O error for a missing file, as `pathlib` does."""
 
 from __future__ import annotations
 

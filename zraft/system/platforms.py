@@ -6,17 +6,10 @@ Modules must be importable on Windows, so they import Unix-only modules under `I
 from __future__ import annotations
 
 import os
-import sys
 
 from zraft.errors import ZraftError
 
 IS_UNIX = hasattr(os, "fork")
-
-SAFE_PATH = ("-P",) if sys.version_info >= (3, 13) else ()
-"""Options for `python -c`, which since 3.13 imports `linecache` from the working directory before it runs the code.
-
-Older versions must not get `-P`: a job's forkserver inherits it, and then cannot find the modules to preload.
-"""
 
 
 def require_unix(what: str) -> None:

@@ -193,7 +193,7 @@ def test_a_build_does_not_use_the_python_of_an_environment(shell):
 
 
 def test_a_build_does_not_depend_on_an_activated_virtualenv(shell):
-    """The virtualenvs of Python 3.10 link to the path by which it was started."""
+    """The new environment must outlive that virtualenv."""
     install(shell.machine.root / "base", "python3", 'echo "started as $0"; exit 1')
     shell.run(f"mkdir -p venv/bin && ln -s {shell.machine.root}/base/python3 venv/bin/")
     command = "PATH=$PWD/venv/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT"

@@ -29,7 +29,6 @@ from zraft.local.process import NodeProcess, Signals, stop_all
 from zraft.node.config import load_config
 from zraft.protocol.limits import MAX_MEMBERS
 from zraft.system.commands import how_to_run
-from zraft.system.platforms import SAFE_PATH
 
 pytestmark = pytest.mark.slow
 
@@ -556,7 +555,7 @@ def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypat
     monkeypatch.setattr(
         processes,
         "program_command",
-        lambda *given: [sys.executable, "-c", prints, *command(*given)[3 + len(SAFE_PATH) :]],
+        lambda *given: [sys.executable, "-c", prints, *command(*given)[4:]],
     )
     monkeypatch.setattr("zraft.local.ports.is_free", lambda port: True)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]

@@ -261,7 +261,6 @@ def test_a_call_interrupted_by_a_signal_does_not_delay_the_next(client):
     assert longest < 0.5
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="raises exceptions from signals after a function has returned")
 @interrupted_by_signals
 def test_a_watch_interrupted_by_a_signal_loses_no_change(store, client):
     class TimeLimit(Exception):

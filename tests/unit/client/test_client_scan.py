@@ -90,6 +90,6 @@ async def test_an_async_scan_continues_after_it_was_canceled(node, client):
     async with zraft.AsyncClient([node.endpoint]) as reader:
         scan = reader.scan("p/")
         found = [await anext(scan) for _ in range(3)]
-        with patch.object(node, "intercept", without_leader), pytest.raises(asyncio.TimeoutError):
+        with patch.object(node, "intercept", without_leader), pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(scan), 0.05)
         assert found + [entry async for entry in scan] == ENTRIES

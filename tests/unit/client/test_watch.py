@@ -140,7 +140,7 @@ async def test_an_async_watch_keeps_its_request_through_timeouts_and_cancellatio
         watch = await client.watch("a")
         assert await watch.next(-1) is None
         assert await watch.next(0.02) is None
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await asyncio.wait_for(watch.next(None), 0.02)
         revision = await client.set("a", "1")
         assert watch_requests(node) == 1

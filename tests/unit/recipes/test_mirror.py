@@ -260,7 +260,6 @@ async def test_a_callback_that_awaits_a_cancelled_task_does_not_stop_the_mirror(
         assert "on_change failed" in caplog.text
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="requires TaskGroup")
 async def test_nor_does_it_after_a_task_group_has_failed(node):
     async def fail():
         raise ValueError

@@ -134,7 +134,6 @@ with zraft.Client(sys.argv[1:]) as client:
 """
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="threads inherit no context before Python 3.14")
 def test_a_shared_thread_keeps_no_context_if_an_option_makes_threads_inherit_it(node):
     command = [sys.executable, "-X", "thread_inherit_context=1", "-c", FIRST_REQUEST, node.endpoint]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENT_SECONDS)

@@ -66,7 +66,7 @@ def get_text_program():
     parameters = inspect.signature(Client.get_text).parameters.values()
     options = ", ".join(f"{each.name}={each.default}" for each in parameters if each.kind is each.KEYWORD_ONLY)
     with_options = {**calls, options: "str | None", f"'x', {options}": "str"}
-    lines = ["import zraft, zraft.recipes", "from typing_extensions import assert_type"]
+    lines = ["import zraft, zraft.recipes", "from typing import assert_type"]
     for number, reader in enumerate(readers):
         lines.append(f"async def read_{number}(reader: zraft.{reader}, optional: str | None) -> None:")
         call = "await reader.get_text" if reader.startswith("Async") else "reader.get_text"

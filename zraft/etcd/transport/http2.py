@@ -1,7 +1,7 @@
 """Connects nghttp2, which implements HTTP/2, to asyncio. No other module imports the binding, ngh2.
 
 nghttp2 does no I/O, so asyncio owns the socket, shares the port with aiohttp, and uses the standard `ssl` module. ngh2
-has wheels for Python 3.10 to 3.14. It is still alpha, so it is pinned to one minor version.
+is still alpha, so it is pinned to one minor version.
 """
 
 from __future__ import annotations

@@ -59,7 +59,6 @@ def interrupted(function, interruption, step):
         return trace
 
     previous = sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 reports no instructions unless this precedes `settrace`
     sys.settrace(trace)
     try:
         result = function()

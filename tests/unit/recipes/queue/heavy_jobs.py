@@ -1,6 +1,5 @@
 """Handlers that load a document and then fail, in the way that the job's value names. Child processes import this."""
 
-import builtins
 import gc
 import weakref
 
@@ -35,7 +34,7 @@ def wrapped(job, document):
 
 
 def group(job, document):
-    raise getattr(builtins, "ExceptionGroup", Exception)("uploads", [caught(job, document)])
+    raise ExceptionGroup("uploads", [caught(job, document)])
 
 
 def fatal(job, document):

@@ -83,7 +83,7 @@ async def test_canceling_waits_in_a_loop_writes_nothing_and_delays_no_job(node):
     queue = AsyncQueue(node.client, "jobs")
     index = node.store.machine.last_applied
     for _ in range(5):
-        with suppress(asyncio.TimeoutError):
+        with suppress(TimeoutError):
             await asyncio.wait_for(queue.take(), 0.3)
     assert node.store.machine.last_applied == index
     taking = asyncio.create_task(queue.take())

@@ -3,7 +3,6 @@
 import asyncio
 import contextvars
 import functools
-import sys
 
 import pytest
 
@@ -22,7 +21,7 @@ async def test_each_job_starts_with_the_context_of_the_call(node):
 
     async def handle(item):
         task = asyncio.current_task()
-        seen.append((tenant.get(), task.cancelling() if sys.version_info >= (3, 11) else 0))
+        seen.append((tenant.get(), task.cancelling()))
         tenant.set(item.value)
         task.cancel()  # still pending when the handler returns
 

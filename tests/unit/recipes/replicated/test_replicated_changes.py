@@ -1,7 +1,6 @@
 """Each kind of change to a class, for nested classes and in successive releases. `check` agrees."""
 
 import asyncio
-import sys
 from functools import partial
 
 import pytest
@@ -246,7 +245,7 @@ EXPRESSIONS = [
     "Lenient('held'), Lenient.names",
     "Right(5).value",
     "Mode(5).value",
-    *["'held' in Stage"] * (sys.version_info >= (3, 12)),
+    "'held' in Stage",
 ]
 
 

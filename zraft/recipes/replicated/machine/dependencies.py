@@ -23,7 +23,6 @@ from weakref import WeakKeyDictionary
 from zraft.recipes.replicated.machine.annotations import annotated_classes
 from zraft.recipes.replicated.machine.classes import HookedClass, StoredClass
 from zraft.recipes.replicated.machine.code import CodeReader, hash_lines, is_generated, package_of
-from zraft.recipes.replicated.parsing import parse
 
 _STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 _INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
@@ -190,7 +189,7 @@ def _statements(source: str, owner: str) -> Statements:
 @lru_cache(maxsize=16)
 def _parsed(source: str) -> list[ast.stmt]:
     with suppress(SyntaxError, ValueError):  # the file may have been replaced since it was imported
-        return list(parse(source).body)
+        return list(ast.parse(source).body)
     return []
 
 

@@ -21,7 +21,7 @@ def _hidden_names(enum: type) -> frozenset[str]:
 
 
 def _without_hidden_bits(flag: Any) -> Any:
-    """Treat them as the class treats any unknown bits, which depends on the version of Python."""
+    """Treat them as the class treats any unknown bits."""
     cls = type(flag)
     known = flag.value & reduce(or_, (each.value for each in cls.__members__.values()), 0)
     if known == flag.value or issubclass(cls, int):

@@ -149,7 +149,7 @@ async def test_requeuing_beside_workers_neither_loses_nor_duplicates_a_job(node,
 @in_virtual_time
 async def test_an_interrupted_requeue_can_be_repeated(node, milliseconds):
     await add_dead(node.client, b"jobs")
-    with suppress(asyncio.TimeoutError):
+    with suppress(TimeoutError):
         await asyncio.wait_for(requeue(awaited(node.client), b"jobs", None), milliseconds / 1000 - 0.0005)
     assert sorted(await values_in(node.client, "jobs/items/") + await values_in(node.client, "jobs/dead/")) == JOBS
     await requeue(awaited(node.client), b"jobs", None)

@@ -1,6 +1,5 @@
 """An exception that has crossed from a child to its worker looks to a log or an error tracker like the original."""
 
-import builtins
 import itertools
 import json
 import pickle
@@ -64,7 +63,7 @@ ERRORS = {
     "cycle": lambda: raised(error := ValueError(), error),
     "changed by pickling": lambda: raised(with_a_note(Reworded(7))),
     "not picklable": lambda: raised(ValueError(threading.Lock())),
-    "group": lambda: raised(getattr(builtins, "ExceptionGroup", Exception)("tasks", [raised(Reworded(7))])),
+    "group": lambda: raised(ExceptionGroup("tasks", [raised(Reworded(7))])),
 }
 
 
@@ -86,7 +85,6 @@ def test_the_worker_imports_nothing_for_an_exception(monkeypatch):
     assert text(message.rebuild()) == "subprocess.SubprocessError: failed\n" and "subprocess" not in sys.modules
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="instructions have no columns")
 def test_a_report_can_look_up_the_columns_as_django_does():
     trace = sent(raised(ValueError())).__traceback__
     position = next(itertools.islice(trace.tb_frame.f_code.co_positions(), trace.tb_lasti // 2, None))

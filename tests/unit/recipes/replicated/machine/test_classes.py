@@ -1,6 +1,5 @@
 """Ordinary ways to write a replicated class, which must be neither refused nor misread."""
 
-import sys
 import threading
 from dataclasses import dataclass, field, make_dataclass
 from typing import TYPE_CHECKING
@@ -38,7 +37,6 @@ def test_a_name_that_only_type_checkers_see_does_not_hide_the_rest_of_an_annotat
     assert model.decode(model.encode(state)) == state
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated lazily since Python 3.14")
 def test_such_a_name_needs_no_quotes():
     @dataclass
     class Lazy:
@@ -214,8 +212,8 @@ def test_a_decision_is_recorded_only_for_a_migration_that_mentions_a_version(mig
         (lambda cls, old: stamped(cls, old), True, 3),
         # The entries of 0.6.0 have no decision.
         (stamped_in_a_loop, None, 3),
-        (stamped, None, 3 if sys.version_info >= (3, 12) else 1),
-        (stamped_after_a_store, None, 3 if sys.version_info[:2] == (3, 12) else 1),
+        (stamped, None, 3),
+        (stamped_after_a_store, None, 1),
     ],
 )
 def test_a_replica_follows_the_decision_in_the_entry(migrate, decision, cents):

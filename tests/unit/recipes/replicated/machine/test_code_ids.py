@@ -1,9 +1,6 @@
 """What the second part of a code id covers. It decides about the last commands of replicas that were killed."""
 
-import ast
 import sys
-import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -192,21 +189,3 @@ def test_a_class_whose_dependencies_cannot_be_read_works_with_a_warning(deploy, 
 def test_the_key_of_an_entry_keeps_the_id_and_ends_with_its_first_part(code):
     key = Layout(b"a+b~c").entry(1, 2, code)
     assert (code_of(key), key.rpartition(b"/")[2].partition(b"+")[2]) == (code, code.partition(b"~")[0])
-
-
-def test_an_id_does_not_depend_on_what_another_thread_opens(deploy, monkeypatch):
-    """Python 3.11.2 fails if two threads are in `ast.parse`, which a finalizer makes possible."""
-    parse, inside, overlaps = ast.parse, [], []
-
-    def parse_slowly(*arguments, **options):
-        overlaps.extend(inside)
-        inside.append(arguments)
-        time.sleep(0.02)
-        inside.pop()
-        return parse(*arguments, **options)
-
-    cls = deploy(**edited(SOURCES, "BASE = 3", "BASE = 3  # no cache has this source")).Shop
-    monkeypatch.setattr(ast, "parse", parse_slowly)
-    with ThreadPoolExecutor() as pool:
-        first, second = pool.map(Model, [cls, cls])
-    assert (overlaps, first.code) == ([], second.code)
