@@ -104,7 +104,7 @@ async def test_tasks_share_an_object_and_each_has_its_own_token(world, kind, lim
     assert await world.client.leases() == []
 
 
-@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.Task], ids=["directly", "as wait_for does"])
+@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.Task], ids=["directly", "in another task"])
 @simulated
 async def test_the_next_task_waits_for_a_holder_that_lost_the_lock(world, wrap):
     lock, go = AsyncLock(world.client, "a"), asyncio.Event()
@@ -128,7 +128,7 @@ async def test_the_next_task_waits_for_a_holder_that_lost_the_lock(world, wrap):
         await world.client.set("data", "stale", fence=first)
 
 
-@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.Task], ids=["directly", "as wait_for does"])
+@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.Task], ids=["directly", "in another task"])
 @simulated
 async def test_the_holder_must_release_a_lost_lock_before_it_acquires_again(world, wrap):
     lock = AsyncLock(world.client, "a", ttl=2)
