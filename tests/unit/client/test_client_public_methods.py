@@ -38,11 +38,11 @@ OWN_DOCSTRINGS = {"Client.lease", "Client.transact", "Mirror.close", "Partitione
 SHARED_COROUTINES = {
     recipes.Counter: "add value",
     recipes.Election: "campaign proclaim resign leader",
-    recipes.Item: "done give_back",
+    recipes.Item: "done give_back reject release",
     recipes.Lock: "acquire release locked holders",
     recipes.Mirror: "wait_for",
     recipes.Party: "join leave members",
-    recipes.Queue: "put cancel size counts close",
+    recipes.Queue: "put cancel purge size counts close",
 }
 
 
@@ -118,7 +118,7 @@ def test_a_client_passes_every_argument_to_the_operation(cls, name):
     [(each, name) for cls, names in SHARED_COROUTINES.items() for each in (cls, TWINS[cls]) for name in names.split()],
 )
 def test_a_recipe_passes_every_argument_on_and_ignores_the_private_method_of_a_subclass(cls, name):
-    method, private = vars(cls)[name], "_leave" if name == "release" else f"_{name}"
+    method, private = vars(cls)[name], "_leave" if name == "release" and hasattr(cls, "_leave") else f"_{name}"
     base = next(each for each in cls.__mro__ if private in vars(each))
     signature = inspect.signature(vars(base)[private])
     assert inspect.signature(method) == signature

@@ -67,6 +67,10 @@ class Jobs:
         tenant.set("somebody")
         return [isinstance(job, Item), job.id, len(job.value), job.attempts, job.error, job.token, job.lost, inherited]
 
+    def releases_and_rejects(self, job):
+        ended = job.reject("hopeless") if self.notes("releases_and_rejects") else job.release()
+        return [job.attempts, ended, job.release()]
+
     def waits(self, job):
         self.wait_for("go")
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
+from zraft import InvalidRequest
 from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.recipes import AsyncQueue, QueueCounts
@@ -14,10 +15,7 @@ from zraft.recipes.queue.admin.purge import Purge
 
 
 async def purge(client, name, state=None):
-    run = Purge(awaited(client), name, state, await client.revision())
-    while await run.remove_page():
-        pass
-    return run.removed
+    return await AsyncQueue(client, name).purge(state)
 
 
 @pytest.mark.parametrize(
@@ -110,3 +108,16 @@ async def test_a_purge_of_results_visits_every_page_and_keeps_later_ones(node, m
     while await run.remove_page():
         pass
     assert (run.removed, await queue.result(later)) == (5, b"job")
+
+
+@in_virtual_time
+async def test_an_invalid_state_removes_nothing_and_a_foreign_key_is_kept_and_named(node):
+    queue = AsyncQueue(node.client, "jobs")
+    await queue.put("job")
+    await node.client.set("jobs/items/42", "not a job")
+    with pytest.raises(InvalidRequest, match="claimed"):
+        await queue.purge("claimed")
+    assert await queue.size() == 2
+    with pytest.raises(InvalidRequest, match="jobs/items/42"):
+        await queue.purge()
+    assert [entry.key for entry in await node.client.range("jobs/")] == [b"jobs/items/42"]

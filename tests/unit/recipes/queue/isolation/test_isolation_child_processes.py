@@ -52,6 +52,13 @@ def test_a_child_is_reused_and_sees_each_job_as_a_thread_would(client, jobs):
     assert jobs.notes("started") == jobs.notes("loading") * 2 and os.getpid() not in jobs.notes("started")
 
 
+def test_a_child_releases_and_rejects_its_job(client, jobs):
+    queue = filled(client, "releases_and_rejects", max_attempts=None)
+    queue.work(jobs, isolate=True, until_empty=True)
+    assert jobs.notes("releases_and_rejects") == [[1, True, False]] * 2
+    assert dead_letters(queue) == {"releases_and_rejects": "hopeless"}
+
+
 def test_a_crashed_job_runs_its_last_attempt_alone(client, jobs, caplog):
     queue = filled(client, "healthy", max_attempts=2)
     assert queue.take(0)
