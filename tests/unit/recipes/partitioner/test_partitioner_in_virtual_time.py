@@ -473,6 +473,25 @@ async def test_a_handler_restarts_when_an_overdue_renewal_succeeds(node):
     assert len(process.started) == 2 and process.held
 
 
+@pytest.mark.parametrize(("outage", "canceled_at"), [(8, 7.5 + 30), (50, 15)], ids=["renewed", "expired"])
+@in_virtual_time
+async def test_an_overdue_renewal_shortens_the_grace_only_if_the_lease_expires(node, outage, canceled_at):
+    began, ended = node.now, []
+
+    async def step(partition):
+        try:
+            await (partition.wait() if ended else never_return(partition))
+        finally:
+            ended.append(node.now - began)
+
+    await started(node, 1, step, grace=30)
+    node.is_down = True
+    await asyncio.sleep(outage)
+    node.is_down = False
+    await asyncio.sleep(55 - outage)
+    assert ended[0] == pytest.approx(canceled_at, abs=0.02)
+
+
 @in_virtual_time
 async def test_a_process_whose_handlers_fail_gives_its_partitions_away_and_tries_again_later(node):
     healthy, broken = await started(node, 4), await started(node, 4, fail)
