@@ -11,11 +11,12 @@ import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft import InvalidRequest, LockLost, OutcomeUnknown, PermissionDenied, Unavailable, txn
+from zraft.client.recipe_lease import RecipeLease
 from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.quotas import encode_quota_entry
 from zraft.recipes import AsyncLock, AsyncPartitioner
 from zraft.recipes.partitioner import member
-from zraft.recipes.partitioner.assignment import Assignment
+from zraft.recipes.partitioner.assignment import PASSIVE, Assignment
 from zraft.recipes.partitioner.member import Member
 
 
@@ -490,6 +491,28 @@ async def test_an_overdue_renewal_shortens_the_grace_only_if_the_lease_expires(n
     node.is_down = False
     await asyncio.sleep(55 - outage)
     assert ended[0] == pytest.approx(canceled_at, abs=0.02)
+
+
+@in_virtual_time
+async def test_no_handler_starts_while_a_renewal_is_overdue_although_other_requests_succeed(node):
+    process = await started(node, 1)
+    with patch.object(RecipeLease, "seconds_left", 1.0):
+        await asyncio.sleep(3)
+        assert len(process.started) == 1 and not process.held
+    await asyncio.sleep(0.5)
+    assert process.held
+
+
+@in_virtual_time
+async def test_further_failures_do_not_keep_a_process_from_becoming_active_again(node):
+    async def is_passive():
+        return any(each.value.endswith(PASSIVE) for each in await node.client.range("a/.partitions/"))
+
+    await started(node, 1, fail, ttl=60)  # it fails after 0, 0, 1, 3, 7, 15, 31 and 63 s
+    await asyncio.sleep(59)
+    assert await is_passive()
+    await asyncio.sleep(3)
+    assert not await is_passive()
 
 
 @in_virtual_time
