@@ -133,6 +133,13 @@ async def counter(first, second, name):
     assert [await call(make("Counter", client, name).add, 2) for client in (first, second)] == [2, 4]
 
 
+async def rate_limit(first, second, name):
+    one, other = (make("RateLimit", client, name, 2, per=1) for client in (first, second))
+    for each in (one, other, other, one):  # it joins the other's window, waits for its end, and opens the next
+        assert await call(each.acquire)
+    await until_count(first, f"{name}/", 0)
+
+
 async def queue(first, second, name):
     one, other = (make("Queue", client, name, max_attempts=2, retry_delay=0) for client in (first, second))
     await call(one.put, "job", delay=0.01)
@@ -155,7 +162,7 @@ async def mirror(first, second, name):
 
 @pytest.mark.parametrize("api", ["sync", "async"])
 @pytest.mark.parametrize(
-    "scenario", [lock, semaphore, read_write_lock, election, party, partitioner, counter, queue, mirror]
+    "scenario", [lock, semaphore, read_write_lock, election, party, partitioner, counter, rate_limit, queue, mirror]
 )
 def test_two_identities_share_a_recipe_only_inside_their_prefix(cluster, scenario, api):
     run(cluster, api, scenario, f"app/{api}-{scenario.__name__}")

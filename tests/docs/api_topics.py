@@ -55,9 +55,9 @@ TOPICS = (
     Topic(
         "locks.md",
         "Locks API",
-        "locks, semaphores, elections, group membership and partitioning",
+        "locks, semaphores, rate limits, elections, group membership and partitioning",
         "[locks guide](../../guides/locks.md)",
-        "Lock ReadWriteLock Semaphore Election Leaders Party Partitioner Partition Holder Acquisition Fence",
+        "Lock ReadWriteLock Semaphore RateLimit Election Leaders Party Partitioner Partition Holder Acquisition Fence",
     ),
     Topic(
         "queues.md",

@@ -41,6 +41,7 @@ SHARED_COROUTINES = {
     recipes.Item: "done give_back reject release",
     recipes.Lock: "acquire release locked holders",
     recipes.Mirror: "wait_for",
+    recipes.RateLimit: "acquire",
     recipes.Party: "join leave members",
     recipes.Queue: "put cancel purge size counts close",
 }
