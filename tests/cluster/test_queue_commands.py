@@ -272,3 +272,29 @@ def test_a_result_survives_an_export_with_its_ttl(client, run, tmp_path):
     client.delete_prefix("app/")
     run(str(path), command="import")
     assert queue.result(job, 0) == b"\xff" and client.range("app/")[0].lease
+
+
+def test_markers_outlast_a_purge_of_the_jobs_and_need_only_the_queues_prefix(client, run):
+    queue = Queue(client, "app/jobs")
+    first = queue.put("job", once="a", within=600)
+    for key in "bcd":  # the last ones share a lease
+        client.transact(lambda t, key=key: queue.put_in(t, "job", once=key, within=600))
+    output = run("purge", "app/jobs", "--yes", credentials="app")
+    assert "purged 4 jobs" in output and "4 markers" in output
+    assert (queue.put("job", once="a", within=600), queue.size()) == (first, 0)
+    assert "purged 4 markers" in run("purge", "app/jobs", "--state", "once", "--yes", credentials="app")
+    assert not client.range("app/") and queue.put("job", once="a", within=600) != first
+
+
+def test_priorities_and_markers_survive_an_export(client, run, tmp_path):
+    queue = Queue(client, "app/jobs")
+    plain = queue.put("plain", once="a", within=600)
+    urgent, later = queue.put("urgent", priority=3), queue.put("later", priority=9, delay=600)
+    (path := tmp_path / "export.jsonl").write_text(run("app/", command="export").partition("\nexported")[0])
+    client.delete_prefix("app/")
+    run(str(path), command="import")
+    assert queue.put("again", once="a", within=600) == plain and client.range("app/jobs/.once/")[0].lease
+    jobs = json.loads(run("json", "queues", "show", "app/jobs", command="-o"))
+    expected = [(later, "delayed", 9), (urgent, "waiting", 3), (plain, "waiting", 0)]
+    assert [(job["id"], job["state"], job["priority"]) for job in jobs] == expected
+    assert 400 < jobs[0]["left"] <= 601

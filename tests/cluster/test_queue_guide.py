@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/queues.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 EXAMPLES = ROOT / "examples/queues"
-SCHEDULER = (EXAMPLES / "scheduler.py").read_text("utf-8")
+[SCHEDULER] = [block for block in BLOCKS if "def schedule(" in block]
 WORKER = (EXAMPLES / "report_worker.py").read_text("utf-8")
 UNIT = (EXAMPLES / "reports.service").read_text("utf-8")
 
@@ -75,13 +75,13 @@ def test_schedulers_enqueue_one_job_per_period(cluster):
         exec(SCHEDULER, program)
         program["time"] = SimpleNamespace(time=lambda: now, sleep=sys.exit)
         with cluster.client(timeout=15) as client, pytest.raises(SystemExit):
-            program["schedule"](client)
+            program["schedule"](Queue(client, "reports"))
 
     with ThreadPoolExecutor(4) as pool:
         for now in (3600, 3700, 7200, 7199, 360000, 18000):  # one clock is behind, and one is far ahead
             list(pool.map(run_one_round, [now] * 4))
     with cluster.client(timeout=15) as client:
-        assert all(marker.lease for marker in client.range("schedule/"))
+        assert [bool(marker.lease) for marker in client.range("reports/.once/")] == [True] * 4
         starts = []
         Queue(client, "reports").work(lambda job: starts.append(int(job.value)), until_empty=True)
         assert starts == [3600, 7200, 360000, 18000]
@@ -96,7 +96,7 @@ def test_a_scheduler_retries_after_a_quota_error(cluster, caplog):
         pauses = [lambda: client.remove_quota("shop/"), sys.exit]
         program["time"] = SimpleNamespace(time=lambda: 3600, sleep=lambda _: pauses.pop(0)())
         with pytest.raises(SystemExit):
-            program["schedule"](shop)
+            program["schedule"](Queue(shop, "reports"))
         assert "quota" in caplog.text
         assert Queue(shop, "reports").size() == 1
         shop.delete_prefix("")
@@ -108,36 +108,17 @@ def functions_of_example(name, **variables):
     return SimpleNamespace(**variables)
 
 
-def test_producers_add_no_duplicate_until_the_job_has_started(cluster):
-    def enqueue(page):
-        with cluster.client(timeout=15) as own:
-            functions_of_example("reindex", client=own, queue=Queue(own, "indexing")).enqueue(page)
-
-    with cluster.client(timeout=15) as client, ThreadPoolExecutor(4) as pool:
-        queue = Queue(client, "indexing")
-        list(pool.map(enqueue, ["home"] * 4))
-        assert queue.size() == 1
-        with queue.take() as job:
-            functions_of_example("reindex", client=client).reindex(job)
-            enqueue("home")
-        assert queue.size() == 1
-
-
-def test_a_worker_that_has_lost_its_job_changes_neither_revenue_nor_marker(cluster):
+def test_a_worker_that_has_lost_its_job_changes_no_revenue(cluster):
     with cluster.client(timeout=15) as root:
         client = root.namespace("late/")
         client.set_json("revenue", 0)
-        queue = Queue(client, "pages", max_attempts=1)
-        indexing = functions_of_example("reindex", client=client, queue=queue)
-        indexing.enqueue("home")
+        queue = Queue(client, "billing")
+        queue.put("order-7")
         job = queue.take()
         job.give_back()
-        for handler in (indexing.reindex, functions_of_example("bill", client=client).bill):
-            with pytest.raises(LockLost):
-                handler(job)
+        with pytest.raises(LockLost):
+            functions_of_example("bill", client=client).bill(job)
         assert client.get_json("revenue") == 0
-        indexing.enqueue("home")  # the dead letter's marker blocks it, as the page warns
-        assert (queue.size(), queue.dead_letters.size()) == (0, 1)
 
 
 @pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])

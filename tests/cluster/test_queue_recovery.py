@@ -1,8 +1,12 @@
 """Queues and mirrors on a real cluster, through an outage and with failing jobs."""
 
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+
+import pytest
 
 from zraft import Closed
 from zraft.local.cluster import eventually
@@ -54,3 +58,47 @@ def test_threads_on_several_clients_acknowledge_each_job_once(cluster):
         eventually("all jobs are acknowledged", lambda: len(acknowledged) >= 60, 50)
     assert sorted(acknowledged) == [(number, 3) for number in range(60)]
     assert {type(worker.exception()) for worker in workers} == {Closed}
+
+
+PRODUCER = """
+import sys, zraft
+from zraft.recipes import Queue
+
+with zraft.Client(timeout=0.5) as client:
+    queue = Queue(client, "orders")
+    print("ready", flush=True)
+    for line in sys.stdin:
+        while True:
+            try:
+                print(queue.put(line, once=line, within=600), flush=True)
+                break
+            except zraft.Unavailable, zraft.OutcomeUnknown:
+                pass
+"""
+
+
+@pytest.mark.timeout(300)
+def test_twenty_processes_add_one_job_for_a_key_through_the_loss_of_the_leader(make_cluster):
+    cluster = make_cluster(3)
+    with ExitStack() as stack, cluster.client(timeout=60) as client:
+        producers = []
+        for _ in range(20):
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+            process = subprocess.Popen([sys.executable, "-c", PRODUCER], env=cluster.environment, **pipes)
+            producers.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        assert {each.stdout.readline() for each in producers} == {"ready\n"}
+        ids = []
+        for key, kill_after in (("before", None), ("first", 0), ("midway", 9)):
+            leader = cluster.leader()
+            for number, producer in enumerate(producers):
+                print(key, file=producer.stdin)
+                if number == kill_after:
+                    leader.kill()
+            (job_id,) = {each.stdout.readline().strip() for each in producers}
+            ids.append(job_id)
+            if kill_after is not None:
+                leader.start()
+        assert sorted(entry.key.decode() for entry in client.range("orders/items/")) == [
+            f"orders/items/{each}" for each in ids
+        ]

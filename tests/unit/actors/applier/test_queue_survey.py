@@ -13,6 +13,7 @@ from zraft.actors.applier.queue_survey import MAX_ROWS, PAUSE_MS, REUSE_MS, Queu
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.messages import QueueReport, QueueRow, SnapshotRead, SurveyQueues
 from zraft.protocol.codec import Op
+from zraft.protocol.key_layout import stamp
 from zraft.recipes.queue.layout import Layout
 from zraft.statemachine.key_order import KeyOrder
 
@@ -40,9 +41,9 @@ class Leader:
         for start in range(0, len(keys), 256):
             batch(self.user, *((Op.SET, key, value) for key in keys[start : start + 256]))
 
-    def put(self, jobs=1, queue=b"q", age_ms=1, claim=None, suffix=b""):
+    def put(self, jobs=1, queue=b"q", age_ms=1, claim=None, suffix=b"", priority=0):
         due_ns = self.unix_ns - age_ms * 1_000_000
-        names = [b"%016x-%08x%s" % (due_ns, next(self.numbers), suffix) for _ in range(jobs)]
+        names = [b"%s-%08x%s" % (stamp(due_ns, priority), next(self.numbers), suffix) for _ in range(jobs)]
         self.set([queue + b"/items/" + name for name in names], b"payload")
         if claim is not None:
             self.set([queue + b"/claims/" + name for name in names], claim)
@@ -280,3 +281,24 @@ def test_an_idle_applier_wakes_up_for_the_next_slice(leader, monkeypatch):
     applier.use_machine(leader.user.machine)
     run_batch(applier, ("monitor", SurveyQueues(leader.unix_ns)))
     assert applier.wakeup_ms == leader.context.now_ms() + PAUSE_MS
+
+
+@pytest.mark.parametrize("oldest", [0, 1, 5, 9])
+def test_the_age_is_that_of_the_oldest_waiting_job_of_any_priority(oldest):
+    leader = Leader()
+    leader.put(priority=9, age_ms=-60_000)  # its producer's clock is ahead
+    assert leader.row().oldest_due_ms == 0
+    for priority in (0, 1, 5, 9):
+        leader.put(priority=priority, age_ms=90_000, claim=b"")
+        leader.put(2, priority=priority, age_ms=7_000 if priority == oldest else 1_000)
+    assert leader.row().oldest_due_ms == 7_000
+
+
+def test_a_job_that_urgent_ones_keep_overtaking_is_seen_waiting():
+    leader = Leader()
+    leader.put()
+    for seconds in range(0, 50, 10):
+        [urgent] = leader.put(priority=9)
+        assert leader.row().wait_ms == 1000 * seconds
+        leader.delete(b"q/items/" + urgent)
+        leader.context.clock.now_ms += 10_000

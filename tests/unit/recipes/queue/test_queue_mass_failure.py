@@ -7,6 +7,7 @@ import pytest
 
 import zraft
 from tests.unit.recipes.queue.fleet import record_requests
+from tests.unit.recipes.queue.working import Failing, run_for
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue
@@ -14,45 +15,6 @@ from zraft.recipes.queue import delays
 from zraft.statemachine import quota
 
 pytestmark = pytest.mark.slow
-
-
-def follow_the_clock(node):
-    write = node.store.write
-
-    def stamped(body):
-        node.store.time_ms = int(1000 * node.now)
-        return write(body)
-
-    node.store.write = stamped
-
-
-async def run_for(node, queue, seconds, handler, **options):
-    """Work for this long, and expire the leases as the leader does."""
-    follow_the_clock(node)
-    work = asyncio.create_task(queue.work(handler, **options))
-    for _ in range(round(10 * seconds)):
-        await asyncio.sleep(0.1)
-        node.store.machine.skip(node.store.machine.last_applied + 1, int(1000 * node.now))
-    queue.stop()
-    await work
-
-
-class Failing:
-    """Fails every job but "good", and notes when each attempt has begun."""
-
-    def __init__(self, node):
-        self.node = node
-        self.times = {}
-
-    async def __call__(self, item):
-        self.times.setdefault(item.value, []).append(self.node.now)
-        await asyncio.sleep(0.013)
-        if item.value != b"good":
-            raise ConnectionError("the service is down")
-
-    @property
-    def gaps(self):
-        return [times[at + 1] - times[at] for times in self.times.values() for at in range(len(times) - 1)]
 
 
 async def filled(node, count, name="jobs", **options):

@@ -25,7 +25,7 @@ UNIX_NS = 1_767_000_000_123_000_000
 @pytest.fixture(autouse=True)
 def unix_time(monkeypatch):
     """Virtual time starts at 0, before which no job can be due."""
-    monkeypatch.setattr(Layout, "_due_time", lambda _, delay: b"%016x" % (UNIX_NS + round(delay * 1e9)))
+    monkeypatch.setattr(Layout, "_due_time", lambda _, delay, priority: b"%016x" % (UNIX_NS + round(delay * 1e9)))
     monkeypatch.setattr(summaries, "seconds_until_due", lambda name: (int(name[:16], 16) - UNIX_NS) / 1e9)
 
 
