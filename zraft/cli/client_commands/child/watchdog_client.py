@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import marshal
+import json
 import os
 import select
 import signal
@@ -46,7 +46,7 @@ class CommandWatchdog(subprocess.Popen[bytes]):
 
     def start(self, command: Sequence[str], variables: Mapping[str, str], stdin: bytes | None, job: int) -> int:
         """Start a command, which takes the terminal from the process group `job`. Return its ID, or raise OSError."""
-        environment = {os.fsencode(name): os.fsencode(value) for name, value in {**os.environ, **variables}.items()}
+        environment = [list(map(os.fsencode, pair)) for pair in {**os.environ, **variables}.items()]
         self._request("start", list(map(os.fsencode, command)), environment, stdin, list(map(int, self._mask)), job)
         if (pid := self._read_report()) is None:
             raise Failure(f"{command[0]} was not started: the watchdog process was killed", ExitStatus.LOST)
@@ -76,8 +76,8 @@ class CommandWatchdog(subprocess.Popen[bytes]):
         with suppress(BrokenPipeError):
             self._requests.close()
 
-    def _request(self, *request: str | float | bytes | list[int] | list[bytes] | dict[bytes, bytes] | None) -> None:
-        data = marshal.dumps(request)
+    def _request(self, *request: object) -> None:
+        data = json.dumps(request, default=lambda raw: {"hex": raw.hex()}).encode()
         with suppress(BrokenPipeError):  # `poll` reports its exit
             self._requests.write(NUMBER.pack(len(data)) + data)
             self._requests.flush()
