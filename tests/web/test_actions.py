@@ -12,7 +12,7 @@ from playwright.sync_api import Locator, expect
 from tests.web.cluster_page import ClusterPage
 from tests.web.data_api import encode
 from tests.web.data_page import browse, button, field, submit
-from zraft.recipes import Lock, Queue
+from zraft.recipes import Lock, Queue, QueueCounts
 from zraft.web.assets import STATIC
 
 WARNING = "dialog:not(.editor) .notice.warn"
@@ -245,6 +245,43 @@ def test_a_requeue_moves_only_the_version_on_display(scene, page, console, clien
     assert scene.queue.counts().dead == 3
 
 
+def test_a_dead_letter_is_requeued_right_after_its_edit(scene, page, console, client):
+    scene.open_dead_letters("a")
+    shown = console.get(f"/api/queue?name={encode(scene.name.encode())}&state=dead")
+    page.route("**/api/queue?*", lambda route: route.fulfill(json=shown))
+    field(page).fill("corrected")
+    submit(page)
+    button(page, "Requeue").first.click()
+    expect(page.locator("#toasts")).to_contain_text("Requeued 1 dead letter.")
+    assert [entry.value for entry in client.range(f"{scene.name}/items/")] == [b"corrected"]
+
+
+def test_a_dead_letter_that_is_requeued_during_its_edit_gets_no_second_copy(scene, page, console):
+    scene.open_dead_letters("a")
+    field(page).fill("corrected")
+    console.post("/api/queue/requeue", {"name": encode(scene.name.encode()), "all": True, "revision": str(2**62)})
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("This job was requeued")
+    expect(field(page, "Your draft")).to_have_value("corrected")
+    expect(button(page, "Create")).to_be_hidden()
+    body = {"key": encode(f"{scene.name}/dead/items/{scene.letters[0]}".encode()), "value": "", "mod_revision": "0"}
+    assert "This job was requeued" in console.request("POST", "/api/entry", body).json["error"]
+    assert scene.queue.counts() == QueueCounts(3, 0, 0, 0)
+
+
+def test_a_delete_that_meets_a_conflict_offers_no_write_instead(scene, page, client):
+    confirm = delete_key(scene)
+    client.set(scene.key, "theirs")
+    confirm.click()
+    expect(page.get_by_role("alert")).to_contain_text("so it was not deleted")
+    expect(field(page)).to_have_value("theirs")
+    expect(button(page, "Overwrite")).to_have_count(0)
+    client.delete(scene.key)
+    button(page, "Delete").click()
+    submit(page, "Delete key")
+    expect(page.locator("#toasts")).to_have_text("The key had already been deleted, or had expired.")
+
+
 def test_a_restored_version_without_a_lease_stays_so_after_a_conflict(scene, page, client):
     confirm = restore_version(scene)
     client.set(scene.key, "theirs", ttl=600)
@@ -300,13 +337,15 @@ def test_a_dead_node_is_not_healed(page, make_cluster, make_console):
     view.choose(page.get_by_label("Faults of n2"), "Heal node")
     expect(page.locator("#toasts .bad")).to_have_text("n2 is not responding, so nothing was changed")
     button(page, "Heal all").click()
-    expect(page.locator("#toasts .warn")).to_contain_text("except on n2, which did not respond")
+    expect(page.locator("#toasts .warn")).to_have_text(
+        "Found no faults on n1, n3. Could not check n2, which did not respond"
+    )
 
 
 # --- Whatever would break a live lock or claim says so first.
 
 
-@pytest.fixture(params=["lock", "claim", "delay"])
+@pytest.fixture(params=["lock", "claim", "delay", "result"])
 def live_key(request, scene, client):
     """A key that is in use and has an earlier version, and the start of the warning about it."""
     if request.param == "lock":
@@ -314,6 +353,10 @@ def live_key(request, scene, client):
     elif request.param == "claim":
         scene.queue.put("job")
         holding, warning = scene.queue.take(), f"the claim of a running job in {scene.name}."
+    elif request.param == "result":
+        scene.queue.put("job")
+        scene.queue.work(lambda job: "result", keep_results=600, until_empty=True)
+        holding, warning = nullcontext(), f"the result of a job in {scene.name}."
     else:
         scene.queue.put("job", delay=600)
         holding, warning = nullcontext(), f"the delay of a job in {scene.name}."
@@ -390,16 +433,39 @@ def test_a_requeue_leaves_a_dead_letter_that_a_worker_holds(scene, page, prepare
 
 
 @pytest.mark.parametrize(
-    "prepare", [node_fault("Isolate"), actor_fault("Stall"), cut_link], ids=["isolate", "stall", "cut"]
+    ("prepare", "question"),
+    [
+        (node_fault("Isolate"), "Isolate n2?"),
+        (actor_fault("Stall"), "Stall snapshot_writer on n2?"),
+        (actor_fault("Kill"), "Kill snapshot_writer on n2?"),
+        (cut_link, "Cut the link between n1 and n3?"),
+    ],
+    ids=["isolate", "stall", "kill", "cut"],
 )
-def test_a_fault_that_may_cost_the_quorum_warns_first(scene, page, console, client, prepare):
-    with Lock(client, scene.name):
-        control = prepare(scene)
-        console.post("/api/faults", {"action": "slow_disk", "node": "n3", "ms": 1})
-        expect(page.get_by_role("region", name="Node n3")).to_contain_text("disk slowed")
-        control.click()
-        expect(page.locator(WARNING).first).to_contain_text("a lock or election that is in use")
-        assert scene.posts == []
+def test_a_fault_that_may_cost_the_quorum_asks_first(scene, page, console, prepare, question):
+    control = prepare(scene)
+    shown = console.get("/api/cluster")
+    page.route("**/api/cluster", lambda route: route.fulfill(json=shown))  # the page has not seen the first fault yet
+    console.post("/api/faults", {"action": "isolate", "node": "n3"})
+    control.click()
+    expect(page.get_by_role("dialog", name=question)).to_contain_text("The cluster may stop")
+    button(page, "Cancel").click()
+    assert scene.posts == []
+
+
+def test_stalling_a_leader_asks_first_and_needs_no_quorum(page, make_cluster, make_console):
+    view = ClusterPage(page, make_console(make_cluster(1)))
+    for actor, outcome in (("applier", "Stalled applier on n1"), ("log_writer", "log_writer on n1")):
+        view.choose(view.actor("n1", actor).get_by_role("button"), "Stall")
+        page.get_by_role("dialog", name=f"Stall {actor} on n1?").get_by_role("button", name="Stall").click()
+        expect(page.locator("#toasts")).to_contain_text(outcome)
+
+
+def test_stalling_the_leader_of_a_healthy_cluster_asks_first(scene, page, cluster):
+    view, leader = ClusterPage(page, scene.console), cluster.wait_for_leader()
+    view.choose(view.actor(leader, "applier").get_by_role("button"), "Stall")
+    expect(page.get_by_role("dialog")).to_contain_text(f"{leader} is the leader")
+    assert scene.posts == []
 
 
 def test_a_lock_outlives_the_tours_partition(scene, console, client):

@@ -141,7 +141,7 @@ def test_the_view_follows_membership_changes_and_a_lost_quorum(make_cluster):
         dead = node_in(view, "n2")
         assert dead["stale"] and dead["log"]["last"] and {actor["rate"] for actor in dead["actors"]} == {None}
         assert console.request("POST", "/api/faults", {"action": "isolate", "node": "n2"}).status == 503
-        assert fault(console, "heal") == "Found no faults, except on n2, which did not respond"
+        assert fault(console, "heal") == "Found no faults on n1. Could not check n2, which did not respond"
 
         cluster.restart_node("n2")
         wait_for_event(console, "n2: the process restarted")

@@ -183,6 +183,29 @@ def test_a_remedy_offers_heal_all_and_commands_for_this_cluster(cluster, console
     expect(problems.locator("code").first).to_contain_text(f"zraft-chaos --endpoint {cluster.endpoints[0]}")
 
 
+def test_a_dead_node_is_to_be_started_whatever_faults_it_had(make_cluster, make_console, page):
+    cluster = make_cluster(3)
+    view = ClusterPage(page, make_console(cluster))
+    view.choose(page.get_by_label("Faults of n1"), "Isolate")
+    expect(view.node("n1")).to_contain_text("all links cut")
+    cluster.kill_node("n1")
+    expect(view.node("n1")).to_contain_text("Stale")
+    page.get_by_role("button", name=re.compile(r"\d problem")).click()
+    expect(page.get_by_label("Problems")).to_contain_text("start it")
+    expect(page.get_by_label("Problems")).not_to_contain_text("Heal all")
+
+
+def test_the_summary_says_when_one_more_failure_stops_the_cluster(make_cluster, make_console, page):
+    cluster = make_cluster(5)
+    view = ClusterPage(page, make_console(cluster))
+    first, second, *_ = cluster.followers()
+    cluster.kill_node(first)
+    expect(view.node(first.name)).to_contain_text("Stale")
+    expect(page.locator(".health p")).not_to_contain_text("One more failure")
+    cluster.isolate(second)
+    expect(page.locator(".health p")).to_contain_text("One more failure stops the cluster")
+
+
 def test_an_outage_of_all_nodes_is_one_line_with_a_remedy(make_cluster, make_console, page):
     cluster = make_cluster(1)
     view = ClusterPage(page, make_console(cluster))

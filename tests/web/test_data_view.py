@@ -41,7 +41,8 @@ def test_create_edit_and_delete_by_keyboard(page, console, client):
     browse(page, console, "keyboard/")
     activate(page, "New key")
     page.keyboard.type("k\\xff")
-    page.keyboard.press("Tab")
+    for key in ("Tab", "Space", "Tab"):  # which switches escapes on
+        page.keyboard.press(key)
     page.keyboard.type("one")
     page.keyboard.press("Control+Enter")
     activate(page, "k\\xff")
@@ -56,6 +57,53 @@ def test_create_edit_and_delete_by_keyboard(page, console, client):
         activate(page, name)
     expect(page.get_by_text("No keys with this prefix.")).to_be_visible()
     assert client.range("keyboard/") == []
+
+
+@pytest.mark.parametrize(
+    ("prefix", "typed", "key"),
+    [
+        ("", r"C:\temp\new", rb"C:\temp\new"),
+        (r"D:\\temp/", r"\new", rb"D:\temp/\new"),
+        (r"E\xff/", r"\x00", b"E\xff/\0"),
+    ],
+)
+def test_a_new_name_is_taken_as_typed_unless_its_folder_needs_escapes(page, console, client, prefix, typed, key):
+    browse(page, console, prefix)
+    button(page, "New key").click()
+    page.keyboard.type(typed)
+    submit(page, "Create")
+    assert client.get(key) == b""
+
+
+def test_escape_asks_before_it_drops_a_ttl(page, console, client):
+    client.set("typed/k", "v")
+    browse(page, console, "typed/")
+    button(page, "k").click()
+    page.get_by_label("TTL").fill("60")
+    page.keyboard.press("Escape")
+    button(page, "Cancel").click()
+    expect(page.get_by_label("TTL")).to_have_value("60")
+
+
+def test_the_editor_does_not_blame_the_quorum_for_an_offline_console(page, console, client):
+    client.set("offline/k", "v")
+    browse(page, console, "offline/")
+    button(page, "k").click()
+    expect(field(page)).to_have_value("v")
+    page.route("**/api/**", lambda route: route.abort())
+    expect(page.locator("dialog .notice.warn")).to_have_text("Stale: The console's server did not respond.")
+
+
+def test_an_error_does_not_follow_to_another_tab(page, console):
+    held = []
+    page.route("**/api/queues?*", lambda route: route.fulfill(status=503, json={"error": "list queues: timed out"}))
+    page.route("**/api/usage?*", lambda route: held.append(route))
+    browse(page, console, tab="queues")
+    expect(page.locator("#data")).to_contain_text("list queues")
+    with page.expect_request("**/api/usage?*"):
+        page.get_by_role("link", name="Usage").click()
+    assert "list queues" not in page.locator("#data").inner_text()
+    page.unroute_all(behavior="ignoreErrors")
 
 
 def test_folders_and_pages_are_live(page, console, client):
@@ -468,7 +516,12 @@ def test_restricted_credentials(page, make_console, tmp_path):
         page.get_by_role("link", name="Data").click()
         expect(page.get_by_text("No keys with this prefix.")).to_be_visible()
         expect(page.get_by_label("Prefix", exact=True)).to_have_value("app/")
-        expect(button(page, "New key")).to_be_visible()
+        expect(page.get_by_label("Folders").get_by_role("link")).to_have_text(["app/"])
+        button(page, "New key").click()
+        field(page, "Key").fill("other/k")
+        button(page, "Create").click()
+        expect(page.get_by_role("alert")).to_contain_text("write permission")
+        submit(page, "Close")
         page.get_by_label("Prefixes").get_by_role("link", name="cfg/").click()
         page.get_by_role("link", name="Locks").click()
         expect(page.get_by_text("No locks with this prefix.")).to_be_visible()

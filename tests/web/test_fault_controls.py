@@ -72,9 +72,16 @@ def test_keyboard_only(view, page):
 
 
 def test_failed_request_is_reported(view, page):
-    page.context.set_offline(True)
-    view.choose(page.get_by_label("Faults of n1"), "Isolate")
-    expect(page.locator("#toasts")).to_contain_text("did not respond")
+    page.get_by_label("Faults of n1").click()
+    page.route("**/api/**", lambda route: route.abort())
+    page.get_by_role("menuitem", name="Isolate").click()
+    expect(page.locator("#toasts")).to_have_text("The console's server did not respond.")
+
+
+def test_no_controls_while_the_console_is_offline(view, page):
+    page.route("**/api/**", lambda route: route.abort())
+    expect(view.health).to_have_text("Console offline")
+    expect(view.controls).to_have_count(0)
 
 
 def test_no_controls_when_read_only(cluster, make_console, page):

@@ -5,6 +5,7 @@ import re
 from playwright.sync_api import expect
 
 from zraft.local.cluster import eventually
+from zraft.node.faults.inject import isolate
 
 RESULTS = {
     "Write a key": "is applied on n1, n2, n3.*wrote nothing else.*several log entries",
@@ -44,6 +45,32 @@ def test_an_abandoned_step_heals_its_fault(page, make_console, cluster):
     page.close()
     eventually("the end of the step", lambda: console.get("/api/tour")["steps"][2]["state"] == "verified")
     assert not any(status["faults"] for status in cluster.statuses().values())
+
+
+def start_election(page, console):
+    """Return the panel, and the node that the step has isolated."""
+    panel = open_tour(page, console)
+    panel.get_by_role("button", name="Elect a leader").click()
+    panel.get_by_role("button", name="Isolate the leader").click()
+    return panel, re.match(r"Isolated (\w+)", panel.get_by_text("the leader of term").inner_text())[1]
+
+
+def test_a_step_does_not_heal_an_isolation_that_the_user_has_added(page, make_console, cluster):
+    console = make_console(cluster)
+    _, node = start_election(page, console)
+    console.post("/api/faults", {"action": "isolate", "node": node})
+    page.close()
+    console.process.terminate()  # which returns once the step has healed its partition
+    console.process.wait(60)
+    assert cluster.statuses()[node]["faults"] == {"links": isolate()}
+
+
+def test_the_advice_of_a_step_names_this_cluster(page, make_console, make_cluster):
+    cluster = make_cluster(3)
+    panel, node = start_election(page, make_console(cluster))
+    cluster.kill_node(node)
+    expect(panel.get_by_role("log")).to_contain_text("may still be cut", timeout=120_000)
+    expect(panel.get_by_role("log")).to_contain_text(f"zraft-chaos --endpoint {cluster.endpoints[0]}")
 
 
 def test_a_phone_shows_the_logs_above_the_panel(make_page, make_console, cluster):

@@ -15,6 +15,7 @@ const BREAKAGES = {
   lock: ["This can break a lock or election that is in use: ", "Its holder may then lose it while it works."],
   claim: ["This can break the claim of a running job in ", "The job may then run twice, or lose its outcome."],
   delay: ["This can end the delay of a job in ", "The job may then run before it is due."],
+  result: ["This can destroy the result of a job in ", "Whoever asks for that job may then not find it."],
 };
 
 const running = new Set();

@@ -11,6 +11,11 @@ export function count(value) {
   return value == null ? MISSING : GROUPED.format(value);
 }
 
+/** Format a number of things: "1 key", "2 keys". */
+export function plural(total, one, many = `${one}s`) {
+  return `${count(total)} ${total === 1 ? one : many}`;
+}
+
 /** Format a counter in at most `width` characters. Its last digits tell it from its neighbors: "…345". */
 export function lastDigits(value, width) {
   const text = count(value);

@@ -3,31 +3,42 @@
 import { act } from "../actions.js";
 import { get } from "../api.js";
 import { openMenu } from "../menu.js";
-import { refresh, store } from "../store.js";
+import { refresh } from "../store.js";
+import { quorumOf } from "./model.js";
 
 const STALL_SECONDS = 10;
 const DISK_DELAY_MS = 200;
+/** The faults that can stop a node from doing its part. */
+const TITLES = {
+  isolate: ({ node }) => `Isolate ${node}?`,
+  cut: ({ node, peer }) => `Cut the link between ${node} and ${peer}?`,
+  stall: ({ node, actor }) => `Stall ${actor} on ${node}?`,
+  kill: ({ node, actor }) => `Kill ${actor} on ${node}?`,
+};
+const OUTAGE = "The cluster may stop. Leases are then not renewed, so locks, claims and other leased keys may expire.";
 
 /** `action` labels the button of a confirmation. */
 async function inject(fault, action) {
   await act(JSON.stringify(fault), async () => {
-    const inUse = mayStopRenewals(fault) ? await get("/api/in-use") : [];
+    const title = TITLES[fault.action]?.(fault);
+    // The sample on display may be older than the previous fault.
+    const risk = title && riskOf(fault, await get("/api/cluster", { fresh: 1 }));
     const run = async (post) => {
       const { message, is_complete: isComplete } = await post("/api/faults", fault);
       return [message, isComplete ? "ok" : "warn"];
     };
-    return { title: "Risk an outage in which leases expire?", action, inUse, run };
+    return { title, question: risk && `${risk} ${OUTAGE}`, action, inUse: [], run };
   });
   refresh();
 }
 
-/** Return whether a fault may stall the leader, or leave no quorum of nodes without faults. */
-function mayStopRenewals({ action, node }) {
-  const { leader, nodes } = store.cluster;
-  if (!leader || !["isolate", "cut", "stall"].includes(action)) return false;
-  const voters = nodes.filter(({ voter }) => voter);
-  const sound = voters.filter(({ id, stale, delayed, faults }) => id !== node && !stale && !delayed && !faults.length);
-  return 2 * sound.length <= voters.length || (action === "stall" && node === leader);
+/** Return why a fault may stop the cluster, or null: it leaves no quorum without faults, or stalls the leader. */
+function riskOf({ action, node, actor }, cluster) {
+  const { voters, quorum, working } = quorumOf(cluster);
+  const left = working.filter(({ id, faults }) => id !== node && !faults.length).length;
+  if (left < quorum) return `That leaves ${left} of ${voters} voters without a fault, and the quorum is ${quorum}.`;
+  const stallsLeader = action === "stall" && node === cluster.leader && actor !== "snapshot_writer"; // no write needs it
+  return stallsLeader ? `${node} is the leader.` : null;
 }
 
 function menuButton(title, target, choices) {

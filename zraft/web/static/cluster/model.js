@@ -20,7 +20,7 @@ export function viewModel({ cluster, connected, receivedAt }) {
     shortName: names[index],
     outdated: !connected || node.stale || node.delayed,
     ...(connected ? {} : asStale(node, elapsed)),
-    controllable: Boolean(permitted && node.chaos),
+    controllable: Boolean(connected && permitted && node.chaos),
   }));
   return {
     ...cluster,
@@ -28,8 +28,17 @@ export function viewModel({ cluster, connected, receivedAt }) {
     links: pairLinks(nodes, connected ? cluster.links : []),
     offline: !connected,
     controllable: nodes.some((node) => node.controllable),
-    faultsHint: faultsHint(cluster, permitted),
+    faultsHint: connected ? faultsHint(cluster, permitted) : "",
   };
+}
+
+/** Return the number of `voters`, the `quorum`, and the voters that are `working`: they respond and are ready. */
+export function quorumOf({ nodes, leader, problems }) {
+  const voters = nodes.filter((node) => node.voter);
+  // During an election no node is ready, although none has failed.
+  const isUnready = ({ id }) => leader && problems.some(({ node, unready }) => unready && node === id);
+  const working = voters.filter((node) => !node.stale && !isUnready(node));
+  return { voters: voters.length, quorum: Math.floor(voters.length / 2) + 1, working };
 }
 
 /** Shorten long names to the part that best tells them apart. Host names often share both a prefix and a domain. */

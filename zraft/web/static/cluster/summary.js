@@ -1,10 +1,10 @@
 // The summary. The verdict and the problems come from the server, which shares its diagnosis with `zraft-cli health`.
 
 import { h } from "../dom.js";
-import { bytes, clock, count, lastDigits } from "../format.js";
+import { bytes, clock, count, lastDigits, plural } from "../format.js";
 import { healAll } from "./faults.js";
 import { failedJobs } from "./jobs.js";
-import { capitalize } from "./model.js";
+import { capitalize, quorumOf } from "./model.js";
 
 const SYMBOLS = { ok: "✓", warn: "!", bad: "✕" };
 const VERDICT_TONES = { healthy: "ok", degraded: "warn", unavailable: "bad" };
@@ -40,7 +40,8 @@ export function summary(cluster, redraw) {
   );
 }
 
-function headline({ offline, time, error, nodes, verdict, outage, problems }) {
+function headline(cluster) {
+  const { offline, time, error, nodes, verdict, outage, problems } = cluster;
   if (offline) {
     const detail = `zraft-web is not responding. Data from ${clock(time)}. Reconnecting…`;
     return { tone: "bad", title: "Console offline", detail };
@@ -51,14 +52,15 @@ function headline({ offline, time, error, nodes, verdict, outage, problems }) {
     return { tone: "warn", title: "Waiting", detail: `${delayed.join(", ")} missed the latest poll.` };
   }
   const worst = problems.find(({ node, unready }) => !node || unready) ?? problems[0];
-  const detail = outage ?? worst?.message ?? faultTolerance(nodes);
+  const detail = outage ?? describeTolerance(quorumOf(cluster), worst?.message);
   return { tone: VERDICT_TONES[verdict], title: capitalize(verdict), detail };
 }
 
-function faultTolerance(nodes) {
-  const voters = nodes.filter((node) => node.voter).length;
-  const quorum = Math.floor(voters / 2) + 1;
-  return `Quorum is ${quorum} of ${plural(voters, "voter")}. Tolerates ${plural(voters - quorum, "failure")}.`;
+function describeTolerance({ voters, quorum, working }, problem) {
+  if (working.length === quorum && quorum < voters) {
+    return `One more failure stops the cluster: ${problem ?? `only ${quorum} of ${voters} voters work.`}`;
+  }
+  return problem ?? `Quorum is ${quorum} of ${plural(voters, "voter")}. Tolerates ${plural(voters - quorum, "failure")}.`;
 }
 
 function findingsOf({ problems, notices, nodes }) {
@@ -97,8 +99,4 @@ function figures(cluster) {
     figure("Usage", bytes(cluster.store_bytes), quota),
     counter("Revision", cluster.revision, 9),
   ];
-}
-
-function plural(number, noun) {
-  return `${number} ${noun}${number === 1 ? "" : "s"}`;
 }

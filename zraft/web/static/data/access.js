@@ -12,6 +12,11 @@ function writablePrefixes() {
   return isReadOnly || role === "read" ? [] : (prefixes?.write ?? [""]).map(decode);
 }
 
+/** Return whether every key that starts with these bytes may be read. */
+export function mayRead(bytes) {
+  return (store.cluster.prefixes?.read ?? [""]).some((prefix) => startsWith(bytes, decode(prefix)));
+}
+
 /** Return whether every key that starts with these bytes may be written. */
 export function mayWrite(bytes) {
   return writablePrefixes().some((prefix) => startsWith(bytes, prefix));

@@ -6,9 +6,10 @@ import { openDialog, toast } from "../dialogs.js";
 import { h, patch } from "../dom.js";
 import { count, timeIn } from "../format.js";
 import { mayWrite } from "./access.js";
-import { decode, encode, escaped, fileName, label, unescaped } from "./bytes.js";
+import { decode, encode, escaped, fileName, label } from "./bytes.js";
 import { History } from "./history.js";
 import { inspectJson, jsonError } from "./json.js";
+import { NameField } from "./name-field.js";
 import { linkToKey, showKeyInAddress } from "./route.js";
 import { TtlField } from "./ttl-field.js";
 import { ValueField } from "./value-field.js";
@@ -16,9 +17,17 @@ import { ValueField } from "./value-field.js";
 const POLL_MS = 2000;
 /** A lease is read again only when it is about to expire, because the node sends all of its keys each time. */
 const LEASE_REFRESH_MS = 30_000;
+const JOB_IS_GONE = "This job was requeued or deleted, so your draft was not saved: a second copy could run twice.";
 
 const revisionOf = (entry) => entry?.mod_revision ?? "0";
 let openEditor = null;
+const savedRevisions = new Map();
+
+/** Return the revision of a listed key that the user has seen last. A list may not show the user's own edit yet. */
+export function seenRevision({ key, mod_revision: listed }) {
+  const saved = savedRevisions.get(key) ?? listed;
+  return BigInt(saved) > BigInt(listed) ? saved : listed;
+}
 
 /** Open the editor for a base64url key. If the key does not exist, the editor shows its history. */
 export async function editKey(key, onClose) {
@@ -40,13 +49,15 @@ export function createKey(prefix, onClose) {
 
 class Editor {
   constructor({ key = null, found = {}, prefix = "", onClose }) {
-    const { entry = null, stale, read_only_reason: readOnlyReason = null, allows_ttl: allowsTtl = true } = found;
+    const { entry = null, stale, read_only_reason: readOnlyReason = null, is_job: isJob = false } = found;
     const readOnly = readOnlyReason !== null || (key !== null && !mayWrite(decode(key)));
     const options = { onError: (message) => this.report(message), fileName: () => fileName(this.targetKey()) };
     const button = (kind, text, onclick) => h(kind, { type: "button", onclick }, text);
     this.key = key;
+    this.readOnly = readOnly;
+    this.isJob = isJob;
     this.busy = false;
-    this.name = h("input.mono", { value: prefix, required: true, oninput: () => this.onRename() });
+    this.name = new NameField(prefix, () => this.onRename());
     this.draft = new ValueField("Value", { ...options, readOnly });
     this.stored = new ValueField("Stored value", { ...options, readOnly: true });
     this.history = new History({ ...options, onRestore: !readOnly && ((version) => this.restore(version)) });
@@ -54,18 +65,18 @@ class Editor {
     this.facts = h("dl.entry-facts");
     this.freshness = h("div", { role: "status" });
     this.problem = h("div", { role: "alert", tabindex: -1 });
-    this.saveButton = h("button.primary", { hidden: readOnly, onclick: (event) => this.onSaveClick(event) });
+    this.saveButton = h("button.primary", { onclick: (event) => this.onSaveClick(event) });
     this.deleteButton = button("button.danger", "Delete", () => this.remove());
     this.historyButton = button("button", "History", () => this.showHistory(this.history.element.hidden));
     this.historyButton.ariaExpanded = false;
     const form = h(
       "form.stack",
       { spellcheck: "false", autocapitalize: "off", onsubmit: (event) => this.onSubmit(event) },
-      key === null && h("label.field", "Key", this.name),
+      key === null && this.name.elements,
       [this.facts, this.freshness, this.problem],
       entry && readOnlyReason && h("p.muted", readOnlyReason),
       h("div.versions", this.draft.element, this.stored.element, this.history.element),
-      !readOnly && (allowsTtl || Boolean(entry?.lease)) && this.ttl.element,
+      !readOnly && (!isJob || Boolean(entry?.lease)) && this.ttl.element,
       h(
         "div.row",
         key !== null && !readOnly && this.deleteButton,
@@ -84,13 +95,13 @@ class Editor {
   }
 
   open(form, onClose) {
-    const warnOfDraft = (event) => this.hasDraft() && event.preventDefault();
+    const warnOfDraft = (event) => this.hasUnsavedInput() && event.preventDefault();
     const poller = this.key === null ? null : poll(() => this.checkForChanges(), POLL_MS);
     this.dialog = openDialog(this.key === null ? "New key" : label(this.key), form);
     this.dialog.classList.add("editor");
     showKeyInAddress(this.key);
-    (this.key === null ? this.name : this.draft.area).focus();
-    this.name.selectionStart = this.name.value.length;
+    (this.key === null ? this.name.input : this.draft.area).focus();
+    this.name.input.selectionStart = this.name.input.value.length;
     this.dialog.oncancel = (event) => event.target === this.dialog && this.close(event);
     this.dialog.onkeydown = (event) => {
       // Browsers do not let a page prevent a repeated `cancel` event.
@@ -112,7 +123,7 @@ class Editor {
 
   /** Return the base64url key that a write changes. Throws if the name of a new key has an invalid escape. */
   targetKey() {
-    return this.key ?? encode(unescaped(this.name.value));
+    return this.key ?? encode(this.name.read());
   }
 
   onRename() {
@@ -139,6 +150,7 @@ class Editor {
     }
     this.saveButton.textContent = !entry ? "Create" : isConflict ? "Overwrite" : "Save";
     this.saveButton.type = isConflict ? "button" : "submit"; // Enter in a field clicks the submit button
+    this.saveButton.hidden = this.readOnly || (this.isJob && !entry);
     this.deleteButton.hidden = !entry;
     this.ttl.setLease(entry?.lease);
     patch(this.facts, entry && facts(entry));
@@ -186,10 +198,15 @@ class Editor {
     }
   }
 
+  hasUnsavedInput() {
+    const { ttl, remove_lease: removesLease } = this.ttl.fields();
+    return this.hasDraft() || ttl !== null || removesLease;
+  }
+
   async close(event) {
     event?.preventDefault();
     const discard = { title: "Discard your draft?", question: "It has not been saved.", action: "Discard" };
-    if (!this.busy && (!this.hasDraft() || (await confirmAction(discard)))) this.dialog.close();
+    if (!this.busy && (!this.hasUnsavedInput() || (await confirmAction(discard)))) this.dialog.close();
   }
 
   /** Show a message in place of the previous one, and return its element. */
@@ -203,14 +220,15 @@ class Editor {
 
   async checkForChanges() {
     const base = this.base;
-    const found = await get("/api/entry", { key: this.key, keys_only: 1 }).catch(() => ({ stale: true }));
+    const found = await get("/api/entry", { key: this.key, keys_only: 1 }).catch((error) => ({ error }));
     if (base === this.base && !this.busy) this.showFreshness(found);
     if (this.expiresAt - Date.now() < LEASE_REFRESH_MS) await this.showExpiry(this.base);
   }
 
-  showFreshness({ entry, stale }) {
+  showFreshness({ entry, stale, error }) {
     let content = null;
-    if (stale) content = "Stale: no quorum has confirmed that this value is current.";
+    if (error) content = `Stale: ${error.message}`;
+    else if (stale) content = "Stale: no quorum has confirmed that this value is current.";
     else if (revisionOf(entry) !== revisionOf(this.base)) {
       const show = h("button.small", { type: "button", onclick: () => this.showLatest() }, "Show latest");
       content = entry ? [h("span.grow", "This key has changed since you opened it."), show] : "This key was deleted.";
@@ -220,16 +238,18 @@ class Editor {
 
   async showLatest() {
     try {
-      const { entry } = await get("/api/entry", { key: this.key });
-      if (this.hasDraft() || !entry) this.setBase(entry, true);
-      else {
-        this.load(entry);
-        this.showHistory(false); // it lacks the latest version
-      }
+      this.adopt((await get("/api/entry", { key: this.key })).entry);
       this.draft.area.focus();
     } catch (error) {
       this.report(error.message);
     }
+  }
+
+  /** Show a newer version: beside the draft if there is one, and otherwise in its place. */
+  adopt(entry) {
+    if (this.hasDraft() || !entry) return this.setBase(entry, true);
+    this.load(entry);
+    this.showHistory(false); // it lacks the latest version
   }
 
   /** Enter and Ctrl+Enter save, but only the button resolves a conflict. */
@@ -279,7 +299,7 @@ class Editor {
       title: "Delete this key?",
       question: [h("bdi.mono", label(this.key)), " will be deleted."],
       action: "Delete key",
-      run: (post) => this.write(post, "/api/entry/delete", { key: this.key }, "Deleted"),
+      run: (post) => this.delete(post),
     }));
   }
 
@@ -289,22 +309,38 @@ class Editor {
     act(this, () => ({ ...prepare(), inUse: this.base?.in_use ?? [] }), report);
   }
 
-  put(post, value, verb) {
-    return this.write(post, "/api/entry", { key: this.targetKey(), value: encode(value), ...this.ttl.fields() }, verb);
+  async put(post, value, verb) {
+    const body = { key: this.targetKey(), value: encode(value), ...this.ttl.fields() };
+    // The nodes would refuse the revision guard first, and so ask for read permission.
+    if (!mayWrite(decode(body.key))) return ["The console's credentials have no write permission for this key.", "bad"];
+    const { succeeded, revision, entry } = await this.write(post, "/api/entry", body);
+    if (succeeded) {
+      savedRevisions.set(body.key, revision);
+      return this.finish(`${verb} at revision ${count(revision)}.`, "ok");
+    }
+    const message = this.isJob && !entry ? JOB_IS_GONE : describeConflict(this.base, entry, body.value);
+    this.setBase(entry, true);
+    return [message, "warn"];
   }
 
-  async write(post, path, body, verb) {
+  async delete(post) {
+    const { succeeded, revision, entry } = await this.write(post, "/api/entry/delete", { key: this.key });
+    if (succeeded) return this.finish(`Deleted at revision ${count(revision)}.`, "ok");
+    if (!entry) return this.finish("The key had already been deleted, or had expired.", "info");
+    this.adopt(entry);
+    return [`Conflict: the key was modified at revision ${count(entry.mod_revision)}, so it was not deleted.`, "warn"];
+  }
+
+  finish(...outcome) {
+    this.dialog.close();
+    return outcome;
+  }
+
+  async write(post, path, body) {
     // Text typed during the request would be lost when the dialog closes.
     this.setBusy(true);
     try {
-      const result = await post(path, { ...body, mod_revision: revisionOf(this.base) });
-      if (result.succeeded) {
-        this.dialog.close();
-        return [`${verb} at revision ${count(result.revision)}.`, "ok"];
-      }
-      const message = describeConflict(this.base, result.entry, body.value);
-      this.setBase(result.entry, true);
-      return [message, "warn"];
+      return await post(path, { ...body, mod_revision: revisionOf(this.base) });
     } finally {
       this.setBusy(false);
     }
@@ -312,7 +348,7 @@ class Editor {
 
   setBusy(busy) {
     this.busy = this.draft.element.inert = this.history.element.inert = busy;
-    this.name.readOnly = this.saveButton.ariaDisabled = busy;
+    this.name.input.readOnly = this.saveButton.ariaDisabled = busy;
   }
 }
 

@@ -7,6 +7,7 @@ import { h } from "../dom.js";
 import { count, seconds, timeIn } from "../format.js";
 import { mayWrite } from "./access.js";
 import { decode, encode, escaped, unescaped } from "./bytes.js";
+import { seenRevision } from "./editor.js";
 import { linkTo } from "./route.js";
 import { leaseButton, nameOf, table, valueOf } from "./tables.js";
 
@@ -137,7 +138,8 @@ function claimOf({ state, claim, runningMs }, open) {
 
 // A requeue breaks nothing that is in use, because it skips a dead letter that a worker holds.
 
-function requeueOne(name, { id, mod_revision: revision }) {
+function requeueOne(name, row) {
+  const [id, revision] = [row.id, seenRevision(row)];
   return act(`requeue ${name} ${id}`, () => ({ inUse: [], run: (post) => requeue(post, { name, id, revision }, 1) }));
 }
 

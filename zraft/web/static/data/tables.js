@@ -1,9 +1,10 @@
-// Renders a page of keys, leases or locks. `open(key)` opens the editor.
+// Renders a page of keys or leases. `open(key)` opens the editor.
 
 import { get } from "../api.js";
 import { openDialog, toast } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, count, seconds } from "../format.js";
+import { mayRead } from "./access.js";
 import { decode, encode, escaped, label, oneLine } from "./bytes.js";
 import { linkTo } from "./route.js";
 
@@ -26,13 +27,14 @@ export function keyCount(total) {
   return `${count(total)} ${total === 1 ? "key" : "keys"}`;
 }
 
-/** Render links to the folders that contain the bytes `prefix`. */
+/** Render the folders that contain the bytes `prefix`, as links if the credentials may list them. */
 export function breadcrumbs(prefix) {
-  const links = [h("a", { href: linkTo("keys") }, "All keys")];
+  const link = (folder, name) =>
+    mayRead(folder) ? h("a", { href: linkTo("keys", escaped(folder)) }, name) : h("span.muted", name);
+  const links = [link(new Uint8Array(), "All keys")];
   for (let start = 0, end; (end = prefix.indexOf(SLASH, start) + 1); start = end) {
-    const href = linkTo("keys", escaped(prefix.subarray(0, end)));
     const name = nameOf(encode(prefix.slice(start, end)));
-    links.push(h("span.muted", { "aria-hidden": true }, "›"), h("a", { href }, name));
+    links.push(h("span.muted", { "aria-hidden": true }, "›"), link(prefix.subarray(0, end), name));
   }
   return h("nav.row", { "aria-label": "Folders" }, links);
 }
@@ -96,35 +98,6 @@ export function leaseTable(rows, open) {
       h("th.number.optional", "TTL"),
     ],
     h("tbody", rows.map((row) => h("tr", { key: row.id }, cells(row)))),
-  );
-}
-
-/** Render locks, each with its holders and waiters in order. */
-export function lockTable(rows, open) {
-  const cells = (contender, position) => [
-    h("td", position < 1 ? h("span.badge.ok", "Holder") : h("span.badge", `Waiter ${position}`)),
-    h("td.lock-value", h("button.data-link", { onclick: () => open(contender.key) }, nameOf(contender.preview))),
-    h("td", contender.process ? nameOf(contender.process) : "–"),
-    h("td.number.optional", leaseButton(contender.lease, open)),
-    h("td.number.optional", count(contender.create_revision)),
-  ];
-  const group = ({ name, contenders, holders, total }) =>
-    h(
-      "tbody",
-      { key: name },
-      h("tr", h("th", { colspan: 5, scope: "rowgroup" }, icon("lock"), " ", nameOf(name))),
-      contenders.map((contender, index) => h("tr", { key: contender.key }, cells(contender, index + 1 - holders))),
-      total > contenders.length && h("tr", h("td.muted", { colspan: 5 }, `${count(total - contenders.length)} more`)),
-    );
-  return table(
-    [
-      h("th", "Lock"),
-      h("th", "Value"),
-      h("th", "Process"),
-      h("th.number.optional", "Lease"),
-      h("th.number.optional", "Fencing token"),
-    ],
-    rows.map(group),
   );
 }
 
