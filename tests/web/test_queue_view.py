@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.data_api import all_pages, encode
-from tests.web.data_page import MARKUP, browse, button
+from tests.web.data_page import MARKUP, browse, button, field
 from zraft.client.processes import this_process
 from zraft.recipes import Queue, QueueCounts
 from zraft.web.data_reader import PAGE_ROWS
@@ -102,7 +102,7 @@ def test_the_first_page_leads_to_failing_and_dead_jobs(page, make_cluster, make_
     expect(page.locator(".summary h2")).to_have_text("Healthy")
     page.get_by_role("link", name="3 failing jobs").click()
     expect(page.locator("#data header strong")).to_have_text(MARKUP)
-    expect(page.locator(".queue-waits")).to_contain_text("2 failing")
+    expect(page.get_by_role("link", name="Failing 2")).to_have_attribute("aria-current", "page")
     page.get_by_role("link", name="All queues").click()
     failing = page.locator("#data tbody a.warn")
     expect(failing).to_have_text(["2", "1"])
@@ -227,3 +227,74 @@ def test_jobs_have_exact_ids_and_open_read_only(page, console, client):
     button(page, "Close").click()
     button(page, str(lease)).click()
     expect(page.get_by_role("dialog")).to_contain_text(f"exact/claims/{held}")
+
+
+def test_the_failing_badge_opens_the_jobs_that_it_counts(page, console, client):
+    queue = Queue(client, "badge", retry_delay=0)
+    queue.put("failed once and running")
+    queue.take().give_back()
+    with queue.take():
+        queue = Queue(client, "badge", retry_delay=600)
+        queue.put("failed")
+        queue.take().give_back()
+        for _ in range(PAGE_ROWS):
+            queue.put("waiting")
+        browse(page, console, "badge", "queues")
+        page.locator("#data tbody a.warn").click()
+        expect(page.locator("#data td.value")).to_have_text(["failed"])
+
+
+def test_failing_and_finished_jobs_come_in_pages(console, client):
+    queue = Queue(client, "many", retry_delay=600)
+    ids = {"done": [queue.put("job") for _ in range(PAGE_ROWS + 2)]}
+    queue.work(lambda job: None, keep_results=600, until_empty=True)
+    ids["failing"] = [queue.put("job") for _ in range(PAGE_ROWS + 2)]
+    for _ in ids["failing"]:
+        queue.take().give_back()
+    for state, expected in ids.items():
+        pages = all_pages(console, f"/api/queue?name={encode(b'many')}&state={state}")
+        assert [len(page["rows"]) for page in pages] == [PAGE_ROWS, 2]
+        assert {row["id"] for page in pages for row in page["rows"]} == {encode(each.encode()) for each in expected}
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_finished_jobs_are_shown_with_their_results(page, console, client, width):
+    queue, long = Queue(client, f"finished-{width}"), MARKUP + "x" * 300
+    for value in ("text", "none", "lost"):
+        queue.put(value)
+    queue.work(lambda job: {b"text": long, b"none": None, b"lost": 5}[job.value], keep_results=600, until_empty=True)
+    page.set_viewport_size({"width": width, "height": 800})
+    browse(page, console, f"finished-{width}", "queues")
+    page.get_by_role("link", name=f"finished-{width}").click()
+    page.get_by_role("link", name="Done 3").click()
+    expect(page.locator("#data td.value")).to_have_text([long[:200] + "…", "None", "not kept"])
+    expect(page.locator(".job-failure")).to_contain_text("not int")
+    assert page.evaluate("document.documentElement.scrollWidth") == width
+    page.get_by_role("button", name=MARKUP).click()
+    expect(field(page, "Result")).to_have_value(long)
+    expect(page.locator("#data img, dialog img")).to_have_count(0)
+
+
+@pytest.mark.parametrize("route", ["prefix=sought", "queue=sought/{}"], ids=["all queues", "one queue"])
+def test_a_job_is_found_by_its_id_in_every_state(page, console, client, route):
+    name = route[:5]
+    queue = Queue(client, f"sought/{name}", retry_delay=600)
+    done = queue.put("done")
+    queue.work(lambda job: "the result", keep_results=600, until_empty=True)
+    moved = queue.put("moved by a retry")
+    queue.take().give_back()
+    waiting, dead = queue.put("not started"), queue.dead_letters.put("given up")
+    page.goto(f"{console.url}#/data/queues?{route.format(name)}")
+    for job, cells in (
+        (done, ["the result", "Done"]),
+        (moved, ["moved by a retry", "Delayed"]),
+        (waiting, ["not started", "Waiting"]),
+        (dead, ["given up", "Dead"]),
+    ):
+        page.get_by_label("Job ID").fill(f" {job} ")
+        expect(page.locator("#data tbody td")).to_contain_text([job, *cells])
+        expect(page.locator("#data td.value")).to_have_count(1)
+    page.get_by_label("Job ID").fill("0" * 16 + waiting[16:])
+    expect(page.locator("#data")).to_contain_text("No job has this ID")
+    page.get_by_label("Job ID").fill(MARKUP)
+    expect(page.locator("#data")).to_contain_text("This is not a job ID")

@@ -37,8 +37,8 @@ function riskOf({ action, node, actor }, cluster) {
   const { voters, quorum, working } = quorumOf(cluster);
   const left = working.filter(({ id, faults }) => id !== node && !faults.length).length;
   if (left < quorum) return `That leaves ${left} of ${voters} voters without a fault, and the quorum is ${quorum}.`;
-  const stallsLeader = action === "stall" && node === cluster.leader && actor !== "snapshot_writer"; // no write needs it
-  return stallsLeader ? `${node} is the leader.` : null;
+  const stallsWrites = action === "stall" && actor !== "snapshot_writer";
+  return stallsWrites && node === cluster.leader ? `${node} is the leader.` : null;
 }
 
 function menuButton(title, target, choices) {

@@ -14,7 +14,7 @@ let dueAt = 0;
 /** Render a link for each kind of failed job, to the queue that has the most. Refresh the counts if that is due. */
 export function failedJobs(cluster, redraw) {
   if (cluster.leader && !cluster.offline && performance.now() >= dueAt) load().then(redraw);
-  return [link("failing", "warn", null), link("dead", "bad", "dead")];
+  return [link("failing", "warn"), link("dead", "bad")];
 }
 
 async function load() {
@@ -26,10 +26,10 @@ async function load() {
   if (code !== "permission_denied") dueAt = performance.now() + pauseMs; // each denial would enter the audit log
 }
 
-function link(kind, tone, state) {
+function link(kind, tone) {
   const total = queues.reduce((sum, row) => sum + row[kind], 0);
   if (!total) return null;
   const queue = escaped(decode(queues.reduce((most, row) => (row[kind] > most[kind] ? row : most)).name));
-  const attributes = { href: linkTo("queues", "", { queue, state }), title: `The queue ${queue} has the most` };
+  const attributes = { href: linkTo("queues", "", { queue, state: kind }), title: `The queue ${queue} has the most` };
   return h(`a.badge.${tone}`, attributes, `${count(total)} ${kind} ${total === 1 ? "job" : "jobs"}`);
 }

@@ -60,7 +60,8 @@ function describeTolerance({ voters, quorum, working }, problem) {
   if (working.length === quorum && quorum < voters) {
     return `One more failure stops the cluster: ${problem ?? `only ${quorum} of ${voters} voters work.`}`;
   }
-  return problem ?? `Quorum is ${quorum} of ${plural(voters, "voter")}. Tolerates ${plural(voters - quorum, "failure")}.`;
+  if (problem) return problem;
+  return `Quorum is ${quorum} of ${plural(voters, "voter")}. Tolerates ${plural(voters - quorum, "failure")}.`;
 }
 
 function findingsOf({ problems, notices, nodes }) {

@@ -22,7 +22,7 @@ export class Previews {
 
   /** Load what is missing or outdated for `rows`, and forget all others. */
   async request(rows) {
-    this.#rows = rows.filter((row) => !row.keys);
+    this.#rows = rows.filter((row) => !row.keys && !row.result);
     this.#known = new Map([...this.#known].filter(([key]) => this.#rows.some((row) => row.key === key)));
     if (this.#isLoading) return;
     this.#isLoading = true;

@@ -1,21 +1,21 @@
-// Renders the list of queues and the jobs of one, and requeues dead letters.
+// Renders the list of queues and one queue with its jobs, and requeues dead letters.
 
 import { act } from "../actions.js";
 import { get } from "../api.js";
 import { toast } from "../dialogs.js";
 import { h } from "../dom.js";
-import { count, seconds, timeIn } from "../format.js";
+import { count, plural, seconds } from "../format.js";
 import { mayWrite } from "./access.js";
-import { decode, encode, escaped, unescaped } from "./bytes.js";
+import { decode, encode, escaped, label, unescaped } from "./bytes.js";
 import { seenRevision } from "./editor.js";
+import { jobTable, NO_SUCH_JOB, STATES } from "./jobs.js";
 import { linkTo } from "./route.js";
-import { leaseButton, nameOf, table, valueOf } from "./tables.js";
+import { nameOf, table } from "./tables.js";
 
-const STATES = { waiting: "Waiting", delayed: "Delayed", claimed: "Claimed", dead: "Dead" };
-const TONES = { waiting: "", delayed: "warn", claimed: "ok", dead: "bad" };
+const COLUMNS = ["waiting", "delayed", "claimed", "dead", "failing"];
+const BADGES = { dead: "a.badge.bad", failing: "a.badge.warn" };
 const REQUEUE_TIMEOUT_MS = 600_000;
-const MIN_RUNNING_MS = 5000;
-const letters = (total) => `${count(total)} dead ${total === 1 ? "letter" : "letters"}`;
+const letters = (total) => plural(total, "dead letter");
 /** The leader reads each delay and record to count them, so a refresh waits longer if there are many. */
 const countingPauseMs = ({ delayed, failing }) => delayed / 10 + failing;
 
@@ -42,28 +42,36 @@ export async function readQueue(parameters) {
     claimedSince.set(delivery, previous.get(delivery) ?? now);
     row.runningMs = began - claimedSince.get(delivery);
   }
-  return { ...page, pauseMs: 10 * (now - began) + countingPauseMs({ ...page, ...page.counts }) };
+  return { ...page, pauseMs: 10 * (now - began) + countingPauseMs(page.counts) };
 }
 
 /** Render queues with their counts. The links keep the bytes `prefix`, for the way back. */
 export function queueTable(rows, _open, prefix) {
   const cells = (row) => {
     const href = (state) => linkTo("queues", escaped(prefix), { queue: escaped(decode(row.name)), state });
-    const number = (state) => h(state === "dead" ? "a.badge.bad" : "a", { href: href(state) }, count(row[state]));
+    const number = (state) => h(BADGES[state] ?? "a", { href: href(state) }, count(row[state]));
     return [
       h("td", h("a.data-link", { href: href(null) }, nameOf(row.name))),
-      Object.keys(STATES).map((state) => h("td.number", row[state] ? number(state) : "0")),
-      h("td.number", row.failing ? h("a.badge.warn", { href: href(null) }, count(row.failing)) : "0"),
+      COLUMNS.map((state) => h("td.number", row[state] ? number(state) : "0")),
       h("td.number.optional", seconds(row.oldest_due_seconds)),
       h("td.number.optional", count(row.waiting_clients)),
     ];
   };
   const headings = [
     h("th", "Queue"),
-    [...Object.values(STATES), "Failing"].map((title) => h("th.number", title)),
+    COLUMNS.map((state) => h("th.number", STATES[state])),
     ["Oldest due", "Waiting clients"].map((title) => h("th.number.optional", title)),
   ];
   return h("div.queue-list", table(headings, h("tbody", rows.map((row) => h("tr", { key: row.name }, cells(row))))));
+}
+
+/** Render the jobs that a search of all queues has found, each below a link to it in its queue. */
+export function foundJobs(rows, open, prefix, previews) {
+  return rows.map((row) => {
+    const href = linkTo("queues", escaped(prefix), { queue: escaped(decode(row.queue)), search: label(row.id) });
+    const heading = h("p.found-queue", "In the queue ", h("a", { href }, nameOf(row.queue)));
+    return [heading, jobTable(row.queue, [row], open, previews)];
+  });
 }
 
 /** Render the name of the open queue, after a link to the list. */
@@ -74,13 +82,14 @@ export function queueHeading({ prefix, queue }) {
 }
 
 /** Render the counts of the open queue, which select a state, and a page of its jobs. */
-export function queueItems({ prefix, queue, state }, page, open, previews, refresh) {
+export function queueItems({ prefix, queue, state, search }, page, open, previews, refresh) {
   const { counts, rows } = page;
   const name = encode(unescaped(queue));
-  const canRequeue = state === "dead" && mayWrite(unescaped(`${queue}/`));
+  const canRequeue = rows[0]?.state === "dead" && mayWrite(unescaped(`${queue}/`));
   const link = (target, title, total) => {
     const href = linkTo("queues", prefix, { queue, state: target });
-    return h("a", { href, "aria-current": target === state ? "page" : null }, title, " ", h("strong", count(total)));
+    const isCurrent = target === state && !search;
+    return h("a", { href, "aria-current": isCurrent ? "page" : null }, title, " ", h("strong", count(total)));
   };
   const states = h(
     "nav",
@@ -89,51 +98,20 @@ export function queueItems({ prefix, queue, state }, page, open, previews, refre
     Object.entries(STATES).map(([each, title]) => link(each, title, counts[each])),
   );
   const onclick = () => requeueAll(name).then(refresh);
-  const all = canRequeue && counts.dead > 0 && h("button.primary", { onclick }, "Requeue all");
+  const all = canRequeue && !search && h("button.primary", { onclick }, "Requeue all");
   const action = (row) => h("button.small", { onclick: () => requeueOne(name, row).then(refresh) }, "Requeue");
-  const cells = (row) => [
-    h("td.queue-id.optional", nameOf(row.id)),
-    h("td.value", h("button.data-link", { onclick: () => open(row.key) }, valueOf(previews.of(row)) ?? "…")),
-    h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", claimOf(row, open)),
-    h("td.number", count(row.attempts)),
-    canRequeue && h("td.number", action(row)),
-  ];
-  const headings = [
-    [h("th.optional", "ID"), h("th.value", "Value"), h("th", "State"), h("th.number", "Attempts")],
-    canRequeue && h("th.number", h("span.visually-hidden", "Action")),
-  ];
-  const lines = (row) => [
-    h("tr", { key: row.key }, cells(row)),
-    (row.error || row.failed_at) && h("tr.job-failure", { key: `${row.key} failure` }, failureOf(row, canRequeue)),
-  ];
   const items = rows.length
-    ? table(headings, h("tbody", rows.map(lines)))
-    : h("p.empty", `No ${state ?? "queued"} jobs.`);
-  return [h("div.row.queue-states", states, waitsOf(page), all), h("div.queue-items", items)];
+    ? jobTable(name, rows, open, previews, canRequeue && action)
+    : h("p.empty", search ? NO_SUCH_JOB : `No ${state ?? "queued"} jobs.`);
+  return [h("div.row.queue-states", states, waitsOf(page), all), items];
 }
 
-function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients, failing }) {
+function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients }) {
   const facts = [
-    failing > 0 && `${count(failing)} failing`,
     oldest !== null && `Oldest job due ${seconds(oldest)} ago`,
-    `${count(clients)} waiting ${clients === 1 ? "client" : "clients"}`,
+    plural(clients, "waiting client"),
   ];
   return h("span.muted.queue-waits", facts.filter(Boolean).join(" · "));
-}
-
-/** Render the cells of a job's last failure, which start below its value. */
-function failureOf({ error, failed_at: failedAt }, hasAction) {
-  const time = failedAt && h("span.muted", `Failed at ${timeIn(failedAt - Date.now() / 1000)}`);
-  return [h("td.optional"), h("td", { colspan: hasAction ? 4 : 3 }, time, error && h("bdi", error))];
-}
-
-function claimOf({ state, claim, runningMs }, open) {
-  if (!claim) return null;
-  if (state === "delayed") return h("span.muted", `due in ${seconds(claim.left)}`);
-  const process = claim.process && [nameOf(claim.process), ", "];
-  const running = runningMs >= MIN_RUNNING_MS && `, for at least ${seconds(runningMs / 1000)}`;
-  const holder = h("span.muted", "by ", process, "lease ", leaseButton(claim.lease, open), running);
-  return [holder, " ", h("bdi.muted", claim.owner)];
 }
 
 // A requeue breaks nothing that is in use, because it skips a dead letter that a worker holds.

@@ -21,7 +21,7 @@ export function linkToKey(key) {
 export function currentRoute() {
   const [, tab = "keys", query] = location.hash.match(/^#\/data\/(keys|leases|locks|queues|usage)(\?.*)?$/) ?? [];
   const fields = new URLSearchParams(query);
-  const search = (tab === "keys" && fields.get("search")) || "";
+  const search = (["keys", "queues"].includes(tab) && fields.get("search")) || "";
   const queue = tab === "queues" ? fields.get("queue") : null;
   const lock = tab === "locks" ? fields.get("lock") : null;
   const [prefix, key, state] = [fields.get("prefix") ?? "", fields.get("key"), fields.get("state")];

@@ -5,11 +5,11 @@ import { get } from "../api.js";
 const PAGE_ROWS = 50;
 
 /** Yield a growing page of matches after each request. All pages but the last are partial. */
-export async function* search({ prefix, text, cursor }) {
+export async function* search(path, { prefix, text, cursor }) {
   let rows = [];
   let stale = false;
   for (let isPartial = true; isPartial; ) {
-    const found = await get("/api/search", { prefix, text, cursor });
+    const found = await get(path, { prefix, text, cursor });
     rows = [...rows, ...found.rows];
     stale ||= found.stale;
     cursor = found.next;
