@@ -12,7 +12,7 @@ from playwright.sync_api import Locator, expect
 from tests.web.cluster_page import ClusterPage
 from tests.web.data_api import encode
 from tests.web.data_page import browse, button, field, submit
-from zraft.recipes import Lock, Queue, QueueCounts
+from zraft.recipes import Lock, Queue, QueueCounts, RateLimit
 from zraft.web.assets import STATIC
 
 WARNING = "dialog:not(.editor) .notice.warn"
@@ -345,7 +345,7 @@ def test_a_dead_node_is_not_healed(page, make_cluster, make_console):
 # --- Whatever would break a live lock or claim says so first.
 
 
-@pytest.fixture(params=["lock", "claim", "delay", "result"])
+@pytest.fixture(params=["lock", "claim", "delay", "result", "marker", "window"])
 def live_key(request, scene, client):
     """A key that is in use and has an earlier version, and the start of the warning about it."""
     if request.param == "lock":
@@ -357,6 +357,11 @@ def live_key(request, scene, client):
         scene.queue.put("job")
         scene.queue.work(lambda job: "result", keep_results=600, until_empty=True)
         holding, warning = nullcontext(), f"the result of a job in {scene.name}."
+    elif request.param == "marker":
+        scene.queue.put("job", once="order-7", within=600)
+        holding, warning = nullcontext(), f"the marker of a unique job in {scene.name}."
+    elif request.param == "window":
+        holding, warning = RateLimit(client, scene.name, 5, 600), f"the count of a rate limit: {scene.name}."
     else:
         scene.queue.put("job", delay=600)
         holding, warning = nullcontext(), f"the delay of a job in {scene.name}."

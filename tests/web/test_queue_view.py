@@ -8,8 +8,9 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.data_api import all_pages, encode
-from tests.web.data_page import MARKUP, browse, button, field
+from tests.web.data_page import MARKUP, browse, button, field, submit
 from zraft.client.processes import this_process
+from zraft.protocol.key_layout import stamp
 from zraft.recipes import Queue, QueueCounts
 from zraft.web.data_reader import PAGE_ROWS
 
@@ -139,6 +140,30 @@ def test_the_oldest_due_job_and_the_waiting_clients_are_shown(page, console, cli
         taken.result().done()
     page.get_by_role("link", name="waits/late").click()
     expect(page.locator(".queue-waits")).to_have_text("Oldest job due 3 h ago · 0 waiting clients")
+
+
+def test_an_urgent_job_is_shown_with_its_priority_and_true_age(page, console, client):
+    client.set(b"urgent/items/%s-0123abcd" % stamp(time.time_ns() - 3 * 3600 * 10**9, 7), "urgent")
+    client.set(b"urgent/items/%s-0123abcd" % stamp(time.time_ns() - 5 * 3600 * 10**9), "plain")
+    page.goto(f"{console.url}#/data/queues?queue=urgent")
+    states = page.locator("#data tbody td:has(.badge)")
+    expect(states).to_have_text(["Waiting Priority 7 due 3 h ago", "Waiting due 5 h ago"])
+    expect(page.locator(".queue-waits")).to_contain_text("Oldest job due 5 h ago")
+
+
+def test_an_edit_and_a_requeue_keep_the_priority(page, console, client):
+    queue = Queue(client, "corrected")
+    job_id = queue.put("wrong", priority=7)
+    queue.take().reject()
+    queue.put("plain")
+    page.goto(f"{console.url}#/data/queues?queue=corrected&search={job_id}")
+    button(page, "wrong").click()
+    field(page).fill("right")
+    submit(page)
+    button(page, "Requeue").click()
+    expect(page.locator("#data tbody td:has(.badge)")).to_contain_text("Waiting Priority 7")
+    with queue.take() as job:
+        assert (job.id, job.value) == (job_id, b"right")
 
 
 def test_a_running_time_starts_again_with_each_delivery(page, console, client):

@@ -14,7 +14,7 @@ from zraft.recipes.queue import records, results
 from zraft.recipes.queue.admin import listing
 from zraft.recipes.queue.admin.listing import ListedItem, listed_item, read_leases, read_page
 from zraft.recipes.queue.admin.tracking import find_job
-from zraft.recipes.queue.layout import DEAD, Layout, is_id, names_at
+from zraft.recipes.queue.layout import DEAD, Layout, is_id, names_at, seconds_until_due
 from zraft.recipes.queue.results import JobResult
 from zraft.web.api import VALUE_PREVIEW_BYTES, encode
 from zraft.web.data_reader import PAGE_ROWS
@@ -102,7 +102,9 @@ def _item_row(item: ListedItem, lease: LeaseDetails | None) -> Row:
     }
     version = {"key": encode(item.entry.key), "mod_revision": str(item.entry.mod_revision)}
     fields = {"id": encode(item.id), "state": item.state, "attempts": item.attempts, "claim": claim}
-    return {**version, **fields, "error": item.error, "failed_at": item.failed_at}
+    name = item.entry.key.rpartition(b"/")[2]
+    order = {"priority": item.priority, "due_seconds": max(0.0, -seconds_until_due(name)) if is_id(name) else None}
+    return {**version, **fields, **order, "error": item.error, "failed_at": item.failed_at}
 
 
 def _done_row(layout: Layout, job: bytes, attempts: int | None, result: JobResult) -> Row:

@@ -16,6 +16,8 @@ const BREAKAGES = {
   claim: ["This can break the claim of a running job in ", "The job may then run twice, or lose its outcome."],
   delay: ["This can end the delay of a job in ", "The job may then run before it is due."],
   result: ["This can destroy the result of a job in ", "Whoever asks for that job may then not find it."],
+  marker: ["This can break the marker of a unique job in ", "The job may then be added twice, or never again."],
+  window: ["This can break the count of a rate limit: ", "It may then admit too many calls, or none."],
 };
 
 const running = new Set();

@@ -26,7 +26,7 @@ export function jobTable(name, rows, open, previews, action = null) {
   const cells = (row) => [
     h("td.queue-id.optional", nameOf(row.id)),
     h("td.value", row.result ? resultOf(name, row) : value(row)),
-    h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", claimOf(row, open)),
+    h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", priorityOf(row), detailsOf(row, open)),
     h("td.number", count(row.attempts)),
     action && h("td.number", action(row)),
   ];
@@ -69,7 +69,12 @@ function failureOf({ error, failed_at: failedAt }, hasAction) {
   return [h("td.optional"), h("td", { colspan: hasAction ? 4 : 3 }, time, error && h("bdi", error))];
 }
 
-function claimOf({ state, claim, runningMs }, open) {
+function priorityOf({ priority }) {
+  return priority > 0 && [h("span.badge.info", `Priority ${priority}`), " "];
+}
+
+function detailsOf({ state, claim, runningMs, due_seconds: age }, open) {
+  if (state === "waiting" && age !== null) return h("span.muted", `due ${seconds(age)} ago`);
   if (!claim) return null;
   if (state === "delayed") return h("span.muted", `due in ${seconds(claim.left)}`);
   const process = claim.process && [nameOf(claim.process), ", "];
