@@ -29,7 +29,7 @@ def run(cluster, *steps):
     async def main():
         async with AsyncClient(cluster.endpoints, 15, cluster.credentials) as client:
             for step in steps:
-                await step.run(Experiment(client, print, asyncio.Event()))
+                await step.run(Experiment(client, print, asyncio.Event(), asyncio.Lock()))
                 assert faults(cluster) == []
 
     asyncio.run(main())

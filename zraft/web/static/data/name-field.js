@@ -14,7 +14,7 @@ export class NameField {
     const value = needsEscapes ? prefix : prefix.replaceAll("\\\\", "\\");
     this.input = h("input.mono", { value, required: true, oninput });
     this.escapes = h("input", { type: "checkbox", checked: needsEscapes, oninput });
-    this.choice = h("label.row", this.escapes, "This name has escapes: \\xNN is a byte, \\\\ a backslash");
+    this.choice = h("label.row", this.escapes, "Use escapes, such as \\xff");
     this.elements = [h("label.field", "Key", this.input), this.choice];
     this.#offerEscapes();
   }
