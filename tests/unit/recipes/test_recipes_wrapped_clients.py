@@ -2,6 +2,7 @@
 
 import gc
 import weakref
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -21,6 +22,12 @@ class Wrapper:
 def test_a_wrapper_of_a_client_is_rejected(client, recipe):
     with pytest.raises(TypeError, match=rf"^{recipe.__name__} requires a zraft\.(\w+), not Wrapper: .* spec=\1$"):
         recipe(Wrapper(client), "a")
+
+
+def test_a_queue_accepts_the_mock_that_the_error_recommends():
+    client = MagicMock(spec=Client)
+    job_id = Queue(client, "jobs").put("job")
+    client.set.assert_called_once_with(f"jobs/items/{job_id}".encode(), b"job")
 
 
 def test_a_recipe_calls_the_methods_of_a_subclass(node):

@@ -57,7 +57,11 @@ class Producer:
         self._given_client = client
         self._client = awaited(client)
         self._layout = layout
-        self._markers = Delays(self._client, awaited(self._client.root).turns.shared(SharedLeases))
+
+    @property
+    def _markers(self) -> Delays:
+        """Not created earlier, because a mock of a client has no `turns`."""
+        return Delays(self._client, awaited(self._client.root).turns.shared(SharedLeases))
 
     async def put(self, job: NewJob, fence: Fence | None) -> str:
         name = self._layout.new_name(job.delay, job.priority)
@@ -73,7 +77,12 @@ class Producer:
     async def _put_once(
         self, name: bytes, puts: list[txn.Operation], marker: bytes, within: float, fence: Fence | None
     ) -> str:
-        job_id = name
+        job_id, markers = name, self._markers
+        # A duplicate grants no lease that the next caller could share, so a line of them would take a commit each.
+        if markers.is_granting:
+            (earlier,) = (await self._client.txn([], [txn.get(marker)], fence=fence)).results
+            if earlier is not None:
+                return bytes(earlier).decode()
 
         async def commit(operations: list[txn.Operation]) -> list[Any] | None:
             nonlocal job_id
@@ -81,7 +90,7 @@ class Producer:
             job_id = _id_in(result, name)
             return result.results if result.succeeded else None
 
-        await self._markers.write(marker, within, commit, name)
+        await markers.write(marker, within, commit, name)
         return job_id.decode()
 
     def operation(self, job: NewJob, scope: txn.Scope) -> txn.Operation:

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from tests.unit.recipes.queue.working import follow_the_clock
-from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
+from tests.unit.recipes.virtual_node import LATENCY_US, in_virtual_time, limit_to_usage
 from zraft import InvalidRequest, LockLost, OutcomeUnknown, QuotaExceeded
 from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.limits import MAX_KEY_BYTES
@@ -73,6 +73,24 @@ async def test_a_burst_of_puts_takes_few_leases(node):
     queue = AsyncQueue(node.client, "jobs")
     await asyncio.gather(*(queue.put("job", once=str(number), within=600) for number in range(200)))
     assert sorted(Counter(each.lease for each in await node.client.range("jobs/.once/")).values()) == [1, 199]
+
+
+@each_way
+@in_virtual_time
+async def test_one_key_in_many_queues_takes_few_leases(node, add):
+    for tenant in range(20):
+        await add(node.client, AsyncQueue(node.client, f"tenants/{tenant}"), once="monday", within=86400)
+    assert node.store.machine.lease_count == 2
+
+
+@in_virtual_time
+async def test_duplicates_do_not_wait_for_each_other_or_hold_up_a_new_job(node):
+    queue = AsyncQueue(node.client, "jobs")
+    first = await queue.put("job", once="a", within=60)
+    began = node.now
+    *ids, new = await asyncio.gather(*(queue.put("job", once=key, within=60) for key in "a" * 100 + "b"))
+    assert node.now - began < 10 * LATENCY_US / 1e6
+    assert set(ids) == {first} and new != first and await queue.size() == 2
 
 
 @each_way
@@ -166,6 +184,21 @@ def test_a_transaction_adds_the_job_if_its_marker_ends_between_two_attempts(clie
     assert seen[1:] == [old, new] and queue.find(new) and queue.size() == 2
 
 
+def test_a_transaction_returns_the_id_of_a_marker_that_is_replaced_between_two_attempts(client, other):
+    queue, replacements = Queue(client, "jobs"), []
+    old = queue.put("job", once="a", within=600)
+
+    def add(t):
+        job_id = queue.put_in(t, "job", once="a", within=600)
+        t.set("current", job_id)
+        if job_id == old and not replacements:
+            other.delete_prefix("jobs/.once/")
+            replacements.append(Queue(other, "jobs").put("job", once="a", within=600))
+        return job_id
+
+    assert [client.transact(add)] == replacements == [client.get("current").decode()]
+
+
 def test_a_job_adds_a_unique_successor_with_its_acknowledgment(client):
     orders, shipping = Queue(client, "orders"), Queue(client, "shipping")
     ids = [orders.put("order-7") for _ in range(2)]
@@ -184,14 +217,19 @@ def test_the_same_key_twice_in_one_txn_writes_nothing(client):
     assert not client.range("jobs/")
 
 
-def test_a_lost_fence_rejects_even_a_duplicate(client):
-    queue = Queue(client, "jobs")
-    queue.put("job", once="a", within=600)
-    (job := queue.take(0)).done()
+@in_virtual_time
+async def test_a_lost_fence_rejects_even_a_duplicate(node):
+    queue = AsyncQueue(node.client, "jobs")
+    await queue.put("job", once="a", within=600)
+    await (job := await queue.take(0)).done()
+    calls = [queue.put("job", once="a", within=600)]  # the others arrive while it has the turn
+    calls += [queue.put("job", once=key, within=600, fence=job) for key in "ab"]
+    _, *errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert list(map(type, errors)) == [LockLost, LockLost]
     for key in "ab":
         with pytest.raises(LockLost):
-            queue.put("job", once=key, within=600, fence=job)
-    assert len(client.range("jobs/")) == 1
+            await queue.put("job", once=key, within=600, fence=job)
+    assert len(await node.client.range("jobs/")) == 1
 
 
 @each_way
