@@ -115,8 +115,9 @@ class ZraftConsumer(dramatiq.Consumer):
                 return Delivery(job, self.slots)
         except dramatiq.DecodeError as error:
             persist(lambda reason=str(error): job.reject(reason))
-        except (zraft.Unavailable, zraft.OutcomeUnknown) as error:
+        except (zraft.Unavailable, zraft.OutcomeUnknown, zraft.QuotaExceeded) as error:
             log.warning("%s; trying again", error)  # if it raised, Dramatiq would close the queue under running jobs
+            time.sleep(self.seconds)
         self.slots.release()
         return None
 

@@ -13,7 +13,10 @@ from types import SimpleNamespace
 
 import pytest
 
+import zraft
+from tests.unit.client.fake_node import FakeNode, Store
 from zraft.local.cluster import eventually
+from zraft.statemachine import quota
 
 EXAMPLE = Path(__file__).parents[2] / "examples/queues/dramatiq_broker.py"
 SECONDS = 120
@@ -139,6 +142,26 @@ def test_a_result_and_a_retry_outlast_an_outage(app, cluster):
     for node in nodes:
         cluster.restart_node(node)
     assert [app.result(message) for message in messages] == [9, 16]
+
+
+def test_a_consumer_waits_while_a_quota_rejects_its_claims(monkeypatch):
+    """After an exception, Dramatiq would close the consumer, and with it the claims of the tasks that are running."""
+    from dramatiq import Message
+
+    store = Store()
+    store.machine.set_quota(10**6)
+    with FakeNode(store) as node, zraft.Client([node.endpoint], timeout=SECONDS) as client:
+        broker = runpy.run_path(str(EXAMPLE))["ZraftBroker"](client, middleware=[], ttl=SECONDS)
+        for number in range(2):
+            broker.enqueue(Message("default", "square", (number,), {}, {}))
+        consumer = broker.consume("default", prefetch=2, timeout=100)
+        running = next(filter(None, consumer))
+        monkeypatch.setattr(quota, "MAX_LEASES", 0)
+        monkeypatch.setattr(quota, "RESERVE_LEASES", 1)
+        assert next(consumer) is None
+        consumer.ack(running)
+        assert next(filter(None, consumer)).args == (1,)
+        consumer.close()
 
 
 def test_delays_retries_and_dead_letters(app):
