@@ -192,6 +192,17 @@ def test_a_line_wastes_at_most_the_room_of_its_waiters(new_scene):
     assert scene.per_window()[0] == 400 and scene.per_window()[1] >= 400 - 30
 
 
+def test_a_burst_of_new_callers_leaves_room_for_a_slow_waiter(new_scene):
+    scene = new_scene(3, 2)
+    scene.call(times=3)
+    scene.holds_responses.add(scene.call(label="waiter").name)
+    scene.advance(2.1)
+    scene.call(times=10, blocking=False)
+    scene.deliver_responses()
+    scene.advance(0.5)
+    assert scene.per_window() == [3, 3] and scene.order[-1] == "waiter"
+
+
 @pytest.mark.parametrize("end", ["timeout", "cancel", "kill"])
 def test_a_waiter_that_ends_passes_its_place_on(new_scene, end):
     scene = new_scene(1, 2)
@@ -228,6 +239,26 @@ def test_a_caller_whose_response_misses_its_window_is_counted_again(new_scene, o
     scene.deliver_responses()
     scene.advance(3)
     assert scene.order[-1] == "late" and max(scene.per_window()) == 2
+
+
+def test_a_window_that_was_reset_does_not_vouch_for_a_late_response_from_another(new_scene):
+    scene = new_scene(2, 1)
+
+    async def main(limit):
+        client = limit._client.root
+        hourly = AsyncRateLimit(client, "a", 2, 3600)
+        await hourly.acquire()
+        await client.delete(WINDOW)
+        await limit.acquire()
+        scene.holds_responses.add("p1")
+        await scene.acquire(hourly, "late")
+
+    scene.start(main)
+    scene.advance(1.2)
+    scene.call(times=2)
+    scene.deliver_responses()
+    scene.advance(2)
+    assert scene.order[-1] == "late" and scene.per_window()[-2:] == [2, 1]
 
 
 def test_a_call_without_a_wait_does_not_fail_at_the_end_of_a_window(new_scene):
