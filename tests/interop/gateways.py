@@ -58,7 +58,5 @@ class Gateways:
 def _first_line(process: subprocess.Popen[str]) -> str:
     assert process.stderr is not None
     line = process.stderr.readline()
-    if "passwords and tokens are sent unencrypted" in line:  # 0.14.0 warns of that on loopback too
-        line = process.stderr.readline()
     assert "listening on" in line, line
     return line

@@ -174,9 +174,9 @@ def test_a_rejection_does_not_settle_an_earlier_attempt(script):
     """The previous leader may have appended the first attempt, which can still be committed."""
     outcome = script.submit(put_something())
     script.response(script.next_attempt(), ResponseStatus.UNKNOWN)
-    script.response(script.next_attempt(), ResponseStatus.REFUSED, b"n3 runs an older version")
+    script.response(script.next_attempt(), ResponseStatus.INVALID, b"no request of kind 1 in this version")
     assert type(outcome.error) is zraft.OutcomeUnknown
-    assert "n3 runs an older version" in str(outcome.error)
+    assert "runs an older version" in str(outcome.error)
 
 
 @pytest.mark.parametrize("field", ["create_revision", "mod_revision", "version", "lease", "count"])

@@ -5,7 +5,6 @@ import pytest
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from zraft.protocol.codec import Op, Query, ResultCode, encode_command, pack_command
 from zraft.protocol.permissions import Permissions
-from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.txn_schema import Put
 
 
@@ -50,7 +49,7 @@ def test_it_is_part_of_the_state():
 def test_lower_levels_reject_it(level):
     user = User(level)
     code, text = send_grant(user, 1, 1000, False, "a:1")
-    assert (code, classify(text), user.machine.lease_count) == (ResultCode.BAD_COMMAND, Reason.OLD_LEVEL, 0)
+    assert (code, user.machine.lease_count) == (ResultCode.BAD_COMMAND, 0) and text.startswith("a grant takes")
 
 
 @pytest.mark.parametrize("options", [(False, ""), (False, b"a:1"), (False, "\u00f6" * 41), (False, "a", 1), (1, "a")])

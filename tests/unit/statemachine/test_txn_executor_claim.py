@@ -153,7 +153,7 @@ def test_it_is_not_a_query():
 def test_below_level_5_it_is_rejected_without_the_rest_of_its_batch(level):
     user = with_items(b"a", level=level)
     (_, text), _ = batch(user, command(CLAIM), (Op.SET, b"k", b""))
-    assert (text, classify(text)) == ("unknown operation 6 in a transaction", Reason.OLD_LEVEL)
+    assert text == "unknown operation 6 in a transaction"
     assert set(user.values()) == {b"q/items/a", b"k"}
 
 

@@ -85,7 +85,7 @@ def test_it_is_not_a_query(user):
 def test_below_level_4_it_is_rejected_without_the_rest_of_its_batch(level):
     user = User(level)
     _, results = user.raw(pack_batch(user.session, 1, 0, [command(b"n", 1), (Op.SET, b"a", b"v")]))
-    assert classify(decode_result(results[0])[1]) is Reason.OLD_LEVEL
+    assert decode_result(results[0])[1] == "unknown operation 5 in a transaction"
     assert user.values() == {b"a": b"v"}
 
 
