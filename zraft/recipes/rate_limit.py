@@ -3,9 +3,10 @@
 A window is the key `NAME/.window`, which counts admissions and expires after `per`. One transaction compares the count
 and raises it, so no failure can exceed the limit: at worst, it counts an admission that nobody uses.
 
-Callers that find no room line up for the lock `NAME/.waiters`. Only its holder watches the window, so a window's end
-wakes one waiter, and each admission the next. That takes a commit each, so a new caller passes the line if the window
-has room for it and for all waiters. The limit never depends on the line, so a waiter need not notice a lost lease.
+Callers that find no room line up for a lock under `NAME/.waiters/`. Only its holder watches the window, so a window's
+end wakes one waiter of each line, and each admission the next. That takes a few round trips, so a high rate has several
+lines, and a new caller passes them if the window has room for it and for all waiters. The limit never depends on the
+lines, so a waiter need not notice a lost lease.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from math import ceil
+from secrets import randbelow
 from typing import NamedTuple, Self
 
 from zraft.client import leases, txn
@@ -32,10 +35,13 @@ from zraft.recipes.locks.base import MAX_NAME_BYTES
 from zraft.recipes.naming import naming
 from zraft.recipes.waiting import Deadline, retrying
 
-WINDOW, WAITERS = b"/.window", b"/.waiters"
+WINDOW, WAITERS = b"/.window", b"/.waiters/"
 
 WAITER_TTL = 5.0
 """How long a killed waiter can hold up the line. It is shorter than a lock's, because a loss costs only the place."""
+
+LINE_RATE, MAX_LINES = 5, 256
+"""The admissions per second that one line must manage. Lines that are slower than the limit may never drain."""
 
 
 class _Attempt(NamedTuple):
@@ -64,7 +70,7 @@ class _RateLimit:
         """
         check_client(self, client, self._client_type)
         self._client, self._name = awaited(client), checked_key(name)
-        if len(self._name) > (longest := MAX_NAME_BYTES - len(self._client.prefix + WAITERS)):
+        if len(self._name) > (longest := MAX_NAME_BYTES - len(self._client.prefix + WAITERS + b"ff")):
             raise InvalidRequest(f"{type(self).__name__}: the name must be at most {longest} bytes long")
         self._title = title = title_of(self._name)
         self._limit = checked_limit(title, limit)
@@ -95,7 +101,7 @@ class _RateLimit:
     async def _attempt(self, deadline: Deadline, ahead: int | None, *leave: txn.Operation) -> _Attempt:
         """Count the caller if that leaves room for `ahead` others or, with None, if there is room and nobody waits."""
         name = self._name + WINDOW
-        window, line = txn.key(name), txn.prefix(self._name + WAITERS + b"/")
+        window, line = txn.key(name), txn.prefix(self._name + WAITERS)
         room = self._limit - (ahead or 0)
         # The version is the count, in a form that can be compared. An import resets it, so the value decides below.
         join = txn.txn([window.version < room], [txn.increment(name), *leave])
@@ -115,7 +121,8 @@ class _RateLimit:
         return _Attempt(lease, waiters.total, used, result.revision)
 
     async def _wait_in_line(self, deadline: Deadline) -> _Attempt | None:
-        place = Acquisition(self._client, Terms(self._name + WAITERS, WAITER_TTL), WRITER)
+        line = randbelow(min(MAX_LINES, ceil(self._limit / self._per / LINE_RATE)))
+        place = Acquisition(self._client, Terms(b"%s%s%02x" % (self._name, WAITERS, line), WAITER_TTL), WRITER)
         attempt = None
         try:
             is_first = await place._acquire(deadline, None)
@@ -173,7 +180,7 @@ class RateLimit(_RateLimit):
     """
 
     def acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait for an admission. Waiters are served in order of arrival.
+        """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
 
         Args:
             timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.
@@ -200,7 +207,7 @@ class AsyncRateLimit(_RateLimit):
     _client_type = AsyncClient
 
     async def acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait for an admission. Waiters are served in order of arrival.
+        """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
 
         Args:
             timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.

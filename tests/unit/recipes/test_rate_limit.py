@@ -58,7 +58,7 @@ def test_a_full_window_rejects_calls_without_a_change(client):
 
 
 def test_the_longest_name_can_wait(client):
-    limit = RateLimit(client, "a" * (MAX_NAME_BYTES - len(client.namespace_prefix + WAITERS)), 1, per=3600)
+    limit = RateLimit(client, "a" * (MAX_NAME_BYTES - len(client.namespace_prefix + WAITERS + b"ff")), 1, per=3600)
     assert [limit.acquire(), limit.acquire(0.05)] == [True, False]
 
 
@@ -82,7 +82,7 @@ def test_an_imported_window_keeps_its_count(client):
 
 
 def test_a_new_caller_takes_only_the_room_that_waiters_leave(client, other):
-    with Lock(other, "a/.waiters"):  # like a waiter that was killed
+    with Lock(other, "a/.waiters/00"):  # like a waiter that was killed
         assert admitted(RateLimit(client, "a", 1, per=3600)) == 0
         assert admitted(RateLimit(client, "a", 5, per=3600)) == 4
 

@@ -192,6 +192,25 @@ def test_a_line_wastes_at_most_the_room_of_its_waiters(new_scene):
     assert scene.per_window()[0] == 400 and scene.per_window()[1] >= 400 - 30
 
 
+def test_a_line_drains_although_the_limit_exceeds_the_rate_of_commits(new_scene):
+    """With 50 ms for each response, one line would admit about 7 callers a second, and grow for ever."""
+    scene = new_scene(60, 1)
+
+    async def burst_and_half_the_limit(limit):
+        async with asyncio.TaskGroup() as calls:
+            for count in [150, *[3] * 60]:
+                for _ in range(count):
+                    calls.create_task(scene.acquire(limit))
+                await asyncio.sleep(0.1)
+
+    program = scene.start(burst_and_half_the_limit)
+    for _ in range(130):
+        scene.deliver_responses()
+        scene.holds_responses.add(program.name)
+        scene.advance(0.05)
+    assert len(scene.admissions) >= 280 and max(scene.per_window()) <= 60
+
+
 def test_a_burst_of_new_callers_leaves_room_for_a_slow_waiter(new_scene):
     scene = new_scene(3, 2)
     scene.call(times=3)
