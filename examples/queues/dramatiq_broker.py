@@ -33,11 +33,14 @@ SHARE_SECONDS = 60
 
 
 def persist(write):
-    """Repeat a write until it succeeds. If a result or a retry raised, Dramatiq would still acknowledge its message."""
+    """Repeat a write until it succeeds. If a result or a retry raised, Dramatiq would still acknowledge its message.
+
+    A full quota does raise, because only acknowledgments free space.
+    """
     while True:
         try:
             return write()
-        except (zraft.Unavailable, zraft.OutcomeUnknown, zraft.QuotaExceeded, zraft.LeaseNotFound) as error:
+        except (zraft.Unavailable, zraft.OutcomeUnknown, zraft.LeaseNotFound) as error:
             log.warning("%s; trying again", error)
             time.sleep(1)
 
@@ -49,6 +52,12 @@ class ZraftBroker(dramatiq.Broker):
         super().__init__(middleware=middleware)
         self.client, self.options = client, options
         self.is_worker = False
+        self.running = threading.local()
+
+    def emit_before(self, signal, *args, **kwargs):
+        if signal == "process_message":
+            self.running.job = args[0].job
+        super().emit_before(signal, *args, **kwargs)
 
     def open_queue(self, queue_name):
         return Queue(self.client, f"dramatiq/{queue_name}", **self.options)
@@ -68,10 +77,15 @@ class ZraftBroker(dramatiq.Broker):
 
         self.declare_queue(message.queue_name)
         self.emit_before("enqueue", message, delay)
-        if self.is_worker:
-            persist(put)
-        else:
-            put()  # a web request should fail in an outage, not hang
+        try:
+            if self.is_worker:
+                persist(put)
+            else:
+                put()  # a web request should fail in an outage, not hang
+        except zraft.QuotaExceeded:
+            if job := getattr(self.running, "job", None):
+                persist(job.give_back)  # it runs again, so that its retry or the rest of its pipeline is not lost
+            raise
         self.emit_after("enqueue", message, delay)
         return message
 
@@ -156,4 +170,7 @@ class ZraftResults(ResultBackend):
             lease = self.shared_lease(ttl, time.monotonic() // SHARE_SECONDS)
             self.client.set(message_key, self.encoder.encode(result), lease=lease)
 
-        persist(store)
+        try:
+            persist(store)
+        except zraft.QuotaExceeded as error:
+            log.error("a result is lost: %s", error)

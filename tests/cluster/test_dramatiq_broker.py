@@ -164,6 +164,18 @@ def test_a_consumer_waits_while_a_quota_rejects_its_claims(monkeypatch):
         consumer.close()
 
 
+def test_a_backlog_that_fills_its_quota_drains(app):
+    """Neither a retry nor a result fits, and no space is freed until a message is acknowledged."""
+    app.square.send(0, failures=1)
+    for number in range(1, 4):
+        app.square.send(number)
+    app.tasks.root.set_quota(f"{app.folder.name}/", 1)
+    app.start_worker()
+    app.join()
+    assert app.starts() == [0, 0, 1, 2, 3] and app.queue.dead_letters.size() == 0
+    app.wait_for_log("a result is lost")
+
+
 def test_delays_retries_and_dead_letters(app):
     from dramatiq.results import ResultFailure
 
