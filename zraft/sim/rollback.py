@@ -13,9 +13,11 @@ from zraft.client import requests
 from zraft.node.offline.inspection import inspect_directory
 from zraft.node.offline.salvage import salvage
 from zraft.sim.checks.availability import leader_of, raft_of
+from zraft.sim.disk import SimDisk
 from zraft.sim.options import NO_SNAPSHOTS
 from zraft.sim.site import DATA_DIR, Site
 from zraft.sim.violation import Violation
+from zraft.storage.log import format as layout
 
 LOST_WRITES = 12  # more than the reverted nodes write, because a snapshot beyond the commit index shows no conflict
 SETTLE_US = 1_500_000
@@ -50,13 +52,26 @@ def revert_majority(site: Site, rng: Random) -> None:
     site.network.heal()
 
     machine = site.machines[intact]
+    loses_hints = rng.random() < 0.75  # with its commit hint, the node would notice the conflict again at each start
     for _ in range(3):
         site.advance(SETTLE_US)
         machine.crash(power=rng.random() < 0.5)
+        if loses_hints:
+            _lose_commit_hints(machine.disk)
         state = salvage(inspect_directory(Path(DATA_DIR), disk=machine.disk)).state
         if state.machine.revision < revision:
             raise Violation("a committed entry stays", f"{intact} has lost the writes up to revision {revision}")
         machine.start()
+
+
+def _lose_commit_hints(disk: SimDisk) -> None:
+    for path, data in disk.image().items():
+        if path.endswith(".wal") and (header := layout.decode_header(data[: layout.CHECKPOINT_START])):
+            identity = layout.identity_of(header.store_id, header.number)
+            if checkpoint := layout.decode_checkpoint(data[layout.CHECKPOINT_START : layout.DATA_START], identity):
+                bare = layout.encode_checkpoint(checkpoint._replace(commit_hint=None), identity)
+                head = data[: layout.CHECKPOINT_START] + bare
+                disk.damage(path, head.ljust(layout.DATA_START, b"\0") + data[layout.DATA_START :])
 
 
 def _write(site: Site, client: str, count: int) -> None:
