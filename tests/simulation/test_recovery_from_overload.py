@@ -47,6 +47,9 @@ class LoadedScene(SlowScene):
     def successes(self):
         return sum(error is None for client in self.clients for _, error in client.answers)
 
+    def failures(self):
+        return sum(error is not None for client in self.clients for _, error in client.answers)
+
     def offer(self, request, per_second, duration_ms):
         """Start calls at a steady rate. Return how many succeeded meanwhile, as a share of those."""
         before, count = self.successes(), per_second * duration_ms // 1000
@@ -57,8 +60,11 @@ class LoadedScene(SlowScene):
         return (self.successes() - before) / count
 
     def check_recovery(self, request, per_second):
+        """Writes finish in batches, so the share that `offer` returns varies by a tenth in a shorter time."""
         self.offer(request, per_second, RECOVERY_MS)
-        assert self.offer(request, per_second, 4_000) > 0.9
+        failures = self.failures()
+        assert self.offer(request, per_second, 8_000) > 0.9
+        assert self.failures() == failures
 
 
 def hang_disks(scene):
