@@ -53,15 +53,15 @@ async def test_every_method_requires_a_valid_token(rig, protocol, clock):
     directory.set_password(rig.folder, "other", "new")
     await rig.start(token_ttl_seconds=60)
     valid = await rig.login()
-    user, issued, ttl, signature = expired.split(".")
+    user, issued, signed_ttl = expired.split(".")
     refusals = {
         "": NO_USER,
         expired: INVALID_TOKEN,
         revoked: INVALID_TOKEN,
         PASSWORD: INVALID_TOKEN,
-        f"{user}.{int(issued) + 60_000}.{ttl}.{signature}": INVALID_TOKEN,
+        f"{user}.{int(issued) + 60_000}.{signed_ttl}": INVALID_TOKEN,
         expired.replace(".60_", ".0_"): INVALID_TOKEN,
-        f"{valid.partition('_')[0]}.{valid.rpartition('.')[2]}": INVALID_TOKEN,
+        f"{valid.partition('_')[0]}.{'0' * 64}": INVALID_TOKEN,
         f"{user}.é": INVALID_TOKEN,
         valid.replace(user, user_field("other"), 1): INVALID_TOKEN,
         valid[:-1]: INVALID_TOKEN,
