@@ -24,15 +24,15 @@ from zraft.client.durations import Duration, to_seconds
 from zraft.client.reprs import named_repr
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
-from zraft.client.waiting import finish
 from zraft.errors import Compacted, InvalidRequest, LeaseNotFound, LockTimeout, PermissionDenied
 from zraft.protocol.limits import MAX_TTL_MS, MIN_TTL_MS
-from zraft.recipes.adapters import awaited, check_client
+from zraft.recipes.adapters import awaited, check_client, public
 from zraft.recipes.counter_swaps import parse_count
 from zraft.recipes.locks.acquisition import WRITER, Acquisition, Terms
 from zraft.recipes.locks.arguments import checked_limit, title_of, wait_seconds
 from zraft.recipes.locks.base import MAX_NAME_BYTES
 from zraft.recipes.naming import naming
+from zraft.recipes.rate_limit_methods import AsyncRateLimitMethods, RateLimitMethods
 from zraft.recipes.waiting import Deadline, retrying
 
 WINDOW, WAITERS = b"/.window", b"/.waiters/"
@@ -81,7 +81,20 @@ class _RateLimit:
     def __repr__(self) -> str:
         return named_repr(self, self._name)
 
+    @public
     async def _acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+        """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
+
+        Args:
+            timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.
+            blocking: If false, do not wait for room.
+
+        Returns:
+            Whether the caller was admitted.
+
+        Raises:
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted.
+        """
         deadline = Deadline(wait_seconds(self._title, timeout, blocking))
         with naming("acquire", self._name):
             for late in count():
@@ -168,7 +181,7 @@ class _RateLimit:
         return self
 
 
-class RateLimit(_RateLimit):
+class RateLimit(RateLimitMethods, _RateLimit):
     """Admits at most `limit` calls in each window, across all processes. Threads or tasks may share it.
 
     A window begins with the first admission after the previous window, and lasts for `per`. Windows never overlap, but
@@ -179,21 +192,6 @@ class RateLimit(_RateLimit):
             send(message)
     """
 
-    def acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
-
-        Args:
-            timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.
-            blocking: If false, do not wait for room.
-
-        Returns:
-            Whether the caller was admitted.
-
-        Raises:
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted.
-        """
-        return finish(_RateLimit._acquire(self, timeout, blocking=blocking))
-
     def __enter__(self) -> Self:
         return self._begin_block(self.acquire(self._with_seconds))
 
@@ -201,25 +199,10 @@ class RateLimit(_RateLimit):
         pass
 
 
-class AsyncRateLimit(_RateLimit):
+class AsyncRateLimit(AsyncRateLimitMethods, _RateLimit):
     """`RateLimit` for `AsyncClient`."""
 
     _client_type = AsyncClient
-
-    async def acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
-
-        Args:
-            timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.
-            blocking: If false, do not wait for room.
-
-        Returns:
-            Whether the caller was admitted.
-
-        Raises:
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted.
-        """
-        return await _RateLimit._acquire(self, timeout, blocking=blocking)
 
     async def __aenter__(self) -> Self:
         return self._begin_block(await self.acquire(self._with_seconds))

@@ -1,7 +1,7 @@
 """Each public method is written out in a blocking and an async class, because editors read only the source.
 
-The clients' operations are generated. These tests keep the two alike, and check that both pass all their arguments to
-the shared implementation.
+Those that only call a shared implementation are generated. These tests keep the two alike, and check that both pass all
+their arguments on.
 """
 
 import ast
@@ -16,7 +16,7 @@ from unittest import mock
 import pytest
 
 import zraft
-from bin import generate_clients
+from bin import generate_methods
 from tests.docs.api_reference import members, own_classes
 from zraft import recipes
 from zraft.client.administration import AllOperations
@@ -35,16 +35,13 @@ OPERATIONS = members(AllOperations)
 OWN_DOCSTRINGS = {"Client.lease", "Client.transact", "Mirror.close", "Partitioner.run", "Queue.work", "Watch.close"}
 """The async versions of these behave differently. All others have a copy of the blocking method's docstring."""
 
-SHARED_COROUTINES = {
-    recipes.Counter: "add value",
-    recipes.Election: "campaign proclaim resign leader",
-    recipes.Item: "done give_back reject release",
-    recipes.Lock: "acquire release locked holders",
-    recipes.Mirror: "wait_for",
-    recipes.RateLimit: "acquire",
-    recipes.Party: "join leave members",
-    recipes.Queue: "put cancel purge size counts close",
-}
+GENERATED = [
+    (cls, name)
+    for cls in CLASSES
+    for base in cls.__mro__
+    if base.__module__.startswith("zraft.recipes.") and base.__module__.endswith("_methods")
+    for name in members(base)
+]
 
 
 def methods(cls):
@@ -90,10 +87,13 @@ def test_the_async_method_has_the_same_signature_and_docstring(cls, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("target", generate_clients.TARGETS, ids=lambda target: target.client)
-def test_the_generated_methods_are_current(target):
+@pytest.mark.parametrize(
+    "path", sorted(generate_methods.ROOT.glob("zraft/**/*_methods.py")), ids=lambda path: path.stem
+)
+def test_the_generated_methods_are_current(path):
     pytest.importorskip("ruff")
-    assert target.path.read_text("utf-8") == generate_clients.generate(target), "run bin/generate_clients.py"
+    expected = generate_methods.formatted(path, dict(generate_methods.modules())[path])
+    assert path.read_text("utf-8") == expected, "run bin/generate_methods.py"
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
@@ -114,18 +114,17 @@ def test_a_client_passes_every_argument_to_the_operation(cls, name):
     assert operation.bind(None, *steps.call_args.args, **steps.call_args.kwargs) == operation.bind(None, **arguments)
 
 
-@pytest.mark.parametrize(
-    ("cls", "name"),
-    [(each, name) for cls, names in SHARED_COROUTINES.items() for each in (cls, TWINS[cls]) for name in names.split()],
-)
+@pytest.mark.parametrize(("cls", "name"), GENERATED)
 def test_a_recipe_passes_every_argument_on_and_ignores_the_private_method_of_a_subclass(cls, name):
-    method, private = vars(cls)[name], "_leave" if name == "release" and hasattr(cls, "_leave") else f"_{name}"
+    method, private = vars(cls)[name], f"_{name}"
     base = next(each for each in cls.__mro__ if private in vars(each))
     signature = inspect.signature(vars(base)[private])
-    assert inspect.signature(method) == signature
+    assert inspect.signature(method).parameters == signature.parameters
+    assert (method.__doc__, method.__qualname__) == (vars(base)[private].__doc__, f"{cls.__name__}.{name}")
+    assert "return" in typing.get_type_hints(method)
 
     recipe, arguments = object.__new__(type("Subclass", (cls,), {private: None})), distinct_arguments(method)
-    with mock.patch.object(base, private, return_value=mock.sentinel.result) as shared:
+    with mock.patch.object(base, private, autospec=True, return_value=mock.sentinel.result) as shared:
         check_result(method, method(recipe, **arguments))
     assert signature.bind(*shared.call_args.args, **shared.call_args.kwargs) == signature.bind(recipe, **arguments)
 

@@ -56,7 +56,6 @@ def test_the_check_detects_violations(source, is_violation):
 
 
 def test_no_class_of_the_queue_uses_the_private_members_of_another():
-    """The exception is `_Queue._put` and the like, which the public methods of the two subclasses call."""
     found = [
         f"{path.name}:{node.lineno}: {ast.unparse(node)}"
         for path in sorted((PACKAGE / "recipes/queue").rglob("*.py"))
@@ -65,6 +64,6 @@ def test_no_class_of_the_queue_uses_the_private_members_of_another():
         and node.attr.startswith("_")
         and not node.attr.startswith("__")
         and node.attr != "_replace"  # of named tuples
-        and ast.unparse(node.value) not in ("self", "cls", "os", "sys", "_Queue", "_Item")
+        and ast.unparse(node.value) not in ("self", "cls", "os", "sys", "super()")
     ]
     assert found == []
