@@ -18,7 +18,9 @@ from zraft.client.waiting import finish
 
 class ElectionMethods:
     def campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait to become the leader. This ends the caller's lost turn, and waits for that of another thread or task.
+        """Wait to become the leader.
+
+        If this object has lost its leadership, this resigns first, or waits for the thread or task that led to do so.
 
         Args:
             value: What observers see while this candidate leads, such as its address.
@@ -71,7 +73,9 @@ class ElectionMethods:
 
 class AsyncElectionMethods:
     async def campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
-        """Wait to become the leader. This ends the caller's lost turn, and waits for that of another thread or task.
+        """Wait to become the leader.
+
+        If this object has lost its leadership, this resigns first, or waits for the thread or task that led to do so.
 
         Args:
             value: What observers see while this candidate leads, such as its address.

@@ -28,7 +28,7 @@ from zraft.errors import Compacted, InvalidRequest, LeaseNotFound, LockTimeout, 
 from zraft.protocol.limits import MAX_TTL_MS, MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, public
 from zraft.recipes.counter_swaps import parse_count
-from zraft.recipes.locks.acquisition import WRITER, Acquisition, Terms
+from zraft.recipes.locks.acquisition import WRITER, Acquisition, LockOptions
 from zraft.recipes.locks.arguments import checked_limit, title_of, wait_seconds
 from zraft.recipes.locks.base import MAX_NAME_BYTES
 from zraft.recipes.naming import naming
@@ -135,7 +135,7 @@ class _RateLimit:
 
     async def _wait_in_line(self, deadline: Deadline) -> _Attempt | None:
         line = randbelow(min(MAX_LINES, ceil(self._limit / self._per / LINE_RATE)))
-        place = Acquisition(self._client, Terms(b"%s%s%02x" % (self._name, WAITERS, line), WAITER_TTL), WRITER)
+        place = Acquisition(self._client, LockOptions(b"%s%s%02x" % (self._name, WAITERS, line), WAITER_TTL), WRITER)
         attempt = None
         try:
             is_first = await place._acquire(deadline, None)

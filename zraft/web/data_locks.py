@@ -8,7 +8,7 @@ from typing import Any
 
 from zraft.client.values import KeyValue
 from zraft.recipes.locks.acquisition import PARTITIONS
-from zraft.recipes.locks.holders import Line
+from zraft.recipes.locks.holders import Contenders
 from zraft.recipes.partitioner.api import MAX_COUNT
 from zraft.recipes.partitioner.assignment import Assignment, Claim, Registration
 from zraft.web.api import encode
@@ -24,18 +24,18 @@ View = dict[str, Any]
 async def list_locks(reader: DataReader, prefix: bytes, start: bytes) -> tuple[list[View], bytes | None]:
     """Return a page of locks and partitioners, and where the next one starts."""
     names = await reader.lock_names(prefix, start)
-    lines = await reader.lines(names[:PAGE_ROWS], LISTED_ROWS)
-    views = await asyncio.gather(*(_summary(reader, *each) for each in zip(names, lines, strict=False)))
+    locks = await reader.contenders(names[:PAGE_ROWS], LISTED_ROWS)
+    views = await asyncio.gather(*(_summary(reader, *each) for each in zip(names, locks, strict=False)))
     held = [view for view in views if view["total"]]  # the others were released since they were listed
     return held, names[PAGE_ROWS] + b"/" if len(names) > PAGE_ROWS else None
 
 
-async def _summary(reader: DataReader, name: bytes, line: Line) -> View:
+async def _summary(reader: DataReader, name: bytes, contenders: Contenders) -> View:
     if name.endswith(PARTITIONS):
         return (await _Partitioner.read(reader, name)).by_process()
-    if len(line.sharing()) == len(line.contenders) < line.total:  # more holders may follow
-        [line] = await reader.lines([name])
-    return _lock(name, line, slice(LISTED_ROWS))
+    if len(contenders.sharing()) == len(contenders.entries) < contenders.total:  # more holders may follow
+        [contenders] = await reader.contenders([name])
+    return _lock(name, contenders, slice(LISTED_ROWS))
 
 
 async def read_lock(reader: DataReader, name: bytes, offset: int) -> View:
@@ -43,32 +43,32 @@ async def read_lock(reader: DataReader, name: bytes, offset: int) -> View:
     page = slice(offset, offset + PAGE_ROWS)
     if name.endswith(PARTITIONS):
         return (await _Partitioner.read(reader, name)).by_partition(page)
-    [line] = await reader.lines([name])
-    return {**_lock(name, line, page), "listable": len(line.contenders)}
+    [contenders] = await reader.contenders([name])
+    return {**_lock(name, contenders, page), "listable": len(contenders.entries)}
 
 
-def _lock(name: bytes, line: Line, page: slice) -> View:
-    holders, waiters = line.split()
+def _lock(name: bytes, contenders: Contenders, page: slice) -> View:
+    holders, waiters = contenders.split()
     places = [(each, 0) for each in holders] + [(each, place) for place, each in enumerate(waiters, 1)]
-    rows = [{**_contender(line, entry), "waiter": place} for entry, place in places[page]]
-    return {"name": encode(name), "contenders": rows, "holders": len(holders), "total": line.total}
+    rows = [{**_contender(contenders, entry), "waiter": place} for entry, place in places[page]]
+    return {"name": encode(name), "contenders": rows, "holders": len(holders), "total": contenders.total}
 
 
-def _contender(line: Line, entry: KeyValue) -> View:
+def _contender(contenders: Contenders, entry: KeyValue) -> View:
     return {
         "key": encode(entry.key),
         "preview": encode(entry.value[:PREVIEW_BYTES]),
-        "process": encode(line.processes.get(entry.lease, "").encode()),
+        "process": encode(contenders.processes.get(entry.lease, "").encode()),
         "lease": str(entry.lease) if entry.lease else None,
-        "token": str(line.describe(entry).token),
+        "token": str(contenders.describe(entry).token),
     }
 
 
 class _Partitioner:
-    """The members and claims of a partitioner, each with its key. `line` is that of its party."""
+    """The members and claims of a partitioner, each with its key. `contenders` are those of its party."""
 
-    def __init__(self, name: bytes, line: Line, entries: list[KeyValue]) -> None:
-        self._name, self._line, self._total = name, line, len(entries)
+    def __init__(self, name: bytes, contenders: Contenders, entries: list[KeyValue]) -> None:
+        self._name, self._party, self._total = name, contenders, len(entries)
         parse = Assignment(name.removesuffix(PARTITIONS), 0, "").parse
         parsed = [(parse(*each, each.lease, each.create_revision, each.mod_revision), each) for each in entries]
         members = [(record, entry) for record, entry in parsed if isinstance(record, Registration)]
@@ -79,8 +79,8 @@ class _Partitioner:
 
     @classmethod
     async def read(cls, reader: DataReader, name: bytes) -> _Partitioner:
-        [line] = await reader.lines([name])
-        return cls(name, line, await reader.entries(name + b"/"))
+        [contenders] = await reader.contenders([name])
+        return cls(name, contenders, await reader.entries(name + b"/"))
 
     def by_process(self) -> View:
         """A claim can outlast its member's key, so its owner has a row without that too."""
@@ -88,14 +88,14 @@ class _Partitioner:
         for claim, entry in self._claims:
             owners.setdefault(claim.member, (entry, []))[1].append(claim.number)
         rows = [
-            {**_contender(self._line, entry), "token": None, "owned": _runs(numbers)}
+            {**_contender(self._party, entry), "token": None, "owned": _runs(numbers)}
             for entry, numbers in list(owners.values())[:LISTED_ROWS]
         ]
         unowned = sorted(set(range(min(self._count, MAX_COUNT))).difference(each.number for each, _ in self._claims))
         return {**self._view(rows), "processes": len(owners), "unowned": _runs(unowned)}
 
     def by_partition(self, page: slice) -> View:
-        rows = [{**_contender(self._line, entry), "partition": claim.number} for claim, entry in self._claims[page]]
+        rows = [{**_contender(self._party, entry), "partition": claim.number} for claim, entry in self._claims[page]]
         return {**self._view(rows), "listable": len(self._claims)}
 
     def _view(self, rows: list[View]) -> View:

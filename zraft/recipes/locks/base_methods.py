@@ -54,10 +54,12 @@ class LockMethods:
         return finish(super()._holders())
 
     def release(self) -> None:
-        """End the caller's turn or, if it has none, the holder's. During an outage, this continues in the background.
+        """Release the caller's acquisition or, if it has none, the holder's.
+
+        During an outage, this continues in the background.
 
         Raises:
-            LockBroken: The turn has ended, but it was lost before that, and the program had not noticed.
+            LockBroken: The lock is released, but it was lost before that, and the program had not noticed.
             InvalidRequest: There is nothing to release.
         """
         finish(super()._release())
@@ -102,10 +104,12 @@ class AsyncLockMethods:
         return await super()._holders()
 
     async def release(self) -> None:
-        """End the caller's turn or, if it has none, the holder's. During an outage, this continues in the background.
+        """Release the caller's acquisition or, if it has none, the holder's.
+
+        During an outage, this continues in the background.
 
         Raises:
-            LockBroken: The turn has ended, but it was lost before that, and the program had not noticed.
+            LockBroken: The lock is released, but it was lost before that, and the program had not noticed.
             InvalidRequest: There is nothing to release.
         """
         await super()._release()

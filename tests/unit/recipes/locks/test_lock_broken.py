@@ -44,7 +44,7 @@ async def campaigning(election, work):
         await election.resign()
 
 
-TURNS = {
+HOLDS = {
     "with": (AsyncLock, with_block),
     "release": (AsyncLock, by_hand),
     "semaphore": (lambda client, name, **options: AsyncSemaphore(client, name, 2, **options), with_block),
@@ -52,13 +52,13 @@ TURNS = {
     "run": (AsyncElection, AsyncElection.run),
     "resign": (AsyncElection, campaigning),
 }
-turns = pytest.mark.parametrize(("create", "take_turn"), TURNS.values(), ids=TURNS)
+holds = pytest.mark.parametrize(("create", "hold"), HOLDS.values(), ids=HOLDS)
 
 
-@turns
+@holds
 @pytest.mark.parametrize("cause", ["frozen", "deleted", "revoked last", "deleted last", "overwritten last"])
 @in_virtual_time
-async def test_an_unnoticed_loss_raises_and_the_turn_ends(node, create, take_turn, cause):
+async def test_an_unnoticed_loss_raises_and_the_acquisition_ends(node, create, hold, cause):
     async def work():
         if cause == "frozen":
             return node.block(FROZEN_SECONDS)
@@ -71,18 +71,18 @@ async def test_an_unnoticed_loss_raises_and_the_turn_ends(node, create, take_tur
 
     lock = create(node.client, "a")
     with pytest.raises(LockBroken, match="^lost the .* a, because its lease") as raised:
-        await take_turn(lock, work)
+        await hold(lock, work)
     assert await node.client.leases() == [] or cause in ("frozen", "deleted")
     assert await node.client.delete_prefix("a/") == (cause == "overwritten last") or cause == "frozen"
     assert not isinstance(raised.value, LockLost)
-    await take_turn(lock, lambda: asyncio.sleep(0))
+    await hold(lock, lambda: asyncio.sleep(0))
     assert await node.client.range("a/") == []
 
 
-@turns
+@holds
 @pytest.mark.parametrize("sign", ["lost", "acquisition", "fence", "on_lost"])
 @in_virtual_time
-async def test_a_loss_that_the_program_knows_does_not_raise(node, create, take_turn, sign):
+async def test_a_loss_that_the_program_knows_does_not_raise(node, create, hold, sign):
     async def work():
         node.block(FROZEN_SECONDS)
         if sign == "fence":
@@ -94,25 +94,25 @@ async def test_a_loss_that_the_program_knows_does_not_raise(node, create, take_t
 
     calls = []
     lock = create(node.client, "a", on_lost=(lambda: calls.append(1)) if sign == "on_lost" else None)
-    await take_turn(lock, work)
+    await hold(lock, work)
     await asyncio.sleep(1)
     assert len(calls) == (sign == "on_lost")
 
 
-@turns
+@holds
 @in_virtual_time
-async def test_a_cancellation_is_not_replaced(node, create, take_turn):
+async def test_a_cancellation_is_not_replaced(node, create, hold):
     async def work():
         node.block(FROZEN_SECONDS)
         raise asyncio.CancelledError
 
     with pytest.raises(asyncio.CancelledError):
-        await take_turn(create(node.client, "a"), work)
+        await hold(create(node.client, "a"), work)
 
 
-@turns
+@holds
 @in_virtual_time
-async def test_a_turn_after_a_cancellation_reports_its_loss_unless_it_is_canceled_too(node, create, take_turn):
+async def test_an_acquisition_after_a_cancellation_reports_its_loss_unless_it_is_canceled_too(node, create, hold):
     async def lose():
         node.block(FROZEN_SECONDS)
 
@@ -124,9 +124,9 @@ async def test_a_turn_after_a_cancellation_reports_its_loss_unless_it_is_cancele
         raise asyncio.CancelledError
     except asyncio.CancelledError:
         with pytest.raises(LockBroken):
-            await take_turn(create(node.client, "a"), lose)
+            await hold(create(node.client, "a"), lose)
         with pytest.raises(asyncio.CancelledError):
-            await take_turn(create(node.client, "b"), lose_and_cancel)
+            await hold(create(node.client, "b"), lose_and_cancel)
 
 
 @in_virtual_time

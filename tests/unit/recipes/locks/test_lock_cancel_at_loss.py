@@ -1,4 +1,4 @@
-"""`on_lost=task.cancel` cancels the turn that was lost, and never the next one."""
+"""`on_lost=task.cancel` cancels the acquisition that was lost, and never the next one."""
 
 import asyncio
 

@@ -25,7 +25,7 @@ def far(monkeypatch):
 
 @pytest.mark.parametrize("kind", KINDS)
 @in_virtual_time
-async def test_a_new_client_gets_a_free_turn(node, far, kind):
+async def test_a_new_client_gets_a_free_lock(node, far, kind):
     assert await KINDS[kind](node.client)(blocking=False)
 
 

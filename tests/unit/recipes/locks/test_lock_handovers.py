@@ -12,7 +12,7 @@ from zraft import InvalidRequest, LockLost
 from zraft.recipes import AsyncLock, AsyncSemaphore, Lock, Semaphore
 
 
-def test_a_job_that_has_lost_a_shared_lock_can_neither_write_nor_release_the_next_turn(client, on):
+def test_a_job_that_has_lost_a_shared_lock_can_neither_write_nor_release_the_next_acquisition(client, on):
     lock = Lock(client, "a")
     lock.acquire()
     lose(client, lock)
@@ -72,7 +72,7 @@ def test_a_thread_without_a_permit_cannot_choose_among_blocks(client, on):
         assert len(keys(client)) == 2
 
 
-def test_a_late_on_lost_cannot_release_the_next_turn(client):
+def test_a_late_on_lost_cannot_release_the_next_acquisition(client):
     def release_late():
         outcomes.put(None)
         may_release.get(timeout=60)

@@ -134,7 +134,7 @@ async def test_the_holder_must_release_a_lost_lock_before_it_acquires_again(worl
     lock = AsyncLock(world.client, "a", ttl=2)
     await wrap(lock.acquire())
     await break_lock(world.client, lock)
-    with pytest.raises(InvalidRequest, match="was lost, but that turn has not ended"):
+    with pytest.raises(InvalidRequest, match="was lost, but has not been released"):
         await wrap(lock.acquire())
     assert lock.lost
     await lock.release()
@@ -434,22 +434,22 @@ async def test_a_free_permit_is_found_behind_a_waiter_that_has_stalled(world):
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", sampled(["lock", "semaphore"], ["lock"]))
 @simulated
-async def test_traffic_per_turn_does_not_grow_with_waiters_or_other_keys(world, kind, monkeypatch):
+async def test_traffic_per_acquisition_does_not_grow_with_waiters_or_other_keys(world, kind, monkeypatch):
     sizes, take = [], world.program.take
     monkeypatch.setattr(world.program, "take", lambda node, frame: (sizes.append(len(frame)), take(node, frame)))
 
-    async def turn():
+    async def hold():
         async with KINDS[kind](world.client, ttl=600):
             await asyncio.sleep(0.01)
 
-    async def bytes_per_turn(waiters):
+    async def bytes_per_acquisition(waiters):
         sizes.clear()
-        await asyncio.gather(*(asyncio.Task(turn()) for _ in range(waiters)))
+        await asyncio.gather(*(asyncio.Task(hold()) for _ in range(waiters)))
         return sum(sizes) / waiters
 
-    few = await bytes_per_turn(20)
+    few = await bytes_per_acquisition(20)
     await world.client.set_many({f"a/{number}": "data" for number in range(100)})
-    assert await bytes_per_turn(200) < 1.5 * few
+    assert await bytes_per_acquisition(200) < 1.5 * few
 
 
 @simulated

@@ -1,4 +1,4 @@
-"""Releasing a lost turn does not wait out an outage, and still removes its key.
+"""Releasing a lost acquisition does not wait out an outage, and still removes its key.
 
 The leases of these nodes never expire, as in a cluster whose new leader has restarted their TTLs.
 """
@@ -25,7 +25,7 @@ KINDS = {
 
 
 async def holding(node, kind):
-    """Return a holder, and its methods that take and release a turn."""
+    """Return a holder, and its methods that take and release an acquisition."""
     create, take, release = KINDS[kind]
     holder = create(node.client, "a", ttl=TTL)
     await getattr(holder, take)()
@@ -62,7 +62,7 @@ async def test_the_release_is_quick_and_the_key_is_deleted_after_a_long_outage(n
 
 @pytest.mark.parametrize("kind", KINDS)
 @in_virtual_time
-async def test_a_turn_that_is_not_lost_waits_for_the_timeout_of_the_client(node, kind):
+async def test_an_acquisition_that_is_not_lost_waits_for_the_timeout_of_the_client(node, kind):
     _, _, release = await holding(node, kind)
     node.is_down = True
     assert await seconds_of(node, release) == pytest.approx(2, abs=0.05)
@@ -70,7 +70,7 @@ async def test_a_turn_that_is_not_lost_waits_for_the_timeout_of_the_client(node,
 
 @pytest.mark.parametrize("kind", KINDS)
 @in_virtual_time
-async def test_the_next_turn_of_the_object_survives_the_deletion(node, kind):
+async def test_the_next_acquisition_of_the_object_survives_the_deletion(node, kind):
     holder, take, release = await holding(node, kind)
     lost_key = holder.key
     await lose_in_an_outage(node, holder)

@@ -1,4 +1,4 @@
-"""What a program learns when a wait times out, a turn is lost, or a leader resigns."""
+"""What a program learns when a wait times out, an acquisition is lost, or a leader resigns."""
 
 import asyncio
 from datetime import timedelta

@@ -72,7 +72,7 @@ async def test_a_lost_hold_counts_only_while_it_fills_the_object(client):
         lose(client, lock)
         lose(client, semaphore)
         assert await enter_in_a_task(Lock(client, "a")) and await enter_in_a_task(semaphore)
-        with pytest.raises(InvalidRequest, match="that turn has not ended"):
+        with pytest.raises(InvalidRequest, match="has not been released"):
             await enter_in_a_task(lock)
 
 
@@ -98,10 +98,10 @@ def test_one_thread_hands_several_permits_to_background_jobs(client, on):
         assert len(keys(client)) == 2 - thread
 
 
-# ---- the lost turn of another thread -----------------------------------------------------------------------------
+# ---- the lost acquisition of another thread ----------------------------------------------------------------------
 
 
-def test_a_campaign_waits_until_another_thread_has_resigned_its_lost_turn(client, on):
+def test_a_campaign_waits_until_another_thread_has_resigned_its_lost_acquisition(client, on):
     election = Election(client, "a")
     election.campaign()
     lose(client, election)
@@ -112,7 +112,7 @@ def test_a_campaign_waits_until_another_thread_has_resigned_its_lost_turn(client
     assert on(0, election.campaign)
 
 
-def test_a_campaign_ends_the_lost_turn_of_a_thread_that_has_ended(client):
+def test_a_campaign_ends_the_lost_acquisition_of_a_thread_that_has_ended(client):
     election = Election(client, "a")
     with ThreadPoolExecutor(1) as pool:
         pool.submit(election.campaign).result()
@@ -120,13 +120,13 @@ def test_a_campaign_ends_the_lost_turn_of_a_thread_that_has_ended(client):
     assert election.campaign(timeout=30) and election.is_leader
 
 
-def test_a_waiter_outlasts_a_thread_that_keeps_its_lost_turn(client, on, monkeypatch):
+def test_a_waiter_outlasts_a_thread_that_keeps_its_lost_acquisition(client, on, monkeypatch):
     monkeypatch.setattr("zraft.recipes.locks.tickets.Deadline", lambda ttl: Deadline(0))
     lock = Lock(client, "a")
     lock.acquire()
     lose(client, lock)
     assert not on(0, lock.acquire, 0.1)
-    with pytest.raises(InvalidRequest, match="that turn has not ended"):
+    with pytest.raises(InvalidRequest, match="has not been released"):
         lock.acquire(0.1)
     lock.release()
     assert on(0, lock.acquire)

@@ -1,4 +1,4 @@
-"""Each turn ends exactly once, also if its wait is ended twice. If only the user can end it, a wait for it raises."""
+"""Each acquisition ends once, also if its wait is ended twice. If only the user can end it, a wait for it raises."""
 
 import asyncio
 from contextlib import suppress
@@ -29,7 +29,7 @@ async def test_a_wait_that_is_ended_and_canceled_leaves_no_key(node, kind, take,
 
 @pytest.mark.parametrize(("kind", "take", "end"), ENDED_FROM_OUTSIDE)
 @in_virtual_time
-async def test_a_wait_can_be_ended_while_its_lost_turn_is_still_being_deleted(node, kind, take, end):
+async def test_a_wait_can_be_ended_while_its_lost_acquisition_is_still_being_deleted(node, kind, take, end):
     async def take_again_after_a_loss():
         await getattr(contender, take)()
         node.is_down = True
@@ -85,7 +85,7 @@ async def test_a_campaign_waits_for_a_deposed_run_of_another_task(node):
 
 
 @in_virtual_time
-async def test_a_campaign_waits_until_another_task_has_resigned_its_lost_turn(node):
+async def test_a_campaign_waits_until_another_task_has_resigned_its_lost_acquisition(node):
     election = AsyncElection(node.client, "a", ttl=TTL)
     await election.campaign()
     await node.client.delete(election.key)
@@ -100,7 +100,7 @@ async def test_a_campaign_waits_until_another_task_has_resigned_its_lost_turn(no
 
 
 @in_virtual_time
-async def test_a_campaign_ends_the_lost_turn_of_a_task_that_has_ended(node):
+async def test_a_campaign_ends_the_lost_acquisition_of_a_task_that_has_ended(node):
     election = AsyncElection(node.client, "a", ttl=TTL)
     await asyncio.create_task(election.campaign())
     await node.client.delete(election.key)
@@ -116,7 +116,7 @@ async def test_an_acquire_from_on_lost_also_raises_behind_another_waiter(node):
     waiter = asyncio.create_task(lock.acquire())
     await node.client.delete(lock.key)
     await asyncio.sleep(1)
-    with pytest.raises(zraft.InvalidRequest, match="that turn has not ended"):
+    with pytest.raises(zraft.InvalidRequest, match="has not been released"):
         await again[0]
     await lock.release()
     assert await waiter
@@ -135,7 +135,7 @@ async def test_an_acquire_from_on_lost_without_a_release_raises_after_the_ttl(no
     await node.client.delete(lock.key)
     await asyncio.sleep(TTL - 0.5)
     assert not again[0].done()
-    with pytest.raises(zraft.InvalidRequest, match="a was lost, but that turn has not ended: call release"):
+    with pytest.raises(zraft.InvalidRequest, match="a was lost, but has not been released: call release"):
         await again[0]
     assert node.now < TTL + 1.5
 
@@ -146,7 +146,7 @@ async def test_a_lost_permit_is_reported_although_another_is_still_held(node):
     for _ in range(2):
         await asyncio.create_task(semaphore.acquire())
     await node.client.delete((await node.client.range("a/"))[0].key)
-    with pytest.raises(zraft.InvalidRequest, match="that turn has not ended"):
+    with pytest.raises(zraft.InvalidRequest, match="has not been released"):
         await asyncio.create_task(semaphore.acquire(3 * TTL))
 
 
