@@ -1,8 +1,8 @@
 """A client that writes, reads and watches until it is stopped.
 
-Usage: busy_client.py NAME ENDPOINTS. It writes keys under NAME/ and watches all keys. It confirms the first line on
-stdin with an empty one after its first call. The second line stops the writes, and is confirmed too. The third is a
-revision: once its watch reaches that revision, it prints its observations as JSON.
+Usage: busy_client.py NAME ENDPOINTS CROWD. It writes keys under NAME/ and watches all keys, as do CROWD more clients.
+It confirms the first line on stdin with an empty one after its first call. The second line stops the writes, and is
+confirmed too. The third is a revision: once all watches reach that revision, it prints its observations as JSON.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ class Observations:
         self.calls = 0
         self.slowest_seconds = 0.0
         self.changes: list[tuple[int, str, str]] = []
+        self.crowd: list[list[tuple[int, str, str]]] = []
 
     def note(self, began: float, what: str, result: object, expected: object) -> None:
         """Record a completed call."""
@@ -80,7 +81,22 @@ async def work_with_asyncio(name: str, endpoints: str, observations: Observation
 def watch_all(client: zraft.Client, observations: Observations) -> None:
     """Record every change to any key."""
     for change in client.watch("", prefix=True, since=0):
-        observations.changes.append((change.revision, change.key.decode(), (change.value or b"").decode()))
+        observations.changes.append(row(change))
+
+
+async def watch_in_a_crowd(endpoints: str, observations: Observations) -> None:
+    """Record every change once more for each client of the crowd."""
+
+    async def watch(changes: list[tuple[int, str, str]]) -> None:
+        async with zraft.AsyncClient(endpoints, TIMEOUT_SECONDS) as client:
+            async for change in await client.watch("", prefix=True, since=0):
+                changes.append(row(change))
+
+    await asyncio.gather(*map(watch, observations.crowd))
+
+
+def row(change: zraft.Change) -> tuple[int, str, str]:
+    return change.revision, change.key.decode(), (change.value or b"").decode()
 
 
 def start_thread(observations: Observations, call, *arguments) -> threading.Thread:
@@ -97,10 +113,12 @@ def start_thread(observations: Observations, call, *arguments) -> threading.Thre
     return thread
 
 
-def main(name: str, endpoints: str) -> None:
+def main(name: str, endpoints: str, crowd: str) -> None:
     observations = Observations()
+    observations.crowd = [[] for _ in range(int(crowd))]
     with zraft.Client(endpoints, TIMEOUT_SECONDS) as client:
         start_thread(observations, watch_all, client)
+        start_thread(observations, lambda *arguments: asyncio.run(watch_in_a_crowd(*arguments)), endpoints)
         threads = [
             start_thread(observations, work, name, endpoints),
             start_thread(observations, lambda *arguments: asyncio.run(work_with_asyncio(*arguments)), name, endpoints),
@@ -117,8 +135,9 @@ def main(name: str, endpoints: str) -> None:
         print(flush=True)
 
         last, deadline = int(sys.stdin.readline()), time.monotonic() + TIMEOUT_SECONDS
-        while (not observations.changes or observations.changes[-1][0] < last) and time.monotonic() < deadline:
-            time.sleep(PAUSE_SECONDS)
+        for changes in (observations.changes, *observations.crowd):
+            while (not changes or changes[-1][0] < last) and time.monotonic() < deadline:
+                time.sleep(PAUSE_SECONDS)
         print(json.dumps(vars(observations)), flush=True)
 
 
