@@ -48,7 +48,7 @@ def test_an_interrupted_bulk_command_reports_its_progress(client, monkeypatch, c
 
     client.txn = txn
     client.data[b"k"] = b"v"
-    monkeypatch.setattr("zraft.cli.client_commands.bulk.MAX_PUTS", 1)
+    monkeypatch.setattr("zraft.cli.client_commands.import_command.MAX_PUTS", 1)
     result = run_cli(*command, stdin='{"key": "a1", "value": "1"}\n{"key": "a2", "value": "1"}\n')
     assert result.exit_code in (3, 130)
     assert mentions(result.stderr, f"{command[0]} ... 1 key ... again")
@@ -164,7 +164,7 @@ def test_no_error_shows_a_value(client, command, text):
     [
         ("import", "import_file._parse", 2, "stdin: not enough memory ... one record per line"),
         ("txn", "txn.parse", 2, "stdin: not enough memory ... split"),
-        ("import", "bulk.check_keys", 1, "not enough memory"),
+        ("import", "import_command.check_keys", 1, "not enough memory"),
     ],
 )
 def test_a_lack_of_memory_is_an_error_of_one_line(client, monkeypatch, command, function, status, message):
