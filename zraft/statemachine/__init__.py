@@ -8,7 +8,7 @@ changes in a `write_set`, which `machine` then commits to the `store`.
 Where to find other mechanisms:
 
 - Applying several entries together: `statemachine/set_groups.py`.
-- Applying the end of a job without interpreting it: `statemachine/handover.py`.
+- Applying the end of a job without interpreting it: `statemachine/acknowledge_and_claim.py`.
 - Quotas, which are enforced when an entry is applied: `statemachine/quota.py`, `statemachine/prefix_quotas.py`,
   `statemachine/leases.py`, `actors/consensus/quotas.py`.
 - Scanning the usage of prefixes without a quota; `frontend`, which has the access list, adds who may write to each:

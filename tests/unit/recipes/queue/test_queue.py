@@ -198,7 +198,7 @@ async def test_workers_of_one_client_do_not_race_for_the_same_item(node, other, 
         assert count_commands(node.items) < 60 * 6
 
 
-async def test_cancelling_the_watching_worker_hands_over_to_the_next(node):
+async def test_the_next_worker_watches_after_the_watching_one_is_canceled(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         queue = AsyncQueue(client, "jobs", max_attempts=1)
         first, second = (asyncio.create_task(queue.take()) for _ in range(2))

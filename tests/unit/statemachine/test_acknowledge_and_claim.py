@@ -1,4 +1,4 @@
-"""The shortcut for handovers has the same results and leaves the same state as the general path."""
+"""The shortcut that acknowledges a job and claims the next has the same results and state as the general path."""
 
 from random import Random
 
@@ -10,31 +10,34 @@ from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batc
 from zraft.protocol.key_layout import claimed_item
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import encode_quota_entry
-from zraft.protocol.txn_schema import fields_of_handover
+from zraft.protocol.txn_schema import fields_of_acknowledge_and_claim
 from zraft.statemachine import capacity, machine, quota, write_set
-from zraft.statemachine.handover import as_handover
+from zraft.statemachine.acknowledge_and_claim import as_acknowledge_and_claim
 
 LEASES = [1, 2, 3]
 
 
 @pytest.fixture
 def recognized(monkeypatch):
-    """A list that grows with each handover that takes the shortcut."""
+    """A list that grows with each transaction that takes the shortcut."""
     found = []
 
     def recognize(writes, arguments):
-        if handover := as_handover(writes, arguments):
-            found.append(handover)
-        return handover
+        if parts := as_acknowledge_and_claim(writes, arguments):
+            found.append(parts)
+        return parts
 
-    monkeypatch.setattr(machine, "as_handover", recognize)
+    monkeypatch.setattr(machine, "as_acknowledge_and_claim", recognize)
     return found
 
 
-def handovers(user):
-    """Return the arguments of a handover for each claim."""
+def transactions(user):
+    """For each claim, return the arguments of the transaction that acknowledges its job and claims the next."""
     rows = user.query(Query.READ, 0, 1 << 20, b"q/claims/", b"q/claims0")[1]
-    return [fields_of_handover(b"q", claimed_item(key), key, created, lease) for key, _, created, _, _, lease in rows]
+    return [
+        fields_of_acknowledge_and_claim(b"q", claimed_item(key), key, created, lease)
+        for key, _, created, _, _, lease in rows
+    ]
 
 
 def variants(value):
@@ -61,29 +64,29 @@ def outcome(arguments, header=b""):
 def test_only_the_exact_form_takes_the_shortcut(recognized, monkeypatch):
     user = with_items(b"a", b"b")
     take(user)
-    (exact,) = handovers(user)
+    (exact,) = transactions(user)
     forms = [exact, *filter(None, variants(exact))]
     outcomes = list(map(outcome, forms))
     assert recognized[0] == (b"q", b"q/items/a", b"q/claims/a", LEASE) and len(recognized) == 1
-    monkeypatch.setattr(machine, "as_handover", lambda writes, arguments: None)
+    monkeypatch.setattr(machine, "as_acknowledge_and_claim", lambda writes, arguments: None)
     assert outcomes == list(map(outcome, forms))
 
 
-def test_a_handover_needs_permission():
+def test_acknowledge_and_claim_needs_permission():
     user = with_items(b"a", b"b")
     take(user)
-    result, _ = outcome(*handovers(user), Permissions("app", (b"app/",), ()).header)
+    result, _ = outcome(*transactions(user), Permissions("app", (b"app/",), ()).header)
     assert result[0] == ResultCode.BAD_COMMAND and "denied" in result[1]
 
 
-def test_a_handover_needs_level_5():
+def test_acknowledge_and_claim_needs_level_5():
     user = with_items(b"a", b"b", level=4)
     user.do(Op.TRANSACTION, (), ((1, b"q/claims/a", b"", LEASE, False),), ())
-    assert user.do(Op.TRANSACTION, *handovers(user)[0])[1] == "unknown operation 6 in a transaction"
+    assert user.do(Op.TRANSACTION, *transactions(user)[0])[1] == "unknown operation 6 in a transaction"
 
 
 @pytest.mark.parametrize("scope", ["store", "prefix"])
-def test_a_full_reserve_rejects_a_handover_whose_next_claim_is_larger(recognized, monkeypatch, scope):
+def test_a_full_reserve_rejects_the_transaction_if_the_next_claim_is_larger(recognized, monkeypatch, scope):
     monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 0)
     monkeypatch.setattr(quota, "MIN_PREFIX_RESERVE_BYTES", 0)
     user = with_items(b"a", b"b" * 2000)
@@ -93,7 +96,7 @@ def test_a_full_reserve_rejects_a_handover_whose_next_claim_is_larger(recognized
     else:
         user.raw(encode_quota_entry(b"q/", 1))
     before = user.values()
-    result = user.do(Op.TRANSACTION, *handovers(user)[0])
+    result = user.do(Op.TRANSACTION, *transactions(user)[0])
     assert result[0] == ResultCode.BAD_COMMAND and result[1].startswith(f"quota exceeded: the {scope}")
     assert len(recognized) == 1 and user.values() == before
 
@@ -118,7 +121,7 @@ def random_history(seed):
         user.raw(encode_quota_entry(b"q/", 6000))
     user.machine.set_quota(9000 if seed % 3 == 2 else 0)
     for number in range(1, 3000, 10):
-        held = handovers(user)
+        held = transactions(user)
         user.time_ms += rng.randrange(200)
         commands = [random_command(rng, held) for _ in range(rng.randint(1, 10))]
         results.append((user.raw(pack_batch(user.session, number, number - 1, commands)), user.machine.state_hash))
@@ -134,5 +137,5 @@ def test_random_histories_do_not_depend_on_the_shortcut(recognized, monkeypatch,
         monkeypatch.setattr(write_set, "_FULL_CAPACITY", capacity.Capacity())
     results = random_history(seed)
     assert len(recognized) > 20
-    monkeypatch.setattr(machine, "as_handover", lambda writes, arguments: None)
+    monkeypatch.setattr(machine, "as_acknowledge_and_claim", lambda writes, arguments: None)
     assert results == random_history(seed)

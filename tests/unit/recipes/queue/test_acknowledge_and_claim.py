@@ -6,8 +6,8 @@ from zraft.client import txn
 from zraft.client.namespace import full_request
 from zraft.client.values import key_value
 from zraft.protocol.codec import Op, pack_command
+from zraft.recipes.queue.acknowledge_and_claim import acknowledge_and_claim_request
 from zraft.recipes.queue.claimer import Use
-from zraft.recipes.queue.handover import handover_request
 
 ITEM, USE = b"q/items/1", Use(7, b"q/claims/1", 30)
 
@@ -17,7 +17,7 @@ ITEM, USE = b"q/items/1", Use(7, b"q/claims/1", 30)
 def test_the_request_and_its_result_equal_those_of_the_builders(prefix, outcome):
     operations = [txn.delete(ITEM), txn.delete(USE.key), txn.claim("q", USE.lease_id)]
     expected = full_request(prefix, txn.transaction(txn.txn(USE.exists, operations)))
-    request = handover_request(prefix, b"q", ITEM, USE.key, USE.token, USE.lease_id)
+    request = acknowledge_and_claim_request(prefix, b"q", ITEM, USE.key, USE.token, USE.lease_id)
     assert request._replace(convert=None) == expected._replace(convert=None)
     assert len({pack_command(1, 1, 0, Op.TRANSACTION, each.arguments) for each in (request, expected)}) == 1
 

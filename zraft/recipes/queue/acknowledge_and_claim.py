@@ -14,12 +14,14 @@ from zraft.client.txn import TxnResult
 from zraft.client.values import key_value
 from zraft.protocol.codec import Op
 from zraft.protocol.kinds import RequestKind
-from zraft.protocol.txn_schema import fields_of_handover
+from zraft.protocol.txn_schema import fields_of_acknowledge_and_claim
 
 
-def handover_request(prefix: bytes, queue: bytes, item: bytes, claim: bytes, token: int, lease: int) -> Request:
+def acknowledge_and_claim_request(
+    prefix: bytes, queue: bytes, item: bytes, claim: bytes, token: int, lease: int
+) -> Request:
     """Return the request, with full keys. The only result in its response is that of the claim."""
-    arguments = fields_of_handover(prefix + queue, prefix + item, prefix + claim, token, lease)
+    arguments = fields_of_acknowledge_and_claim(prefix + queue, prefix + item, prefix + claim, token, lease)
     return Request("txn", RequestKind.COMMAND, partial(_to_result, len(prefix)), b"", Op.TRANSACTION, arguments)
 
 
