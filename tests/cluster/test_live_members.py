@@ -266,7 +266,7 @@ def test_a_node_that_lost_its_disk_is_replaced_under_the_same_name(cluster):
 
 
 @pytest.mark.exclusive
-def test_leadership_is_handed_over_under_load(cluster):
+def test_leadership_is_transferred_under_load(cluster):
     """The longest time without an acknowledged write is under 100 ms (the median of 10 transfers).
 
     A leader aborts the transfer if its successor does not catch up within an election timeout. That is unavoidable
@@ -290,7 +290,7 @@ def test_leadership_is_handed_over_under_load(cluster):
             assert (cluster.leader().name != before) is is_done
     assert refusals <= 2, f"{refusals} of {TRANSFERS} were aborted"
     ordered = ", ".join(f"{gap * 1000:.0f}" for gap in sorted(gaps))
-    print(f"\nlongest pause of writes while leadership is handed over, ms: {ordered}")
+    print(f"\nlongest pause of writes while leadership is transferred, ms: {ordered}")
     assert statistics.median(gaps) < TRANSFER_GAP_SECONDS, ordered
 
 

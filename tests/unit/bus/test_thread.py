@@ -44,7 +44,7 @@ class Echo(Actor):
     """Echoes each batch as a Propose with (token, b"") per Appended. Special numbers trigger other behavior."""
 
     name = "echo"
-    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, LONG_WORK, DIE_NEXT = range(1001, 1009)
+    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, FLOOD_OTHER, LONG_WORK, DIE_NEXT = range(1001, 1009)
 
     def __init__(self, context):
         super().__init__(context)
@@ -68,7 +68,7 @@ class Echo(Actor):
             self.wakeup_ms = self.context.now_ms() + 5
         if message.sequence == self.WORK:
             time.sleep(0.002)
-        if message.sequence == self.HAND_OVER:
+        if message.sequence == self.FLOOD_OTHER:
             for _ in range(100):
                 self.context.send("other", Appended(self.WORK))
         if message.sequence == self.LONG_WORK:
@@ -178,8 +178,8 @@ def test_start_and_stop(bench):
 
 def test_a_backlog_does_not_starve_other_actors_in_the_thread(bench):
     bench.start_together("echo", "other")
-    bench.say(Echo.HAND_OVER)
-    assert bench.answer() == [Echo.HAND_OVER]
+    bench.say(Echo.FLOOD_OTHER)
+    assert bench.answer() == [Echo.FLOOD_OTHER]
     bench.say(1)
     worked = 0
     while (numbers := bench.answer()) != [1]:

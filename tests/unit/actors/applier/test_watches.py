@@ -252,7 +252,7 @@ def test_watchers_are_redirected_after_losing_leadership(scene):
     assert scene.responses() == []
 
 
-def test_the_redirects_of_watchers_precede_the_end_of_a_handover(scene):
+def test_the_redirects_of_watchers_precede_the_end_of_a_leadership_transfer(scene):
     """The node may exit as soon as the frontend has seen `HandedOver`."""
     scene.say(Watch((watch(1, 8, *ALL),)))
     run_batch(scene.applier, ("consensus", Watch((), "tcp://n2")), ("consensus", HandedOver()))
