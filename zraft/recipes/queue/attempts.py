@@ -13,8 +13,8 @@ def used_attempts(item: KeyValue, record: Record | None = None, max_attempts: in
     Usually every claim is an attempt. The item's version counts the claims under its present name, even if their
     workers crash, and its name has the count from before.
 
-    After a crash, the record counts instead, and only the attempts that have started. Otherwise a job that waits for
-    its turn, beside the one that kills their process, would lose attempts without running.
+    After a crash, the record counts instead, and only the attempts that have started. Otherwise a job that waits to
+    start, beside the one that kills their process, would lose attempts without running.
 
     Several crashes without a record are ambiguous. The later workers may have died before they could write one, and so
     before the job started. Or the job may have started without one: a quota can reject a record, and an item may have
