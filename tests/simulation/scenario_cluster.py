@@ -156,14 +156,14 @@ class Scene(Cluster):
         self.settling = True
         try:
             for _ in range(1_000):
-                busy = [name for name in chosen if self.turn(self.nodes[name], chosen)]
+                busy = [name for name in chosen if self.run_once(self.nodes[name], chosen)]
                 if not busy:
                     return
             raise AssertionError("the cluster does not come to rest")
         finally:
             self.settling = False
 
-    def turn(self, node: Node, senders: tuple[str, ...]) -> bool:
+    def run_once(self, node: Node, senders: tuple[str, ...]) -> bool:
         """Let a node receive, write and apply. Return whether there was anything to do."""
         packets = [packet for packet in self.network if packet.receiver == node.id and packet.sender in senders]
         if packets:

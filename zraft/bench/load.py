@@ -131,7 +131,7 @@ def _add_kinds(histograms: dict[str, Histogram], others: Mapping[str, Histogram]
 
 
 class Load:
-    """Generates one client's load. Call `begin`, then call `turn` until `is_done` returns true."""
+    """Generates one client's load. Call `begin`, then call `send_due` until `is_done` returns true."""
 
     def __init__(self, plan: Plan, core: ClientCore, clock: Callable[[], float]) -> None:
         self.plan = plan
@@ -179,7 +179,7 @@ class Load:
         reader = WatchReader(select(KEY_PREFIX, prefix=True), since, on_news)
         self._core.streams.add(reader.subscription)
 
-    def turn(self, now: float) -> float:
+    def send_due(self, now: float) -> float:
         """Send the requests that are due, and return the deadline for the next call."""
         plan = self.plan
         if now >= self._end and not plan.rate:
@@ -196,7 +196,7 @@ class Load:
         return due if due < self._end else now + TIMEOUT_SECONDS
 
     def _due(self) -> float:
-        # Clients take turns, so that their requests are spread evenly.
+        # Clients are staggered, so that their requests are spread evenly.
         return self._start + (self._next + self.plan.client / self.plan.clients) / self.plan.rate
 
     def is_done(self, now: float) -> bool:

@@ -28,7 +28,7 @@ class Worker:
         self.polling = ExactPolling(self.core, security=find_credentials(None))
         self.load = Load(plan, self.core, time.monotonic)
 
-    def turn(self, until: float) -> None:
+    def run_once(self, until: float) -> None:
         """Send queued requests, then wait for a response or for the time `until`."""
         self.polling.send()
         self.polling.wait(until)
@@ -51,19 +51,19 @@ class Worker:
                 pending += 1
                 self.core.submit(request, time.monotonic() + 2 * TIMEOUT_SECONDS, on_done)
                 request = next(wanted, None)
-            self.turn(time.monotonic() + 1)
+            self.run_once(time.monotonic() + 1)
         if failed:
             raise failed[0]
 
     def run(self, start: float) -> Outcome:
         load = self.load
         while time.monotonic() < start:
-            self.turn(start)
+            self.run_once(start)
         load.begin(start)
         now = start
         while not load.is_done(now):
-            until = load.turn(now)
-            self.turn(until)
+            until = load.send_due(now)
+            self.run_once(until)
             now = time.monotonic()
         return load.outcome
 
@@ -72,7 +72,7 @@ class Worker:
         deadline = time.monotonic() + 0.5
         self.core.close(deadline, lambda: closed.append(True))
         while not closed and time.monotonic() < deadline:
-            self.turn(deadline)
+            self.run_once(deadline)
         self.polling.close()
 
 

@@ -48,7 +48,7 @@ class Poller:
         del self._readers[descriptor]
 
     def mark_readable(self, descriptor: int) -> None:
-        """Call the reader in the next turn, even without a new event."""
+        """Call the reader in the next iteration of the loop, even without a new event."""
         self._marked[descriptor] = select.POLLIN
 
     def run_once(self, timeout_ms: int | None) -> None:

@@ -35,7 +35,7 @@ SWEEP_CPU_SHARE = 0.02  # with thousands of connections, sweeps become less freq
 QUIET_CPU_SECONDS = 0.01
 """Receiving takes CPU time, so little can have arrived while the whole process has used less than this."""
 QUIET_SWEEP_SECONDS = 0.5  # the longest pause between sweeps of a quiet process, for the limits that depend on time
-REQUESTS_PER_TURN = 64
+REQUESTS_PER_ITERATION = 64
 
 log = logging.getLogger(__name__)
 
@@ -145,7 +145,7 @@ class Gatekeeper:
                 return
 
     def _read_requests(self) -> None:
-        for request in islice(iter(self._zap.receive, None), REQUESTS_PER_TURN):
+        for request in islice(iter(self._zap.receive, None), REQUESTS_PER_ITERATION):
             if self._authenticator is None:
                 self._entrances[request.domain].waiting.append(request)
             else:

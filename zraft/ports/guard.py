@@ -38,7 +38,7 @@ FULL_ACCEPT_QUEUE = 1
 FULL_SECONDS = 2.0
 
 STALL_CHECK_SECONDS = 1.0
-EVENTS_PER_TURN = 64  # the actor may be waiting for the lock, and the other port for its turn
+EVENTS_PER_ITERATION = 64  # the actor may be waiting for the lock, and the other port to be served
 
 _EVENT = struct.Struct("=Hi")  # event type and descriptor
 _EVENTS = zmq.EVENT_LISTENING | zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
@@ -128,7 +128,7 @@ class Guard:
     def read_events(self) -> bool:
         """Handle new and closed connections. Return whether none are left."""
         with self._lock:
-            for _ in range(EVENTS_PER_TURN):
+            for _ in range(EVENTS_PER_ITERATION):
                 if not is_readable(self.monitor):
                     return True
                 self._on_event(*_EVENT.unpack(self.monitor.recv_multipart()[0]))

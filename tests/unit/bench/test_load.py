@@ -35,7 +35,7 @@ class FakeStore:
         load = Load(plan, self, lambda: self.now)
         load.begin(START)
         while not load.is_done(self.now):
-            load.turn(self.now)
+            load.send_due(self.now)
             self.now += 0.001
             due = [on_done for at, on_done in self.open if at <= self.now]
             self.open = [(at, on_done) for at, on_done in self.open if at > self.now]
@@ -82,14 +82,14 @@ def test_latency_is_measured_from_the_scheduled_time():
     load = Load(PLAN._replace(rate=1000.0, warm_up_s=0.0), store, lambda: store.now)
     load.begin(START)
     store.now = START + 1.0
-    load.turn(store.now)
+    load.send_due(store.now)
     for _, on_done in store.open:
         on_done(1, None)
     assert 999 <= load.outcome.latencies["put"].count <= 1001
     assert abs(load.outcome.latencies["put"].mean_us() - 500_000) < 2_000
 
 
-def test_clients_take_turns():
+def test_clients_are_staggered():
     stores = [FakeStore(ten_ms) for _ in range(2)]
     for number, store in enumerate(stores):
         store.run(PLAN._replace(rate=50.0, client=number, clients=2))

@@ -51,8 +51,8 @@ class BusyLeader(QueueingNode):
         for core in self.cores:
             call(core)
 
-    def _turn(self, core):
-        super()._turn(core)
+    def _run_once(self, core):
+        super()._run_once(core)
         if core._route.is_searching:
             self.searches.add(core)
 

@@ -127,7 +127,7 @@ class QueueingNode:
     def at(self, time, action, *arguments):
         heapq.heappush(self._events, (time, next(self._order), action, arguments))
 
-    def _turn(self, core):
+    def _run_once(self, core):
         core.tick(self.now)
         for outgoing in core.frames_to_send(self.now):
             self.at(self.now + self.round_trip / 2, self._on_frame, core, outgoing.endpoint, outgoing.frame)
@@ -141,7 +141,7 @@ class QueueingNode:
     def _wake(self, core):
         if self._wakeups[core] == self.now:
             self._wakeups[core] = inf
-            self._turn(core)
+            self._run_once(core)
 
     def _deliver(self, core, endpoint, frame):
         core.on_frame(endpoint, frame, self.now)

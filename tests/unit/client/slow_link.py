@@ -108,7 +108,7 @@ class SlowLink:
 
     def run_until(self, is_done, within=1000.0):
         began = self.now
-        self._turn()
+        self._run_once()
         while not is_done():
             assert self.now < began + within, "it did not happen"
             wakeup = self.core.next_wakeup(self.now)
@@ -116,7 +116,7 @@ class SlowLink:
             self.now = min(wakeup or inf, self._events[0][0] if self._events else inf)
             while self._events and self._events[0][0] <= self.now:
                 heapq.heappop(self._events)[2]()
-            self._turn()
+            self._run_once()
         return self.now - began
 
     def _at(self, time, action):
@@ -124,7 +124,7 @@ class SlowLink:
 
     # ---- the client's side
 
-    def _turn(self):
+    def _run_once(self):
         self.core.tick(self.now)
         for endpoint in self.core.dropped_endpoints():
             self._connections.pop(endpoint, None)

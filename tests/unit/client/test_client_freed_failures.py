@@ -152,7 +152,7 @@ async def fails_cleanly(client, call, expected=zraft.ZraftError):
     has_failed = await caller(data)
     del data
     deadline = time.monotonic() + PATIENT_SECONDS
-    while reference() is not None:  # the client's thread, or this turn of the loop, may still have the response
+    while reference() is not None:  # the client's thread, or this iteration of the loop, may still have the response
         assert time.monotonic() < deadline, "the caller's variables are still in memory"
         await asyncio.sleep(0.001)
     return has_failed

@@ -46,9 +46,9 @@ def test_a_quiet_process_is_still_swept_for_the_limits_that_depend_on_time(quiet
         eventually(lambda: quiet.sweeps >= 2)
 
 
-def test_events_that_one_turn_leaves_behind_do_not_wait_for_a_sweep(scene, quiet, monkeypatch):
+def test_events_that_one_iteration_leaves_behind_do_not_wait_for_a_sweep(scene, quiet, monkeypatch):
     guard = scene.port._guard
-    monkeypatch.setattr("zraft.ports.guard.EVENTS_PER_TURN", 1)
+    monkeypatch.setattr("zraft.ports.guard.EVENTS_PER_ITERATION", 1)
     with guard._lock:  # so that the events pile up
         for _ in range(8):
             assert scene.raw().recv(1)

@@ -227,11 +227,11 @@ def test_filtered_changes_do_not_extend_the_timeout(scene):
 def test_scans_without_matches_are_bounded(scene, monkeypatch):
     monkeypatch.setattr(watches, "MAX_CHANGES", 7)
     scene.say(Watch(tuple(changes(token, token, False, False, False, True) for token in range(4))))
-    turns = 1
+    iterations = 1
     while scene.applier.watches.next_ms == 0:
         scene.wake()
-        turns += 1
-    assert (turns, answers(scene), len(scene.applier.watches)) == (3, {}, 4)
+        iterations += 1
+    assert (iterations, answers(scene), len(scene.applier.watches)) == (3, {}, 4)
 
 
 def test_a_changes_query_for_a_future_revision_reports_the_current_one(scene):

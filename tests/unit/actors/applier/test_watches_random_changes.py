@@ -90,7 +90,7 @@ def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
     idle = list(watchers)
     now_ms = 0
 
-    def turn():
+    def run_once():
         for token, status, body in watches.respond(store.machine, now_ms):
             assert status == ResponseStatus.OK
             watchers[token].take(body)
@@ -103,10 +103,10 @@ def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
             idle.remove(watcher)
             assert watches.add([watcher.request()]) == []
         now_ms += rng.choice([0, 10, WATCH_MS // 3])
-        turn()
+        run_once()
     while len(watches):
         now_ms += WATCH_MS
-        turn()
+        run_once()
     for watcher in watchers:
         assert watcher.received == watcher.wanted(store.changes), (watcher.start, watcher.end, watcher.details)
     assert sum(len(watcher.received) for watcher in watchers) > 100

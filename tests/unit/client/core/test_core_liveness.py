@@ -156,7 +156,7 @@ class Simulation:
         while True:
             while self.network and self.network[0].at <= self.now:
                 self._deliver(heapq.heappop(self.network))
-            self._turn()
+            self._run_once()
             if outcome is not None and outcome.times:
                 return
             instants = [frame.at for frame in self.network[:1]] + [self.now + 0.05]
@@ -168,7 +168,7 @@ class Simulation:
                 return
             self.now = min(end, *instants)
 
-    def _turn(self):
+    def _run_once(self):
         core = self.core
         for endpoint in core.blocked_endpoints():
             if self.nodes[endpoint].is_up:

@@ -385,17 +385,17 @@ def test_discovery_moves_on_from_an_unreachable_node():
 def test_an_idle_client_rarely_wakes_while_all_nodes_are_down():
     script = with_members(A, B, C)
     script.down = {A, B, C}
-    turns = 0
-    turn = script._turn
+    iterations = 0
+    run_once = script._run_once
 
     def counted():
-        nonlocal turns
-        turns += 1
-        return turn()
+        nonlocal iterations
+        iterations += 1
+        return run_once()
 
-    script._turn = counted
+    script._run_once = counted
     script.sent(after=120.0)
-    assert turns < 4 * 120 / ASK_AGAIN_SECONDS
+    assert iterations < 4 * 120 / ASK_AGAIN_SECONDS
 
 
 @pytest.mark.parametrize(

@@ -189,14 +189,14 @@ def test_unreachable_nodes_are_retried_with_backoff_until_the_deadline():
     script.down = {A, B, C}
     outcome = script.set(timeout=2.0)
     attempts = 0
-    turn = script._turn
+    run_once = script._run_once
 
     def counted():
         nonlocal attempts
         attempts += 1
-        return turn()
+        return run_once()
 
-    script._turn = counted
+    script._run_once = counted
     script.sent(after=1.9)
     assert 20 < attempts < 400
     assert outcome.times == 0

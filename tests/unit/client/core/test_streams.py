@@ -68,7 +68,7 @@ def test_one_request_yields_many_responses_and_the_next_continues_after_them(scr
     assert (asked(script.next_attempt()), read(reader), reader.revision) == ((STREAM, 14), [], 14)
 
 
-def test_a_mere_batch_needs_no_turn_of_the_core(script):
+def test_a_mere_batch_needs_no_iteration_of_the_loop(script):
     reader, attempt = streaming(script)
     wakeup = script.core.next_wakeup(script.now)
     script.now += 0.01

@@ -91,7 +91,7 @@ async def test_only_an_idle_client_moves_its_timer_to_a_later_time(is_busy):
 
 
 @pytest.mark.parametrize(("is_sent", "ticks"), [(True, 1), (False, 2)])
-async def test_only_a_failed_send_causes_a_second_turn(monkeypatch, is_sent, ticks):
+async def test_only_a_failed_send_causes_a_second_iteration(monkeypatch, is_sent, ticks):
     alarm, frames = Alarm(), iter(["frame"])
     monkeypatch.setattr(alarm, "frames_to_send", lambda now: frames)
     monkeypatch.setattr(Sockets, "send", lambda *_: is_sent)
@@ -100,7 +100,7 @@ async def test_only_a_failed_send_causes_a_second_turn(monkeypatch, is_sent, tic
 
 
 @pytest.mark.parametrize("needs", [[False], [False, False], [True, False], [False, True]], ids=str)
-async def test_frames_cause_a_turn_if_any_of_them_needs_one(monkeypatch, needs):
+async def test_frames_cause_an_iteration_if_any_of_them_needs_one(monkeypatch, needs):
     alarm, frames = Alarm(), list(needs)
     sockets = alarm.runner._sockets
     sockets.by_endpoint["node"] = SimpleNamespace(getsockopt=lambda _: POLLIN if frames else 0)
