@@ -1,4 +1,4 @@
-"""Overload control: what may be admitted, queued and in flight, and whose turn it is. It does no I/O.
+"""Overload control: what may be admitted, queued and in flight, and who is served next. It does no I/O.
 
 Start with `limits`, which lists the limits that depend on each other, in the order in which a request meets them.
 

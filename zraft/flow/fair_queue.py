@@ -26,7 +26,7 @@ def lane_of(token: int) -> int:
 
 
 class FairQueue:
-    """A set of request tokens. Lanes take turns of `quantum` work units, and each is served in arrival order."""
+    """A set of request tokens. Each lane gets `quantum` work units per round, and is served in arrival order."""
 
     def __init__(self, quantum: int, lane_of: Callable[[int], Hashable] = lane_of) -> None:
         self._quantum, self._lane_of = quantum, lane_of
@@ -64,7 +64,7 @@ class FairQueue:
         return next(iter(self._lanes[lane]))
 
     def charge(self, token: int, units: int) -> None:
-        """Record work for the token's lane, which skips turns if it has exceeded its share."""
+        """Record work for the token's lane, which skips rounds if it has exceeded its share."""
         lane = self._lane_of(token)
         if lane in self._spent:
             self._spent[lane] += units

@@ -1,4 +1,4 @@
-"""Decides when each command gets its turn, so that connections share the write path fairly.
+"""Decides when each command is sent, so that connections share the write path fairly.
 
 Commands pass straight through until the `WriteWindow` is full. Then they wait in a `FairQueue`, where a connection has
 one lane for lease renewals and one for all other commands. Each lane keeps its order. A lane with very little
@@ -42,7 +42,7 @@ class WriteScheduler:
         self.window = WriteWindow()
         self.queued: dict[int, _Command] = {}
         queued = self.queued  # a reference to `self` would be a cycle, which a node never collects
-        self._turns = FairQueue(limits.WRITE_QUANTUM, lambda token: queued[token].lane)
+        self._fair_queue = FairQueue(limits.WRITE_QUANTUM, lambda token: queued[token].lane)
         self._sent: dict[int, _Command] = {}
         self.held: set[int] = set()  # a subset of `_sent`; see `on_held`
         self._in_flight = 0
@@ -83,9 +83,9 @@ class WriteScheduler:
     def take_due(self, now_ms: int) -> Iterator[int]:
         """Dequeue tokens until the window is full. The last command may exceed it."""
         while self.queued and self._in_flight < self.window.size:
-            token = self._turns.first()
+            token = self._fair_queue.first()
             cost = self.queued[token].cost
-            self._turns.charge(token, cost)
+            self._fair_queue.charge(token, cost)
             self._send(token, self._unqueue(token), cost, now_ms)
             yield token
 
@@ -119,12 +119,12 @@ class WriteScheduler:
         lane, cost = command.lane, command.cost
         lane.queued += 1
         self.queued[token] = command
-        self._turns.add(token)
+        self._fair_queue.add(token)
         if lane.queued == 1:  # in advance, because the queue forgets what a lane owes once it is empty
-            self._turns.charge(token, cost if lane.cost > cost else min(cost, limits.MAX_FIRST_COST))
+            self._fair_queue.charge(token, cost if lane.cost > cost else min(cost, limits.MAX_FIRST_COST))
 
     def _unqueue(self, token: int) -> _Command:
-        self._turns.discard(token)
+        self._fair_queue.discard(token)
         command = self.queued.pop(token)
         command.lane.queued -= 1
         return command

@@ -52,7 +52,7 @@ class QueueingNode:
     It prefers renewals to other calls, and those to long reads.
 
     Attributes:
-        commit_seconds: How long a response takes after its turn, as for a distant quorum. Such waits overlap.
+        commit_seconds: How long a response takes after its call has run, as for a distant quorum. Such waits overlap.
         sync_seconds: A response also waits for the sync in progress, and then for its own, as with group commit.
         has_batches: Whether the calls of one frame get their responses together, as real writes do.
         jitter: The cost of each call varies by up to this fraction.

@@ -86,7 +86,7 @@ class FairQueue:
     """The rules in the docstring of `scheduler`, with all totals recomputed from a list of commands."""
 
     def __init__(self, size):
-        self.size, self.commands, self.turns = size, {}, []  # [lane, cost spent]
+        self.size, self.commands, self.slots = size, {}, []  # [lane, cost spent]
 
     def cost(self, lane):
         return sum(each.cost for each in self.commands.values() if each.lane == lane)
@@ -110,19 +110,19 @@ class FairQueue:
         elif not queued and self.in_flight() < self.size:
             self.send(command, cost, now_ms)
         else:
-            self.turns = [turn for turn in self.turns if any(each.lane == turn[0] for each in queued)]
-            if all(each != lane for each, _ in self.turns):
-                self.turns.append([lane, cost if before else min(cost, MAX_FIRST_COST)])
+            self.slots = [slot for slot in self.slots if any(each.lane == slot[0] for each in queued)]
+            if all(each != lane for each, _ in self.slots):
+                self.slots.append([lane, cost if before else min(cost, MAX_FIRST_COST)])
         return command.sent_ms is not None
 
     def take_due(self, now_ms):
         while self.queued() and self.in_flight() < self.size:
-            lane, spent = self.turns.pop(0)
+            lane, spent = self.slots.pop(0)
             commands = [each for each in self.queued() if each.lane == lane]
             if commands and spent >= WRITE_QUANTUM:
-                self.turns.append([lane, spent - WRITE_QUANTUM])
+                self.slots.append([lane, spent - WRITE_QUANTUM])
             elif commands:
-                self.turns.insert(0, [lane, spent + commands[0].cost])
+                self.slots.insert(0, [lane, spent + commands[0].cost])
                 self.send(commands[0], commands[0].cost, now_ms)
                 yield commands[0].token
 

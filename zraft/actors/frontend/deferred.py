@@ -1,7 +1,7 @@
 """Makes reads and watches wait while there is no room for their responses.
 
 One large value for a thousand clients does not fit in memory a thousand times. So a response without room is discarded,
-and its request stays pending. When its turn comes, room for the known size is reserved and the request runs again.
+and its request stays pending. When it is next, room for the known size is reserved and the request runs again.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ Queues = OrderedDict[bytes, OrderedDict[int, None]]
 
 
 class DeferredReads:
-    """The requests that wait for room. Connections take turns, and each is served in order.
+    """The requests that wait for room. Connections are served round robin, and each one's requests in order.
 
     Requests with small responses are queued separately, because they wait only for their own connection.
 
     Args:
-        run_again: Called with the token of each request whose turn has come.
+        run_again: Called with the token of each request for which room has been reserved.
 
     Attributes:
         waiting: The room that each waiting request needs, by token.

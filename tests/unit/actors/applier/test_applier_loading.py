@@ -249,7 +249,7 @@ def test_snapshots_are_read_in_bounded_chunks():
     assert ask == ReadSnapshot("", 0, 0, LOAD_BYTES)
 
 
-def test_large_reads_and_a_snapshot_take_turns():
+def test_large_reads_and_a_snapshot_are_interleaved():
     """Both share the actor's single wakeup timer."""
     scene = ApplierHarness().begin()
     big = encode_command(2, 1, 0, Op.SET, b"k", bytes(1_000_000))

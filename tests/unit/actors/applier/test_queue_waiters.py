@@ -149,7 +149,7 @@ def test_items_spread_evenly_whatever_their_period(leader, pause_ms):
 
 @pytest.mark.parametrize("items", [1, 2, 9])
 @pytest.mark.parametrize("position", [0, 1, 2, 9, 10, 73, 74, 199])
-def test_one_live_client_among_200_claims_within_1500_ms_wherever_its_turn_is(leader, position, items):
+def test_one_live_client_among_200_claims_within_1500_ms_wherever_it_is_in_the_round(leader, position, items):
     clients = Clients(leader, 200)
     live = sorted(clients.names, key=lambda name: lane_of(next_token(0, name)), reverse=True)[position]
     clients.frozen = set(clients.names) - {live}

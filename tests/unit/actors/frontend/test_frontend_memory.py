@@ -163,7 +163,7 @@ def test_a_client_that_does_not_read_leaves_room_for_the_others(spare_mib):
     assert 0 < len(scene.running) <= FIT // 2, "its reservations count too"
 
 
-def test_connections_take_turns():
+def test_connections_are_served_round_robin():
     scene, _ = full_scene(waiting=0)
     for client in (b"a", b"a", b"a", b"b"):
         scene.request([client])

@@ -117,7 +117,7 @@ def test_connections_get_equal_shares_of_cost(scene):
     quarter = write(32 * 1024)
     first = flood(scene, [LARGE] * 40) + flood(scene, [quarter] * 80, client=B)
     leads = list(accumulate(estimate(body).cost * (1 if body == LARGE else -1) for body in drain(scene, first)[2:92]))
-    assert max(map(abs, leads)) < limits.WRITE_QUANTUM + estimate(LARGE).cost, "neither is ever ahead by over a turn"
+    assert max(map(abs, leads)) < limits.WRITE_QUANTUM + estimate(LARGE).cost, "neither is ever ahead by over a round"
 
 
 @pytest.mark.parametrize("actor", ["consensus", "applier"])
