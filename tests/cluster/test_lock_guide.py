@@ -90,8 +90,8 @@ def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(clus
 def test_a_candidate_campaigns_again_after_each_loss_and_stops_cleanly(cluster, start, number):
     service = start("shop.standby")
     with cluster.client() as client:
-        for turn in (1, 2, 3):
-            eventually(f"turn {turn} has begun", lambda turn=turn: service.log().count("leading") == turn, 60)
+        for count in (1, 2, 3):
+            eventually(f"it has won {count} times", lambda count=count: service.log().count("leading") == count, 60)
             assert client.delete_prefix("locks/primary/") == 1
         eventually("it leads again", lambda: service.log().count("leading") == 4, 60)
         standby = start("shop.standby")

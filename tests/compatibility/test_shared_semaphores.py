@@ -22,7 +22,7 @@ def work(stop, folder, kind):
             time.sleep(0.02)
             counts.append(len(os.listdir(folder)))
             marker.unlink()
-        turns.append(kind)
+        acquisitions.append(kind)
     return max(counts, default=0)
 
 def start(folder, kinds):
@@ -30,7 +30,7 @@ def start(folder, kinds):
     workers = [threads.submit(work, stop, folder, kind) for kind in kinds]
     return lambda: stop.set() or [worker.result(60) for worker in workers]
 
-turns = []
+acquisitions = []
 """
 
 
@@ -49,10 +49,10 @@ def old_and_new(programs, request):
     return programs
 
 
-def wait_for_turns(*programs):
+def wait_for_acquisitions(*programs):
     for program in programs:
-        program("shared['turns'].clear()")
-    eventually("all take turns", lambda: all(each("len(shared['turns'])") >= 20 for each in programs), 60)
+        program("shared['acquisitions'].clear()")
+    eventually("all acquire", lambda: all(each("len(shared['acquisitions'])") >= 20 for each in programs), 60)
 
 
 def test_a_current_semaphore_waits_for_a_released_lock(old_and_new):
@@ -90,14 +90,14 @@ def test_the_limit_holds_through_a_rolling_deploy_and_a_failover(old_and_new, cl
     old, new = old_and_new
     start = f"(stop := shared['start']({str(tmp_path)!r}, ['permit'] * 5))"
     old(start)
-    wait_for_turns(old)
+    wait_for_acquisitions(old)
     new(start)
-    wait_for_turns(old, new)
+    wait_for_acquisitions(old, new)
     cluster.kill_node(leader := cluster.leader())
-    wait_for_turns(old, new)
+    wait_for_acquisitions(old, new)
     cluster.restart_node(leader)
     assert max(old("stop()")) <= LIMIT
-    wait_for_turns(new)
+    wait_for_acquisitions(new)
     assert max(new("stop()")) == LIMIT
 
 
@@ -105,5 +105,5 @@ def test_released_locks_exclude_current_semaphores_under_load(old_and_new, tmp_p
     old, new = old_and_new
     old(f"(stop := shared['start']({str(tmp_path)!r}, ['lock'] * 2))")
     new(f"(stop := shared['start']({str(tmp_path)!r}, ['permit'] * 5))")
-    wait_for_turns(old, new)
+    wait_for_acquisitions(old, new)
     assert old("stop()") == [1, 1] and max(new("stop()")) <= LIMIT

@@ -9,11 +9,11 @@ CROWD_OF_CLIENTS = """
 import asyncio, logging, sys, zraft
 
 async def use(client, watch, number):
-    for turn in range(5):
-        await client.set(f"own/{number}", str(turn))
+    for step in range(5):
+        await client.set(f"own/{number}", str(step))
         values = await asyncio.gather(*(client.get(f"own/{number}") for _ in range(16)))
-        assert set(values) == {b"%d" % turn}
-        assert (await watch.next(30)).value == b"%d" % turn
+        assert set(values) == {b"%d" % step}
+        assert (await watch.next(30)).value == b"%d" % step
 
 async def main():
     clients = [zraft.AsyncClient(sys.argv[1], 30) for _ in range(int(sys.argv[2]))]

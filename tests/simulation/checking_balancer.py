@@ -37,7 +37,7 @@ class Backend:
         self._cluster, self._path = cluster, path
         self._failures = dict.fromkeys(cluster.machines, 0)
         self._connections = []
-        self._turns = count()
+        self._choices = count()
         for node in cluster.machines:
             self._later(Random(f"{cluster.shared.seed} {node} {path}").randrange(INTERVAL_US), self._check, node)
 
@@ -46,7 +46,7 @@ class Backend:
         nodes = [node for node, failures in self._failures.items() if failures < FALL and machines[node].process]
         if not nodes:
             return None
-        self._connections.append(new_connection(nodes[next(self._turns) % len(nodes)]))
+        self._connections.append(new_connection(nodes[next(self._choices) % len(nodes)]))
         return self._connections[-1]
 
     def _later(self, delay_us, *action):

@@ -38,7 +38,7 @@ class LoadedScene(SlowScene):
         if is_forwarded:
             self.cluster.shared.cut_from_leader.update(names)
         self.clients = [ScriptedClient(self.cluster, name, TIMEOUT_SECONDS) for name in names]
-        self._turns = cycle(self.clients)
+        self._round_robin = cycle(self.clients)
         for client in self.clients:
             client.ask(requests.set_key("k", "v"))
         self.run_until(lambda: self.successes() == CLIENTS)
@@ -54,7 +54,7 @@ class LoadedScene(SlowScene):
         """Start calls at a steady rate. Return how many succeeded meanwhile, as a share of those."""
         before, count = self.successes(), per_second * duration_ms // 1000
         for _ in range(count):
-            next(self._turns).ask(request)
+            next(self._round_robin).ask(request)
             self.run_for(1000 / per_second)
         self.offered += count
         return (self.successes() - before) / count

@@ -44,7 +44,7 @@ class Injector:
     ) -> None:
         self.injected: list[Injected] = []
         self.damager = Damager(target, watches, clock) if isinstance(target, OwnNodes) else None
-        self._damage_turn = asyncio.Lock()
+        self._damage_lock = asyncio.Lock()
         self._target = target
         self._watches = watches
         self._schedule = schedule
@@ -176,12 +176,12 @@ class Injector:
 
     async def _damage(self, fault: Fault) -> None:
         """Damage a node that no other fault has stopped, and wait for the repair. Damage due meanwhile is skipped."""
-        if self.damager is None or self._damage_turn.locked():
+        if self.damager is None or self._damage_lock.locked():
             return
-        async with self._damage_turn:
+        async with self._damage_lock:
             while not (names := sorted(name for name, watch in self._watches.items() if not watch.is_stopped)):
                 await asyncio.sleep(POLL_SECONDS)
-            # This does not wait for an election, because a short run has only one turn for damage.
+            # This does not wait for an election, because a short run has only one chance to do damage.
             leader = leader_of(self._watches) if fault.whom == "leader" else None
             node = Random(fault.draw).choice(names) if leader is None else leader.node
             file, repair = self.damager.inflict(fault, node)
@@ -240,20 +240,20 @@ class Injector:
 
     async def _kill_actor(self, fault: Fault) -> None:
         """Kill an actor, and retry the kills that were deferred because their node was down."""
-        turns, self._deferred_kills = [*self._deferred_kills, fault], []
-        for turn in turns:
-            watch = self._watches[turn.whom]
-            actor = choose_victim(str(turn.parameters["actor"]), self._killable, watch.deaths)
+        kills, self._deferred_kills = [*self._deferred_kills, fault], []
+        for kill in kills:
+            watch = self._watches[kill.whom]
+            actor = choose_victim(str(kill.parameters["actor"]), self._killable, watch.deaths)
             # An idle actor may not reach a later kill point in a short run, which needs at least one death.
-            kill_point = int(turn.parameters["boundary"]) if self._has_confirmed_kill(turn.whom) else 0
+            kill_point = int(kill.parameters["boundary"]) if self._has_confirmed_kill(kill.whom) else 0
             now_seconds = self._clock()
-            requested = Injected("actors", actor, (turn.whom,), now_seconds, now_seconds)
+            requested = Injected("actors", actor, (kill.whom,), now_seconds, now_seconds)
             self.injected.append(requested)  # first, because the run may end while it waits for a lost response
             if watch.fresh_report and await watch.kill_actor(actor, kill_point):
                 continue
             self.injected.remove(requested)
             if len(self._deferred_kills) < MAX_DEFERRED_KILLS:
-                self._deferred_kills.append(turn)
+                self._deferred_kills.append(kill)
 
 
 def choose_victim(actor: str, killable: Collection[str], deaths: Mapping[str, int]) -> str:

@@ -166,7 +166,7 @@ def _sequence(rng: Random, kinds: list[str], duration_s: float) -> list[Fault]:
     faults: list[Fault] = []
     order = cycle(rng.sample(kinds, len(kinds)))
     variants = {kind: _shuffled_cycle(rng, VARIANTS[kind]) for kind in kinds}
-    # In a short run all faults are shorter, so that every kind has a turn.
+    # In a short run all faults are shorter, so that every kind occurs.
     scale = min(1.0, duration_s / (SECONDS_PER_KIND * len(kinds)))
     at_s = rng.uniform(*CALM_SECONDS) * scale
     while True:

@@ -28,8 +28,8 @@ def file_limit() -> int | None:
 def has_free(count: int) -> bool:
     """Return whether `count` descriptors are free.
 
-    This opens nothing and does not release the GIL, so that other threads have no turn in which to invalidate the
-    result before the caller acts on it.
+    This opens nothing and does not release the GIL, so that other threads have no chance to invalidate the result
+    before the caller acts on it.
     """
     limit = file_limit()
     if limit is None:

@@ -11,7 +11,7 @@ continues from there if the history still reaches back that far. One put directl
 because its record is the change. Clients of etcd resume there if they have not received an event yet.
 
 The proof runs in steps, between which entries are applied. It starts from the bound of the current revision, and scans
-the records before the index, so a record that is replaced before its turn is found in the index.
+the records before the index, so a record that is replaced before the scan reaches it is found in the index.
 
 A position before the history's `origin` has no proof, because it may come from another cluster. An explicit compaction
 ends even a quiet watch, as in etcd.

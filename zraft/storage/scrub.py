@@ -18,7 +18,7 @@ CHECK_MS = 1_000
 class Scrubber:
     """Repeats passes over a store. `begin_pass` returns an iterator that verifies up to `STEP_BYTES` per step.
 
-    `next_ms` is the time at which `step` and `is_check_due` should be called again. Both skip their turn while
+    `next_ms` is the time at which `step` and `is_check_due` should be called again. Both do nothing while
     `can_open` is false, because waiting for a file descriptor would block writes that need none.
     """
 

@@ -36,7 +36,7 @@ from zraft.sim.network import SimNetwork
 from zraft.sim.peek import peek_bodies, peek_peer
 from zraft.sim.slot import SimContext
 
-TURN_MS = 2 * OPTIONS.heartbeat_ms
+SETTLE_MS = 2 * OPTIONS.heartbeat_ms
 REPLICATION = (AppendEntries, AppendResponse)
 
 
@@ -124,7 +124,7 @@ class Client:
         self._asker.ask(*wanted)
         self.scene.run_until(lambda: len(answers) == len(wanted))
         assert [error for _, error in answers if error] == []
-        self.scene.run_for(TURN_MS)  # until the followers have heard that it is committed
+        self.scene.run_for(SETTLE_MS)  # until the followers have heard that it is committed
 
 
 @pytest.fixture

@@ -343,14 +343,14 @@ def hard_history():
     """Return three rounds of fourteen concurrent swaps, forty indeterminate sets, and a read that no order explains."""
     history = [
         ok(
-            number + 100 * turn,
-            90 + number + 100 * turn,
+            number + 100 * round_number,
+            90 + number + 100 * round_number,
             "cas",
             f"v{number % 3}",
-            f"v{(number + turn) % 4}",
+            f"v{(number + round_number) % 4}",
             result=True,
         )
-        for turn in range(3)
+        for round_number in range(3)
         for number in range(14)
     ]
     return [*history, *(unknown(0, "set", f"v{number % 4}") for number in range(40)), ok(400, 401, "get", result="x")]

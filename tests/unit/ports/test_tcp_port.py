@@ -119,7 +119,7 @@ def test_a_spurious_wakeup_is_not_eof(bench, monkeypatch):
     assert bench.bytes_of(1) == b"y"
 
 
-def test_more_connections_than_the_limit_wait_their_turn(bench, monkeypatch):
+def test_connections_beyond_the_limit_wait(bench, monkeypatch):
     monkeypatch.setattr(bench.port, "_max_connections", 2)
     monkeypatch.setattr(tcp, "FIRST_REQUEST_SECONDS", 600.0)
     for number in range(3):

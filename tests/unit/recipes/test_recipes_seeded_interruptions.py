@@ -1,7 +1,7 @@
 """Every recipe follows two rules, whatever interrupts it.
 
-1. User code starts only while its turn or claim is held.
-2. Every turn or claim ends exactly once: none is left at rest, and the end of one never costs another.
+1. User code starts only while its acquisition or claim is held.
+2. Every acquisition or claim ends exactly once: none is left at rest, and the end of one never costs another.
 
 Both kinds of client run the same coroutines. `queue/test_delivery_claims.py` has the paths that only threads take.
 
@@ -53,7 +53,7 @@ KINDS = {
 
 
 class Contender:
-    """Takes a few turns. Another task may end the turn or the wait of a candidate or a member."""
+    """Acquires a few times. Another task may end the acquisition or the wait of a candidate or a member."""
 
     def __init__(self, scene, kind):
         create, take, end = KINDS[kind]
@@ -61,7 +61,7 @@ class Contender:
         self._object = create(scene)
         self._take, self._end = getattr(self._object, take), getattr(self._object, end)
         self._is_party = kind == "party"
-        self._must_release = kind not in ("election", "party")  # those can replace a lost turn
+        self._must_release = kind not in ("election", "party")  # those can replace a lost acquisition
         self._is_unwanted = False
         task = scene.spawn(self._run)
         scene.interruptions.append(partial(scene.cancel, task))
@@ -73,20 +73,20 @@ class Contender:
         try:
             for _ in range(3):
                 with suppress(zraft.Unavailable, zraft.OutcomeUnknown, zraft.Closed):
-                    await self._take_turn(rng.choice(TIMEOUTS))
+                    await self._acquire_once(rng.choice(TIMEOUTS))
                 if not self._object.lost or self._must_release or rng.random() < 0.3:
                     await self._release()
         finally:
             await self._release()
 
-    async def _take_turn(self, timeout):
+    async def _acquire_once(self, timeout):
         scene, self._is_unwanted = self._scene, False
         is_taken = await self._take(timeout=timeout)
         if self._object.token if self._is_party else is_taken:
-            scene.check(not self._object.lost, "rule 1: a lost turn has started")
-            scene.check(not self._is_unwanted, "rule 2: a turn has started after its wait was ended")
+            scene.check(not self._object.lost, "rule 1: a lost acquisition has started")
+            scene.check(not self._is_unwanted, "rule 2: an acquisition has started after its wait was ended")
             await asyncio.sleep(scene.rng.choice([0, 0.002, 0.2]))
-            scene.check(scene.may_lose or not self._object.lost, "rule 2: a turn was lost without a reason")
+            scene.check(scene.may_lose or not self._object.lost, "rule 2: an acquisition was lost without a reason")
 
     async def _release(self):
         with suppress(zraft.InvalidRequest, zraft.LockBroken):  # there is nothing to release, or it was lost
@@ -99,7 +99,7 @@ class Contender:
 
 @batches
 @pytest.mark.parametrize("kind", KINDS)
-def test_turns(kind, batch):
+def test_acquisitions(kind, batch):
     async def start(scene):
         for _ in range(scene.rng.randint(1, 4)):
             Contender(scene, kind)

@@ -53,7 +53,7 @@ CASES = {}
 
 
 def case(op, may_reject_second=False):
-    """Register a function that prepares the state and returns a maximal command. It is called for turns 0 and 1.
+    """Register a function that prepares the state and returns a maximal command. It is called for steps 0 and 1.
 
     Set `may_reject_second` if the second command would exceed a limit, so that a correct handler rejects it.
     """
@@ -70,85 +70,85 @@ def longest_keys(count):
 
 
 @case(Op.OPEN_SESSION)
-def open_session(user, turn):
+def open_session(user, step):
     return (Op.OPEN_SESSION,)
 
 
 @case(Op.CLOSE_SESSION)
-def close_session(user, turn):
+def close_session(user, step):
     user.session, user.number = user.open(), 0
     return (Op.CLOSE_SESSION,)
 
 
 @case(Op.SET)
-def set_key(user, turn):
+def set_key(user, step):
     return Op.SET, KEY, VALUE
 
 
 @case(Op.DELETE)
-def delete_key(user, turn):
+def delete_key(user, step):
     user.do(Op.SET, KEY, VALUE)
     return Op.DELETE, KEY
 
 
 @case(Op.CAS)
-def cas(user, turn):
-    return Op.CAS, KEY, VALUE if turn else None, VALUE
+def cas(user, step):
+    return Op.CAS, KEY, VALUE if step else None, VALUE
 
 
 @case(Op.BATCH)
-def batch(user, turn):
+def batch(user, step):
     return Op.BATCH, (Op.SET, KEY, VALUE), *[(Op.SET, key, b"") for key in longest_keys(MAX_BATCH_COMMANDS - 1)]
 
 
 @case(Op.TRANSACTION)
-def longest_transaction(user, turn):
+def longest_transaction(user, step):
     return transaction(Put(KEY, VALUE), *[Put(key, b"") for key in longest_keys(MAX_LIST - 1)])
 
 
 @case(Op.GRANT)
-def grant(user, turn):
-    return Op.GRANT, *GRANT._replace(lease=LEASE - turn)
+def grant(user, step):
+    return Op.GRANT, *GRANT._replace(lease=LEASE - step)
 
 
 @case(Op.RENEW)
-def renew(user, turn):
+def renew(user, step):
     leases = tuple(LEASE - number for number in range(MAX_BATCH_COMMANDS))  # no array in a request may be longer
-    for lease in () if turn else leases:
+    for lease in () if step else leases:
         user.do(Op.GRANT, *GRANT._replace(lease=lease))
     return Op.RENEW, leases
 
 
 @case(Op.REVOKE)
-def revoke(user, turn):
+def revoke(user, step):
     user.do(*transaction(Put(KEY, VALUE, GRANT)))
     return Op.REVOKE, LEASE
 
 
 @case(Op.FORGET)
-def compact_history(user, turn):
+def compact_history(user, step):
     user.do(Op.SET, KEY, VALUE)
     return Op.FORGET, user.machine.revision
 
 
 @case(Operation.PUT)
-def put(user, turn):
-    return transaction(Put(KEY, VALUE, GRANT._replace(lease=LEASE - turn), previous=True))
+def put(user, step):
+    return transaction(Put(KEY, VALUE, GRANT._replace(lease=LEASE - step), previous=True))
 
 
 @case(Operation.DELETE)
-def delete_range(user, turn):
+def delete_range(user, step):
     user.do(Op.SET, KEY, VALUE)
     return transaction(Delete(*one(KEY), previous=True))
 
 
 @case(Operation.READ)
-def read(user, turn):
+def read(user, step):
     return transaction(Put(KEY, VALUE), Read(*one(KEY)), Read(*one(KEY)))  # the session stores the results
 
 
 @case(Operation.TRANSACTION)
-def deepest_transaction(user, turn):
+def deepest_transaction(user, step):
     operation = Put(KEY, VALUE, previous=True)
     for _ in range(MAX_NESTING - 1):
         operation = Transaction((), (operation,), ())
@@ -156,18 +156,18 @@ def deepest_transaction(user, turn):
 
 
 @case(Operation.INCREMENT, may_reject_second=True)
-def increment(user, turn):
+def increment(user, step):
     return transaction(Increment(KEY, MAX_SIGNED))
 
 
 @case(Operation.CLAIM)
-def claim(user, turn):
+def claim(user, step):
     queue = b"q" * MAX_NAME_BYTES
     # A claim's key is longer than its item's, so the first of these items must be skipped.
     user.do(Op.SET, (queue + ITEMS).ljust(MAX_KEY_BYTES, b"0"), VALUE)
-    user.do(Op.SET, queue + ITEMS + (b"%d" % (turn + 1)) * (MAX_KEY_BYTES - len(queue + CLAIMS)), VALUE)
-    user.do(Op.GRANT, *GRANT._replace(lease=LEASE - turn))
-    return transaction(Claim(queue, LEASE - turn, KEY))
+    user.do(Op.SET, queue + ITEMS + (b"%d" % (step + 1)) * (MAX_KEY_BYTES - len(queue + CLAIMS)), VALUE)
+    user.do(Op.GRANT, *GRANT._replace(lease=LEASE - step))
+    return transaction(Claim(queue, LEASE - step, KEY))
 
 
 def send(user, op, *arguments):
@@ -192,12 +192,12 @@ def test_a_snapshot_loads_after_two_maximal_commands(op):
     assert repr(op) in CASES, f"add a case with the largest valid arguments of {op!r}"
     prepare, may_reject_second = CASES[repr(op)]
     user = User(HIGHEST_LEVEL)
-    for turn in range(2):
-        command = prepare(user, turn)
+    for step in range(2):
+        command = prepare(user, step)
         assert (command[0] is op) if isinstance(op, Op) else (op in [fields[0] for fields in command[2]])
         before = effects(user.machine)
         rejections = [result for result in send(user, *command) if result[0] != ResultCode.OK]
-        if not (turn and may_reject_second):
+        if not (step and may_reject_second):
             assert not rejections
             assert effects(user.machine) != before
         loaded = restored(chunks_of(user.machine))

@@ -45,15 +45,15 @@ class ModelComparison(RuleBasedStateMachine):
 
     @rule(seed=seeds, count=st.integers(1, 12))
     def commands(self, seed, count):
-        for turn in range(count):
-            command = self.draw(seed + turn).command()
+        for offset in range(count):
+            command = self.draw(seed + offset).command()
             number = len(self.answers) + 1
             self.model.pass_time(self.driver.time_ms)
             self.expect(command, self.driver.command(self.session, number, max(0, number - 5), *command))
 
     @rule(seed=seeds, size=st.integers(2, 12))
     def batch(self, seed, size):
-        self.send([self.draw(seed + turn).command() for turn in range(size)])
+        self.send([self.draw(seed + offset).command() for offset in range(size)])
 
     @rule(seed=seeds, size=st.integers(2, 12))
     def batch_of_sets(self, seed, size):
@@ -91,8 +91,8 @@ class ModelComparison(RuleBasedStateMachine):
 
     @rule(seed=seeds)
     def queries(self, seed):
-        for turn in range(20):
-            query, *arguments = self.draw(seed + turn).query()
+        for offset in range(20):
+            query, *arguments = self.draw(seed + offset).query()
             if query == Query.READ:
                 revision, *read = arguments
                 assert self.query(query, revision, 10_000, *read) == self.model.read_at(revision, *read), arguments

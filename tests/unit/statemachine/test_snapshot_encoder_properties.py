@@ -104,8 +104,8 @@ class Snapshots(RuleBasedStateMachine):
         """Apply random level 2 commands, raising the feature level first if necessary."""
         if self.driver.machine.level < 2:
             self.feed(2)
-        for turn in range(count):
-            op, *arguments = Draw(Random(seed + turn), 0, self.driver.machine.revision).command()
+        for offset in range(count):
+            op, *arguments = Draw(Random(seed + offset), 0, self.driver.machine.revision).command()
             self.command(0, op, 2, arguments)
 
     @rule(back=st.integers(0, 4))

@@ -126,7 +126,7 @@ def test_transaction_results_and_cached_results_are_limited_in_size(user):
     )
     read = fields_of_transaction(Transaction((), (Read(b"", b"d"),), ()))
     unanswered = user.number
-    codes = [user.command(user.session, unanswered + turn, unanswered, Op.TRANSACTION, *read)[0] for turn in (1, 2, 3)]
+    codes = [user.command(user.session, unanswered + step, unanswered, Op.TRANSACTION, *read)[0] for step in (1, 2, 3)]
     assert codes == [ResultCode.OK, ResultCode.OK, ResultCode.TOO_MANY_UNANSWERED]
     assert user.set(user.session, unanswered + 4, b"a", b"", unanswered)[0] == ResultCode.OK
     assert user.command(user.session, unanswered + 3, unanswered + 2, Op.TRANSACTION, *read)[0] == ResultCode.OK

@@ -269,7 +269,7 @@ def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
     adding(scene).say("transport", FOUND)
     scene.peers_say(("n2", QuotaNotice(4000)))
     scene.tick()
-    assert scene.raft.membership.quota_bytes == 5000, "an update waits for the change in turn"
+    assert scene.raft.membership.quota_bytes == 5000, "an update in turn waits for the change"
     scene.commit_all()
     assert [response[:2] for response in scene.responses()] == [(1, OK)]
     scene.tick()
