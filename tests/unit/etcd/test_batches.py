@@ -270,7 +270,7 @@ def spy(owner, name):
 
 @pytest.mark.parametrize("is_full", [False, True])
 @with_rig
-async def test_a_backlog_of_renewals_is_answered_in_one_turn_if_there_is_room(rig, monkeypatch, is_full):
+async def test_a_backlog_of_renewals_is_answered_in_one_iteration_if_there_is_room(rig, monkeypatch, is_full):
     await rig.start(anonymous="plain")
     if is_full:
         monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 0)

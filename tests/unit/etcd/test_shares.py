@@ -80,7 +80,7 @@ def test_the_log_names_each_limited_identity_once_per_interval_and_escapes_it(ca
     assert len(caplog.messages) == 3
 
 
-def test_identities_take_turns_in_a_list_queue_and_the_oldest_list_stays_first():
+def test_a_list_queue_serves_identities_round_robin_and_the_oldest_list_stays_first():
     usage = load.Usage()
     places = {
         lists.ListPlace(usage.of(name[0]).long_lists): name for name in ("a1", "a2", "a3", "a4", "b1", "b2", "c1")

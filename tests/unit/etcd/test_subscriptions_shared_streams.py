@@ -35,7 +35,7 @@ def fail(monkeypatch, owner, name, *failures):
 
 
 @with_api
-async def test_a_new_watch_waits_for_a_quorum_and_keeps_its_turn(client, api, monkeypatch):
+async def test_a_new_watch_waits_for_a_quorum_and_keeps_its_place(client, api, monkeypatch):
     stream = await watching(api)
     fail(monkeypatch, client, "range", *[Unavailable("timeout")] * 3)
     fail(monkeypatch, client, "revision", Unavailable("timeout"))

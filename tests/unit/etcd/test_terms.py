@@ -227,7 +227,7 @@ async def test_polls_continue_without_an_identity_that_has_ended(client, api, er
     assert gateway._terms._next is None
 
 
-async def turns_of_the_event_loop():
+async def iterations_of_the_event_loop():
     """Leave time for dozens of polls, whatever the machine's load."""
     for _ in range(500):
         await asyncio.sleep(0)
@@ -241,7 +241,7 @@ async def test_polls_start_if_a_leader_check_has_identified_the_cluster(client, 
     api.exits.callback(store.close)
     await store.ask(client.revision)
     client.report = {"term": TERM + 1}
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert store.header().raft_term == TERM + 1
 
 
@@ -258,12 +258,12 @@ async def test_rejected_credentials_do_not_poll_until_they_work_again(client, ap
     await call(api, "kv/put", key=b"a")
     intercept(client, RequestKind.TERM, reject)
     counts = counted(client)
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert (counts[RequestKind.TERM], counts[None]) == (1, 0)
     del client._execute
     await call(api, "kv/range", **fields)
     client.report = {"term": TERM + 1}
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert api._store.header().raft_term == TERM + 1
 
 
@@ -274,11 +274,11 @@ async def test_polls_do_not_search_for_a_leader_while_no_node_has_one(client, ap
     lose_quorum(client)
     client.report["leader"] = None
     counts = counted(client)
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert counts[RequestKind.READ] == 1
     del client._execute
     client.report = {"term": TERM + 1}
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert api._store.header().raft_term == TERM + 1
 
 
@@ -297,10 +297,10 @@ async def test_polls_resume_after_an_outage_although_one_node_is_still_cut_off(c
     client._execute = add_node_without_leader
     lose_quorum(client)
     client.report["leader"] = None
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     client._execute = add_node_without_leader
     client.report = {"term": TERM + 1}
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert api._store.header().raft_term == TERM + 1
 
 
@@ -347,16 +347,16 @@ async def test_a_stale_read_does_not_wait_for_a_leader_as_long_as_a_stream(clien
 
 @pytest.mark.usefixtures("polling")
 @with_api
-async def test_polls_take_turns_and_outlive_the_first_identity(client, api):
+async def test_polls_rotate_and_outlive_the_first_identity(client, api):
     gateway, clients = Gateway(client, "127.0.0.1", 0), [MemoryClient(), MemoryClient()]
     stores = [gateway._new_api(each, str(number))._store for number, each in enumerate(clients)]
     for store in stores:
         api.exits.callback(store.close)
         await store.refresh_ids()
     counts = [counted(each) for each in clients]
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert all(each[RequestKind.TERM] > 1 for each in counts)
     stores[0].close()
     clients[1].report = {"term": TERM + 1}
-    await turns_of_the_event_loop()
+    await iterations_of_the_event_loop()
     assert stores[1].header().raft_term == TERM + 1

@@ -91,7 +91,7 @@ async def test_a_connection_that_ends_in_the_queue_costs_no_handshake(rig, end):
     assert await rig.iteration() == [b"b"]
 
 
-async def test_a_client_that_gives_up_is_freed_before_its_turn(rig):
+async def test_a_client_that_gives_up_is_freed_before_its_handshake(rig):
     connection = rig.connect(b"hello")
     connection.eof_received()
     connection.connection_lost(None)
@@ -115,7 +115,7 @@ async def test_a_queued_connection_buffers_at_most_one_record(rig):
     assert sum(map(len, rig.steps)) == RECORD_BYTES + 1
     timeout = connection._timeout
     await rig.iteration()
-    assert connection._timeout is timeout, "a second turn would start a timeout that nothing cancels"
+    assert connection._timeout is timeout, "a second slot would start a timeout that nothing cancels"
 
 
 async def test_an_exception_ends_only_its_own_connection(rig, caplog):

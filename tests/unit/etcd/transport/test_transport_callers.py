@@ -1,4 +1,4 @@
-"""Under overload, the gateway's connections take turns, so each one must reach the client as a caller of its own."""
+"""Under overload, connections are served round robin, so each one must reach the client as a caller of its own."""
 
 import asyncio
 import http.client
