@@ -7,7 +7,8 @@ revision.
 Invariants:
 
 - Only a call's first attempt goes to a follower, and only a success counts. Anything else repeats the call at the
-  leader, so every error and every failover is as it is without this module.
+  leader, so every error and every failover is as it is without this module. A read goes there only if it has
+  time for that, even if the follower fails.
 - The leader keeps the watches of a client that writes or contends for a lock, because it is the first to know a change.
 """
 
@@ -33,6 +34,7 @@ from zraft.protocol.wire.clients import CROWD_OF_READS, CROWD_OF_WATCHES, Respon
 READS_SECONDS, WATCHES_SECONDS = 3.0, 2.5 * WATCH_SECONDS
 WRITING_SECONDS = 2 * WATCH_SECONDS  # how long a client counts as writing
 WORTHWHILE_READS = 16  # after this many, a forwarded client probes its node
+FAILED_HOME_SECONDS = 1.5  # the longest that a failed follower keeps a read, plus some time for the leader
 
 _OK, _RESULT_OK = ResponseStatus.OK, bytes([ResultCode.OK])
 
@@ -49,7 +51,7 @@ class Spread:
         self._forwarded_reads = 0
 
     def force(self) -> None:
-        """Spread without a crowd, never to the leader, and even the watches of a client that writes."""
+        """Spread without a crowd, never to the leader, and even urgent reads and the watches of a writing client."""
         self.home.is_forced = True
         self.reads_until = self._watches_until = inf
 
@@ -85,7 +87,8 @@ class Spread:
         while queue and (link := self.home.link) is not None:
             is_watch = queue is self._outbox.watches
             room = MAX_CALLS_PER_FRAME if is_watch else self._route.room(link)
-            calls = _take_movable(queue, room)
+            min_deadline = -inf if is_watch or self.home.is_forced else now + FAILED_HOME_SECONDS
+            calls = _take_movable(queue, room, min_deadline)
             if not calls:
                 return
             yield self._outbox.pack_spread(link, calls, is_watch, now)
@@ -122,13 +125,13 @@ class Spread:
         return body[1:2] == _RESULT_OK  # any other result may be due to this node's shorter history
 
 
-def _take_movable(queue: deque[Call], room: int) -> list[Call]:
+def _take_movable(queue: deque[Call], room: int, min_deadline: float) -> list[Call]:
     """Remove and return the calls that a follower may get. Only a frame's worth is examined, as there can be many."""
     moved: list[Call] = []
     kept: list[Call] = []
     for _ in range(min(len(queue), room, MAX_CALLS_PER_FRAME)):
         call = queue.popleft()
-        (moved if _is_movable(call) else kept).append(call)
+        (moved if call.deadline >= min_deadline and _is_movable(call) else kept).append(call)
     queue.extendleft(reversed(kept))
     return moved
 

@@ -10,6 +10,7 @@ from tests.unit.client.core.spread_scene import GET, SpreadScene, spread_reads, 
 from zraft.actors.frontend import actor as frontend
 from zraft.actors.frontend import crowds
 from zraft.client import requests
+from zraft.client.core import spread
 from zraft.client.core.renewals import GuardedKey, KeptLease
 from zraft.client.core.spread import READS_SECONDS
 from zraft.errors import FutureRevision
@@ -125,7 +126,8 @@ def test_spread_clients_follow_a_new_leader(fault):
     assert scene.written[max(scene.written)] > reader.now - 0.1
 
 
-def test_an_impatient_client_leaves_a_follower_on_which_its_reads_time_out():
+def test_a_client_leaves_a_follower_on_which_its_reads_time_out(monkeypatch):
+    monkeypatch.setattr(spread, "FAILED_HOME_SECONDS", 0)  # so that a read ends before the follower gives it back
     scene = SpreadScene()
     client = scene.new_client()
     client._timeout = 0.3
@@ -136,6 +138,21 @@ def test_an_impatient_client_leaves_a_follower_on_which_its_reads_time_out():
     client.durations.clear()
     scene.run_for(1_500)
     assert 0.3 < client.longest < 0.4
+
+
+@pytest.mark.parametrize("name", ["freeze", "cut outward", "hang applier"])
+@pytest.mark.parametrize("timeout", [0.3, 1.4, 1.6])
+def test_a_failed_follower_makes_no_read_time_out(name, timeout):
+    scene, errors = SpreadScene(), []
+    client = scene.reader()
+    scene.run_for(500)
+    client._core._spread.home.is_forced = False  # the advice of a crowd lasts
+    FAULTS[name](scene, scene.home_of(client))
+    call = client._core.submit(GET, client.now + timeout, lambda _, error: errors.append(error))
+    client._run()
+    was_spread = call.is_spread
+    scene.run_until(lambda: errors)
+    assert (errors, was_spread) == ([None], timeout > 1.5)
 
 
 def test_only_the_leader_fails_a_call():
