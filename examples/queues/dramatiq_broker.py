@@ -21,6 +21,7 @@ import time
 from functools import lru_cache
 
 import dramatiq
+from dramatiq.middleware import Retries
 from dramatiq.results import Missing, ResultBackend
 
 import zraft
@@ -33,7 +34,7 @@ SHARE_SECONDS = 60
 
 
 def persist(write):
-    """Repeat a write until it succeeds. If a result or a retry raised, Dramatiq would still acknowledge its message.
+    """Repeat a write until it succeeds. If storing a result raised, Dramatiq would still acknowledge its message.
 
     A full quota does raise, because only acknowledgments free space.
     """
@@ -52,12 +53,17 @@ class ZraftBroker(dramatiq.Broker):
         super().__init__(middleware=middleware)
         self.client, self.options = client, options
         self.is_worker = False
-        self.running = threading.local()
+        self.local = threading.local()
 
-    def emit_before(self, signal, *args, **kwargs):
-        if signal == "process_message":
-            self.running.job = args[0].job
-        super().emit_before(signal, *args, **kwargs)
+    def emit_after(self, signal, *args, **kwargs):
+        """Collect what middleware enqueues after an actor has ended: a retry, a pipeline's next step, callbacks."""
+        if signal != "process_message":
+            return super().emit_after(signal, *args, **kwargs)
+        self.local.successors = args[0].successors
+        try:
+            super().emit_after(signal, *args, **kwargs)
+        finally:
+            del self.local.successors
 
     def open_queue(self, queue_name):
         return Queue(self.client, f"dramatiq/{queue_name}", **self.options)
@@ -73,25 +79,41 @@ class ZraftBroker(dramatiq.Broker):
 
     def enqueue(self, message, *, delay=None):
         def put():
-            self.queues[message.queue_name].put(message.encode(), delay=max(0, delay or 0) / 1000)
+            self.queues[message.queue_name].put(message.encode(), delay=seconds)
 
+        seconds = max(0, delay or 0) / 1000
         self.declare_queue(message.queue_name)
         self.emit_before("enqueue", message, delay)
-        try:
-            if self.is_worker:
-                persist(put)
-            else:
-                put()  # a web request should fail in an outage, not hang
-        except zraft.QuotaExceeded:
-            if job := getattr(self.running, "job", None):
-                persist(job.give_back)  # it runs again, so that its retry or the rest of its pipeline is not lost
-            raise
+        if hasattr(self.local, "successors"):  # Dramatiq would ignore an error here, and acknowledge the message
+            self.local.successors.append((message, message.encode(), seconds))
+        elif self.is_worker:
+            persist(put)
+        else:
+            put()  # a web request should fail in an outage, not hang
         self.emit_after("enqueue", message, delay)
         return message
 
+    def put_successors(self, message):
+        """Add all of them or none, so that running the message again does not duplicate any."""
+
+        def put(t):
+            for successor, value, seconds in message.successors:
+                self.queues[successor.queue_name].put_in(t, value, delay=seconds)
+            # Replacing the message works at a full quota too. Anything larger would use up the reserve for claims.
+            if len(message.successors) == 1 and len(value) <= len(message.job.value) and not message.failed:
+                message.job.done_in(t)
+
+        if message.successors:
+            persist(lambda: self.client.transact(put))
+
+    def has_retries_left(self, message):
+        default = next((each.max_retries for each in self.middleware if isinstance(each, Retries)), 0)
+        limit = (self.get_actor(message.actor_name).options | message.options).get("max_retries", default)
+        return limit is None or message.options.get("retries", 0) < limit
+
     def consume(self, queue_name, prefetch=1, timeout=30000):
         self.is_worker = True
-        return ZraftConsumer(self.open_queue(queue_name), prefetch, timeout / 1000)
+        return ZraftConsumer(self, self.open_queue(queue_name), prefetch, timeout / 1000)
 
     def flush(self, queue_name):
         self.queues[queue_name].purge()
@@ -114,12 +136,14 @@ class Delivery(dramatiq.MessageProxy):
 
     def __init__(self, job, slots):
         super().__init__(dramatiq.Message.decode(job.value))
-        self.job, self.slots = job, slots
+        self.job, self.slots, self.successors = job, slots, []
+        if job.attempts > 1:  # a job that was given back still has its old payload
+            self.options["retries"] = self.options.get("retries", 0) + job.attempts - 1
 
 
 class ZraftConsumer(dramatiq.Consumer):
-    def __init__(self, queue, prefetch, seconds):
-        self.queue, self.slots, self.seconds = queue, threading.Semaphore(prefetch), seconds
+    def __init__(self, broker, queue, prefetch, seconds):
+        self.broker, self.queue, self.slots, self.seconds = broker, queue, threading.Semaphore(prefetch), seconds
 
     def __next__(self):
         if not self.slots.acquire(timeout=self.seconds):
@@ -136,10 +160,26 @@ class ZraftConsumer(dramatiq.Consumer):
         return None
 
     def ack(self, message):
-        persist(message.job.done)
+        job = message.job
+        try:
+            self.broker.put_successors(message)
+            persist(job.done)
+        except zraft.LockLost:
+            persist(job.release)  # a claim can survive an outage, although the job counts as lost
+        except zraft.InvalidRequest as error:  # such as QuotaExceeded; waiting here could block every thread
+            log.warning("the successors of %s are not stored: %s", message, error)
+            retry_delay = next((seconds for each, _, seconds in message.successors if each is message), None)
+            if retry_delay is not None or self.broker.has_retries_left(message):
+                persist(lambda: job.give_back(delay=retry_delay))
+            else:
+                persist(job.reject)
         message.slots.release()
 
     def nack(self, message):
+        try:
+            self.broker.put_successors(message)
+        except zraft.InvalidRequest as error:
+            log.error("the failure callbacks of %s are lost: %s", message, error)
         error = message._exception  # Dramatiq has no public name for it
         persist(lambda: message.job.reject(error and f"{type(error).__name__}: {error}"))
         message.slots.release()

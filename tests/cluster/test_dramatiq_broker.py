@@ -45,6 +45,17 @@ def square(number, failures=0, gate=""):
     if (FOLDER / "starts").read_text().split().count(str(number)) <= failures:
         raise ValueError(f"no luck with {number}")
     return number * number
+
+@dramatiq.actor(broker=broker, max_retries=0)
+def send_and_continue(number):
+    try:
+        square.send(number)
+    except zraft.QuotaExceeded:
+        square(number, gate="open")
+
+@dramatiq.actor(broker=broker)
+def callback(message, outcome):
+    square(-message["args"][0])
 """
 
 
@@ -79,6 +90,12 @@ class Application:
         environment = {**self.environment, **self._settings(timeout, ttl)}
         self.workers.append(subprocess.Popen(command, cwd=self.folder, env=environment, start_new_session=True))
         return self.workers[-1]
+
+    def run_pipeline(self, *messages):
+        self.tasks.dramatiq.pipeline(messages, broker=self.tasks.broker).run()
+
+    def fill_quota(self):
+        self.tasks.root.set_quota(f"{self.folder.name}/", 1)
 
     def starts(self):
         return sorted(map(int, (self.folder / "starts").read_text().split()))
@@ -137,7 +154,7 @@ def test_a_result_and_a_retry_outlast_an_outage(app, cluster):
     for node in (nodes := cluster.running):
         cluster.kill_node(node)
     (app.folder / "open").touch()
-    app.wait_for_log("put on")
+    app.wait_for_log("transact")
     app.wait_for_log("grant lease")
     for node in nodes:
         cluster.restart_node(node)
@@ -169,11 +186,57 @@ def test_a_backlog_that_fills_its_quota_drains(app):
     app.square.send(0, failures=1)
     for number in range(1, 4):
         app.square.send(number)
-    app.tasks.root.set_quota(f"{app.folder.name}/", 1)
+    app.fill_quota()
     app.start_worker()
     app.join()
     assert app.starts() == [0, 0, 1, 2, 3] and app.queue.dead_letters.size() == 0
     app.wait_for_log("a result is lost")
+
+
+def test_max_retries_applies_at_a_full_quota(app):
+    for number in range(3):
+        app.square.send(number, failures=1000)
+    app.fill_quota()
+    app.start_worker()
+    eventually("it drains or overruns", lambda: not app.queue.size() or len(app.starts()) > 9, SECONDS)
+    assert app.starts() == sorted([0, 1, 2] * 3) and app.queue.dead_letters.size() == 3
+
+
+def test_pipelines_finish_at_a_full_quota(app):
+    for number in (2, 3, 5):
+        app.run_pipeline(app.square.message(number), app.square.message())
+    app.fill_quota()
+    app.start_worker()
+    eventually("it drains or overruns", lambda: not app.queue.size() or len(app.starts()) > 6, SECONDS)
+    assert app.starts() == [2, 3, 4, 5, 9, 25] and app.queue.dead_letters.size() == 0
+
+
+def test_an_actor_keeps_its_message_when_its_own_send_exceeds_the_quota(app):
+    app.tasks.send_and_continue.send(7)
+    app.fill_quota()
+    app.start_worker()
+    app.wait_for_starts(1)
+    assert app.queue.take(0.5) is None and app.starts() == [7]
+    (app.folder / "open").touch()
+    app.join()
+    assert app.starts() == [7] and app.queue.dead_letters.size() == 0
+
+
+def test_a_message_whose_successor_never_fits_becomes_a_dead_letter(app):
+    """The callback is slightly larger than its message, so it would fit into the reserve that claims need."""
+    app.square.send_with_options(args=[2], on_success="callback")
+    app.fill_quota()
+    app.start_worker()
+    eventually("it drains or overruns", lambda: not app.queue.size() or len(app.starts()) > 3, SECONDS)
+    assert app.starts() == [2, 2, 2] and app.queue.dead_letters.size() == 1
+
+
+def test_callbacks_accompany_pipelines_retries_and_dead_letters(app):
+    app.run_pipeline(app.square.message_with_options(args=(2,), on_success="callback"), app.square.message())
+    app.square.send_with_options(args=[3, 1000], on_failure="callback")
+    app.start_worker()
+    app.join()
+    assert app.starts() == [-3, -3, -3, -2, 2, 3, 3, 3, 4] and app.queue.dead_letters.size() == 1
 
 
 def test_delays_retries_and_dead_letters(app):
