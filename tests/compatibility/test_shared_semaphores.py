@@ -22,7 +22,7 @@ def work(stop, folder, kind):
             time.sleep(0.02)
             counts.append(len(os.listdir(folder)))
             marker.unlink()
-        acquisitions.append(kind)
+        acquisitions.append(counts[-1])
     return max(counts, default=0)
 
 def start(folder, kinds):
@@ -98,6 +98,7 @@ def test_the_limit_holds_through_a_rolling_deploy_and_a_failover(old_and_new, cl
     cluster.restart_node(leader)
     assert max(old("stop()")) <= LIMIT
     wait_for_acquisitions(new)
+    eventually("all permits were held at once", lambda: new("max(shared['acquisitions'])") >= LIMIT, 60)
     assert max(new("stop()")) == LIMIT
 
 
