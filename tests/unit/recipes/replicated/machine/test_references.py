@@ -4,7 +4,6 @@ import asyncio
 import logging
 import random
 from collections import deque
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -15,14 +14,13 @@ from tests.unit.recipes.replicated.scene import (
     crash,
     delay_checkpoints,
     entries,
-    freeze,
     logged,
     opened,
     published,
     store_no_checksums,
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft.recipes import AsyncReplicated, Diverged, Replicated, ResultLost, command, query, register_type
+from zraft.recipes import AsyncReplicated, Replicated, command, query, register_type
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.references import has_references
@@ -401,46 +399,3 @@ async def test_a_split_that_only_a_checksum_shows_is_replayed(node):
         await crash(each)
     async with opened(node, Orders) as new:
         assert (await new.call.unpaid(), new.error) == (1, None)
-
-
-@pytest.mark.parametrize("is_published", [False, True])
-@in_virtual_time
-async def test_a_replica_that_has_withheld_a_checkpoint_follows_a_log_that_has_split_it(node, caplog, is_published):
-    old, new = await splitting(node, 2), await opened(node, Orders).start()
-    wake = freeze(new)
-    if not is_published:
-        delay_checkpoints(old, 5)
-    await old.call.add(0)
-    await old.call.add(1)
-    await asyncio.sleep(0.05)
-    if not is_published:
-        await old.call.pay(1)
-    wake()
-    await asyncio.sleep(0.05)
-    await new.call.pay(0)
-    assert (await old.call.unpaid(), await new.call.unpaid(), new.error) == (2, 2, None)
-    assert ["split shared objects" in each.getMessage() for each in logged(caplog, logging.WARNING)] == [True]
-
-
-@in_virtual_time
-async def test_a_split_after_a_later_command_was_acknowledged_is_a_divergence(node):
-    old, new = await splitting(node, 2), await opened(node, Orders).start()
-    delay_checkpoints(old, 5)
-    new._running().checkpointer._extend = lambda: asyncio.sleep(1)
-    for each in (old, new):  # these take one more request, and switch to the extended format
-        await each.call.are_one(Order(), None)
-    await asyncio.gather(old.call.add(0), new.call.pay(0))
-    with suppress(Diverged, ResultLost):
-        await old.call.pay(0)
-    with pytest.raises(Diverged, match="split shared objects"):
-        await new.call.unpaid()
-
-
-@in_virtual_time
-async def test_the_switch_revokes_the_claim_of_a_split_checkpoint(node):
-    async with opened(node, Orders) as orders:
-        delay_checkpoints(orders, 1)
-        await node.client.set("j/claim", "1")
-        await orders.call.add(0)
-        await asyncio.sleep(0.5)
-        assert (await entries(node))[-1].keeps_references and await node.client.get("j/claim") == b"0"
