@@ -71,7 +71,7 @@ def test_an_object_is_inspected_without_its_class(client, cli):
         orders.call.add(DAY, Order(Size.LARGE, Decimal(2)), note=["\x1b[2J", 2**20_000])
     assert (cli("objects", "list").stdout, cli("objects", "list", "x").stdout) == ("shop/orders\n", "")
     shown = json.loads(cli("-o", "json", "objects", "show", "shop/orders").stdout)
-    assert (shown["format"], shown["commands"], shown["diverged"]) == ("extended", ["add"], False)
+    assert (shown["format"], shown["commands"], shown["diverged"]) == ("references", ["add"], False)
     assert shown["position"] == shown["checksum_position"] == shown["checkpoint_position"] + 1
     state = cli("objects", "show", "--state", "shop/orders")
     order = {"Order": {"price": "1.50", "size": {"Size": "LARGE"}}}

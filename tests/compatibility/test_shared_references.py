@@ -1,9 +1,10 @@
-"""0.14.0 shares an object until its state holds a mutable object twice. Then that release stops."""
+"""A state that holds a mutable object twice: beside the previous release, and as 0.14.0 stored it, in copies."""
+
+from contextlib import ExitStack
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
-from zraft.local.cluster import eventually
+from tests.compatibility.released import CURRENT_CODE, PREVIOUS, Cluster, interpreter
 
 SOURCE = """
 import logging
@@ -30,6 +31,7 @@ class Orders:
     @command
     def tag(self, number, tags):
         self.tags[number] = sorted(tags)
+        return set(tags)
 
     @query
     def unpaid(self):
@@ -47,23 +49,25 @@ class Seen:
 
 
 @pytest.fixture(scope="module")
-def programs(releases, tmp_path_factory):
+def interpreters(releases, tmp_path_factory):
     (folder := tmp_path_factory.mktemp("application")).joinpath("orders.py").write_text(SOURCE)
-    with Cluster(CURRENT_CODE, nodes=1) as cluster:
+    with Cluster(CURRENT_CODE, nodes=1) as cluster, ExitStack() as exits:
         cluster.start()
-        with interpreter(releases["0.14.0"], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
-            for program in (old, new):
-                program(f"import_module('sys').path.append({str(folder)!r}), (app := import_module('orders')).__name__")
-            yield old, new
+        codes = (releases["0.14.0"], releases[PREVIOUS], CURRENT_CODE)
+        started = [exits.enter_context(interpreter(code, cluster)) for code in codes]
+        for program in started:
+            program(f"import_module('sys').path.append({str(folder)!r}), (app := import_module('orders')).__name__")
+        yield started
 
 
 @pytest.fixture
-def pair(programs, request):
-    for program in programs:
-        program(f"(name := {request.node.name!r})")
-    yield programs
-    for program in programs:
-        program("replica.close()")
+def programs(interpreters, request):
+    """Programs of 0.14.0, the previous release and this one, in which `name` is unique to the test."""
+    for program in interpreters:
+        program(f"(name := {request.node.name!r}), (replica := None)")
+    yield interpreters
+    for program in interpreters:
+        program("replica is None or replica.close()")
 
 
 def open_in(program, checkpoint_every=1000, cls="Orders"):
@@ -74,76 +78,75 @@ def error_of(program):
     return program("replica.error and type(replica.error).__name__")
 
 
-def assert_only_the_old_replica_stops(old, new):
-    eventually("the old replica stops", lambda: error_of(old))
-    assert error_of(old) in ("ReplicaFailed", "VersionMismatch")
-    assert (new("client.get(name + '/live/diverged')"), error_of(new)) == ("0", None)
+# ---- beside the previous release -----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("creator", [0, 1])
-def test_both_versions_share_an_object_without_shared_references(pair, creator):
+@pytest.mark.parametrize("checkpoint_every", [1, 3, 1000])
+@pytest.mark.parametrize("caller", [0, 1], ids=["previous calls first", "current calls first"])
+@pytest.mark.parametrize("creator", [0, 1], ids=["previous creates", "current creates"])
+def test_both_releases_keep_shared_objects(programs, creator, caller, checkpoint_every):
+    pair = programs[1:]
     for program in pair[:: -1 if creator else 1]:
-        open_in(program, checkpoint_every=3)
-    for number in range(10):
-        pair[number % 2](f"replica.call.add({number}, False)")
-        if number % 3 == 0:
-            pair[number % 2]("replica.checkpoint(), replica.close()")
-            open_in(pair[number % 2])
-    assert [(program("replica.call.unpaid()"), error_of(program)) for program in pair] == [(10, None)] * 2
-
-
-@pytest.mark.parametrize("checkpoint_every", [1, 1000], ids=["at a checkpoint", "at a checksum"])
-@pytest.mark.parametrize("caller", [0, 1], ids=["old caller", "new caller"])
-def test_the_old_replica_stops_at_a_shared_reference(pair, caller, checkpoint_every):
-    old, new = pair
-    for program in pair:
         open_in(program, checkpoint_every)
-    # Otherwise it may publish a split checkpoint first, as in the next test.
-    writer = "replica._running().checkpointer"
-    old(f"setattr({writer}, '_write', lambda _: {writer}._reader.sleep(1))")
-    pair[caller]("replica.call.add(1, True)")
-    assert_only_the_old_replica_stops(old, new)
-    new("replica.checkpoint(), replica.close()")
+    for number in range(4):
+        pair[(caller + number) % 2](f"replica.call.add({number}, True)")
+    for number, program in enumerate(pair):
+        program("replica.checkpoint(), replica.close()")
+        open_in(program)
+        program(f"replica.call.pay({number})")
+    assert [(program("replica.call.unpaid()"), error_of(program)) for program in pair] == [(2, None)] * 2
+
+
+@pytest.mark.parametrize("checkpoint_every", [2, 1000], ids=["from a checkpoint", "from the log"])
+def test_a_new_object_opens_after_a_rollback(programs, checkpoint_every):
+    _, previous, new = programs
+    open_in(new, checkpoint_every)
+    new("[replica.call.add(number, True) for number in range(3)], replica.close()")
+    open_in(previous)
+    assert previous("replica.call.pay(0), replica.checkpoint(), replica.call.pay(1), replica.call.unpaid()")[-1] == 1
+    previous("replica.close()")
     open_in(new)
-    assert new("replica.call.pay(1), replica.call.unpaid()") == [None, 0]
+    assert (new("replica.call.pay(2), replica.call.unpaid()"), error_of(new)) == ([None, 0], None)
 
 
-def test_a_new_replica_follows_a_split_checkpoint_that_is_published_first(pair):
-    old, new = pair
+def test_both_releases_agree_on_extended_results_of_a_new_object(programs):
+    pair = programs[:0:-1]
     for program in pair:
-        open_in(program, checkpoint_every=1)
-    writer = "replica._running().checkpointer"
-    new(f"setattr({writer}, '_extend', lambda: {writer}._reader.sleep(0.1))")
-    old("replica.call.add(1, True), replica.checkpoint(), replica.call.pay(1)")
-    assert [(program("replica.call.unpaid()"), error_of(program)) for program in pair] == [(1, None)] * 2
-    new("replica.call.add(2, True), replica.call.pay(2)")
-    assert_only_the_old_replica_stops(old, new)
-    assert new("replica.call.unpaid()") == 1
+        open_in(program)
+    for number in range(4):
+        assert pair[number % 2](f"len(replica.call.tag({number}, list('abcdefgh')))") == 8
+    assert [(program("replica.checkpoint()"), error_of(program)) for program in pair] == [(None, None)] * 2
+
+
+# ---- stored by 0.14.0 ----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_published", [False, True])
-def test_a_log_and_a_checksum_after_a_split_checkpoint_open(pair, is_published):
-    old, new = pair
+def test_a_log_and_a_checksum_after_a_split_checkpoint_open(programs, is_published):
+    old, previous, new = programs
     open_in(old, checkpoint_every=4)
     if not is_published:
         old("setattr(replica._running().checkpointer, '_write', import_module('unittest.mock').AsyncMock())")
     old("[replica.call.add(number, True) for number in range(5)], replica.call.pay(0)")
     assert old("replica.call.unpaid(), replica.close()") == [5, None]
     open_in(new)
+    open_in(previous)
     assert new("replica.call.unpaid(), replica.checkpoint(), replica.call.pay(4)") == [5, None, None]
-    assert (new("replica.call.unpaid()"), error_of(new)) == (4, None)
+    assert [(program("replica.call.unpaid()"), error_of(program)) for program in (previous, new)] == [(4, None)] * 2
 
 
-def test_an_object_with_sets_that_the_old_release_has_created_works_in_both(pair):
-    for number, program in enumerate(pair, 1):
+def test_an_object_with_sets_works_in_each_later_release(programs):
+    for number, program in enumerate(programs, 1):
         open_in(program, cls="Seen")
         assert program(f"replica.call.add({{'a', 'b{number}'}}), replica.checkpoint()") == [number + 1, None]
-    assert list(map(error_of, pair)) == [None, None]
+        assert program("replica.error, replica.close()") == [None, None]
 
 
-def test_the_old_release_may_pass_a_set_to_an_object_that_refuses_them(pair):
-    old, new = pair
-    for program in (new, old):
-        open_in(program)
-    old("replica.call.tag(1, {'a', 'b'}), replica.checkpoint()")
-    assert (new("replica.call.unpaid()"), error_of(new)) == (0, None)
+def test_a_logged_call_with_a_set_opens_in_an_object_that_refuses_them(programs):
+    old, previous, new = programs
+    open_in(previous)
+    previous("replica.close()")
+    open_in(old)
+    old("replica.call.tag(1, {'a', 'b'}), replica.close()")
+    open_in(new)
+    assert (new("replica.call.unpaid(), replica.checkpoint()"), error_of(new)) == ([0, None], None)

@@ -42,6 +42,13 @@ def opened(node, cls=Inflating, **options):
     return replica
 
 
+async def create_basic(node, cls, **options):
+    """Store an unused object in the basic format, as 0.15.0 and earlier releases created it."""
+    await (await opened(node, cls, **options).start()).close()
+    manifest = (await published(node))._replace(is_extended=False, keeps_references=False)
+    await node.client.set("j/live/manifest", manifest.encode())
+
+
 def about(seconds):
     return pytest.approx(seconds, abs=0.06)
 

@@ -17,6 +17,7 @@ from tests.unit.recipes.replicated.scene import (
     about,
     before_writes_to,
     crash,
+    create_basic,
     delay_checkpoints,
     entries,
     keys,
@@ -398,6 +399,7 @@ class Typed(Journal):
 
 @in_virtual_time
 async def test_extended_results_and_queries_leave_the_format_basic(node):
+    await create_basic(node, Typed)
     async with opened(node, Typed) as journal:
         await journal.call.add(1)
         assert await journal.call.as_set() == {1}
@@ -409,7 +411,8 @@ async def test_extended_results_and_queries_leave_the_format_basic(node):
 @in_virtual_time
 async def test_an_extended_value_switches_the_format_once(node, cause):
     every = {"busy": 2, "interval": 1}.get(cause, 1000)
-    async with opened(node, Typed, checkpoint_every=every) as journal, opened(node, Typed) as other:
+    await create_basic(node, Typed, checkpoint_every=every)
+    async with opened(node, Typed) as journal, opened(node, Typed) as other:
         await (journal.call.add(Decimal(1)) if cause == "argument" else journal.call.add_set())
         if cause == "checkpoint":
             await other.checkpoint()
@@ -425,22 +428,25 @@ async def test_an_extended_value_switches_the_format_once(node, cause):
             assert late.stale.read() == await other.call.read() == [Decimal(1) if cause == "argument" else {1}]
 
 
+@pytest.mark.parametrize("is_stored", [False, True])
 @in_virtual_time
-async def test_extended_results_are_compared_in_the_extended_format(node):
+async def test_extended_results_are_compared_in_the_extended_format(node, is_stored):
     class Other(Typed):
         @command
         def as_set(self):
             return {"other"}
 
+    if is_stored:
+        await create_basic(node, Typed)
     async with opened(node, Typed) as journal:
-        await journal.call.add(Decimal(1))
+        await journal.call.add(Decimal(1) if is_stored else 1)
         await journal.call.as_set()
     await seconds_to_fail(node, Diverged, opened(node, Other).start())
 
 
 @in_virtual_time
 async def test_a_command_switches_the_format_and_records_a_missing_schema(node):
-    await (await opened(node, Typed, checkpoint_every=1).start()).close()
+    await create_basic(node, Typed, checkpoint_every=1)
     await node.client.delete_prefix("j/live/schema/")
     async with opened(node, Typed) as journal:
         journal._running().checkpointer._extend = lambda: asyncio.sleep(0.1)  # as if other entries always came first

@@ -12,6 +12,7 @@ import pytest
 from tests.unit.recipes.replicated.priced_shop import load, saved
 from tests.unit.recipes.replicated.scene import (
     crash,
+    create_basic,
     delay_checkpoints,
     entries,
     logged,
@@ -285,8 +286,11 @@ def test_blocking_replicas_keep_shared_objects(client, other):
 
 @pytest.mark.parametrize("is_cyclic", [False, True])
 @pytest.mark.parametrize("checkpoint_every", [1, 2, 1000])
+@pytest.mark.parametrize("is_basic", [False, True])
 @in_virtual_time
-async def test_concurrent_callers_keep_shared_objects(node, caplog, checkpoint_every, is_cyclic):
+async def test_concurrent_callers_keep_shared_objects(node, caplog, is_basic, checkpoint_every, is_cyclic):
+    if is_basic:
+        await create_basic(node, Orders, checkpoint_every=checkpoint_every)
     replicas = [await opened(node, Orders, checkpoint_every=checkpoint_every).start() for _ in range(3)]
     await asyncio.gather(*(each.call.add(number, is_cyclic) for number, each in enumerate(replicas)))
     await replicas[0].checkpoint()
@@ -298,7 +302,8 @@ async def test_concurrent_callers_keep_shared_objects(node, caplog, checkpoint_e
 
 @in_virtual_time
 async def test_a_crash_before_the_switch_keeps_shared_objects(node):
-    orders = await opened(node, Orders, checkpoint_every=1).start()
+    await create_basic(node, Orders, checkpoint_every=1)
+    orders = await opened(node, Orders).start()
     orders._running().checkpointer._extend = lambda: asyncio.sleep(1)
     await orders.call.add(1)
     await crash(orders)
@@ -310,6 +315,7 @@ async def test_a_crash_before_the_switch_keeps_shared_objects(node):
 
 @in_virtual_time
 async def test_arguments_and_results_are_copied_by_value_and_need_no_switch(node):
+    await create_basic(node, Orders)
     async with opened(node, Orders) as orders:
         items = []
         are_one, (first, second) = await orders.call.are_one(items, items)
@@ -321,21 +327,27 @@ async def test_arguments_and_results_are_copied_by_value_and_need_no_switch(node
     assert not (await published(node)).keeps_references
 
 
+@pytest.mark.parametrize("is_basic", [False, True])
 @in_virtual_time
-async def test_a_migration_and_a_new_instance_may_share_objects(node):
+async def test_a_migration_and_a_new_instance_may_share_objects(node, is_basic):
     @dataclass
     class Born(Indexed):
         def __post_init__(self):
             self.index = self.ledger
 
+    if is_basic:
+        await create_basic(node, Orders)
     async with opened(node, Indexed, previous=Orders) as orders:
         await orders.upgrade()
     async with opened(node, Indexed) as late, AsyncReplicated(node.client, "born", Born) as born:
         assert await late.call.is_indexed() and await born.call.is_indexed()
 
 
+@pytest.mark.parametrize("is_basic", [False, True])
 @in_virtual_time
-async def test_a_dump_keeps_shared_objects(node, tmp_path):
+async def test_a_dump_keeps_shared_objects(node, tmp_path, is_basic):
+    if is_basic:
+        await create_basic(node, Orders)
     async with opened(node, Orders) as orders:
         await orders.call.add(1, True)
         await orders.checkpoint()
@@ -357,9 +369,9 @@ async def test_a_dump_keeps_shared_objects(node, tmp_path):
 # ---- logs that continue from a split checkpoint --------------------------------------------------------------------
 
 
-async def splitting(node, checkpoint_every):
+async def splitting(node):
     """Open a replica that writes its checksums and checkpoints without references."""
-    orders = await opened(node, Orders, checkpoint_every=checkpoint_every).start()
+    orders = await opened(node, Orders).start()
     replica = orders._running().reader.replica
     replica._in_current_format = lambda encode: encode(replica.state, split=True)
     return orders
@@ -368,7 +380,8 @@ async def splitting(node, checkpoint_every):
 @pytest.mark.parametrize("has_checksum", [False, True])
 @in_virtual_time
 async def test_a_log_after_an_unpublished_split_checkpoint_opens_as_it_was_left(node, tmp_path, has_checksum):
-    old = await splitting(node, 3)
+    await create_basic(node, Orders, checkpoint_every=3)
+    old = await splitting(node)
     delay_checkpoints(old, 60)
     store_no_checksums(old)
     for number in range(4):
@@ -388,7 +401,8 @@ async def test_a_log_after_an_unpublished_split_checkpoint_opens_as_it_was_left(
 
 @in_virtual_time
 async def test_a_split_that_only_a_checksum_shows_is_replayed(node):
-    first, second = await splitting(node, 2), await splitting(node, 2)
+    await create_basic(node, Orders, checkpoint_every=2)
+    first, second = await splitting(node), await splitting(node)
     for each in (first, second):
         await each.call.are_one(Order(), None)
         delay_checkpoints(each, 60)

@@ -14,6 +14,7 @@ from tests.unit.recipes.replicated.scene import (
     Upgraded,
     before_writes_to,
     crash,
+    create_basic,
     keys,
     loaded,
     logged,
@@ -300,7 +301,7 @@ async def test_a_state_from_before_a_restore_is_not_published(node, part, item):
         def store(self):
             self.items.append(item)
 
-    await (await opened(node, Converting, checkpoint_every=1).start()).close()
+    await create_basic(node, Converting, checkpoint_every=1)
     backup = node.backup()
     async with opened(node, Converting) as journal:
 
