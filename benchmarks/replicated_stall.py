@@ -68,7 +68,7 @@ def measure(endpoints: list[str], kind: str, count: int) -> Sample:
     name = f"{count} {kind}"
     with Client(endpoints, TIMEOUT_SECONDS) as client, Replicated(client, name, Books, checkpoint_every=10**6) as books:
         books.call.fill(kind, count)
-        books.checkpoint()  # which may coincide with a checksum, and with the switch to the extended format
+        books.checkpoint()  # which may coincide with a checksum
         opener = multiprocessing.get_context("spawn").Process(
             target=open_and_close, args=(endpoints, name), daemon=True
         )
