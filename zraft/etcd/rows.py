@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from operator import itemgetter
-from typing import Any
+from typing import Any, Self
 
 from zraft.client.pages import page_request
-from zraft.client.requests import Request
+from zraft.client.requests import Origin, Request
 from zraft.protocol.txn_schema import Read
 
 Row = tuple[bytes, bytes | None, int, int, int, int]
@@ -27,15 +27,17 @@ class Rows(list[Row]):
         self.total, self.more, self.revision = total, more, revision
         self.data_bytes = sum(map(len, map(_key, self))) + sum(map(len, filter(None, map(_value, self))))
 
-    def add_page(self, page: Rows) -> None:
+    def __iadd__(self, page: Rows) -> Self:  # type: ignore[override, misc]
         self.extend(page)
-        self.more = page.more
         self.data_bytes += page.data_bytes
+        return self
 
 
-def rows_request(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
+def rows_request(
+    read: Read, revision: int, max_bytes: int, found: int, stale: bool, origin: Origin | None = None
+) -> Request:
     """Like `page_request`, for a result of `Rows`."""
-    return page_request(read, revision, max_bytes, found, stale, convert=_page_rows)
+    return page_request(read, revision, max_bytes, found, stale, origin, _page_rows)
 
 
 def _page_rows(result: tuple[Any, ...]) -> Rows:

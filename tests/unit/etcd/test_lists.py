@@ -1,6 +1,8 @@
 """Concurrent range reads of several pages: their order, their memory, and the requests beside them."""
 
 import asyncio
+import weakref
+from unittest.mock import Mock
 
 import pytest
 
@@ -203,3 +205,71 @@ async def test_first_pages_stay_small_after_fast_lists(client, api, monkeypatch)
     for _ in range(2):
         await assert_complete([start_list(api) for _ in range(10)])
     assert first_page_keys == [1] * 20
+
+
+def compact_before(client, numbers, change):
+    """Call `change` and compact the history before the page requests with these numbers, which start at 1."""
+
+    async def answer(step, *_):
+        if step.is_page:
+            requests.append(step)
+            if len(requests) in numbers:
+                await change()
+                await client.compact_history(await client.set("other", ""))
+        return await execute(step)
+
+    requests, execute, client._execute = [], client._execute, answer
+    return requests
+
+
+@with_api
+async def test_a_restart_frees_the_pages_of_the_failed_attempt(client, api):
+    async def check_memory(step, *_):
+        if requests and step.is_page and step.origin is not requests[-1].origin:
+            held.append((link.queue.held_bytes, first[0]()))
+        if isinstance(response := await execute(step), Rows):
+            first.append(weakref.ref(response))
+        return response
+
+    link = await filled(client, api)
+    link.is_open.set()
+    requests = compact_before(client, {5}, lambda: client.delete(b"k00"))
+    held, first, execute, client._execute = [], [], client._execute, check_memory
+    found = await start_list(api)
+    assert [each.key for each in found.kvs] == [b"k%02d" % number for number in range(1, KEYS)]
+    assert held == [(0, None)]
+
+
+@with_api
+async def test_the_requests_of_a_list_are_bound_to_one_cluster(client, api):
+    """After a restore, revisions do not show which keys have changed."""
+    (await filled(client, api)).is_open.set()
+    requests = compact_before(client, {5}, lambda: client.set(b"k00", b"new"))
+    await assert_complete([start_list(api)])
+    (origin,) = {request.origin for request in requests}
+    assert origin.is_complete
+
+
+@with_api
+async def test_catching_up_does_not_change_the_page_size(client, api, monkeypatch):
+    (await filled(client, api)).is_open.set()
+    monkeypatch.setattr(api._load.long_lists, "adapt_page_size", adapt := Mock())
+    compact_before(client, {5}, lambda: client.set(b"k00", b"new"))
+    await assert_complete([start_list(api)])
+    assert adapt.call_count == KEYS // PAGE_KEYS - 1
+
+
+@with_api
+async def test_a_list_that_has_become_the_oldest_gives_up_after_three_more_attempts(client, api):
+    await filled(client, api)
+    earlier = lists.ListPlace(api._load.long_lists)
+
+    async def leave():
+        if earlier in earlier.queue.order.places:
+            earlier.leave()
+
+    requests = compact_before(client, range(2, 100), leave)
+    with pytest.raises(EtcdError, match="too large to read") as raised:
+        await start_list(api, limit=KEYS)
+    assert len({request.origin for request in requests}) == 1 + reader.MAX_ATTEMPTS
+    assert raised.value.__cause__ is None, "a reference cycle would keep the list's pages in memory"

@@ -1,10 +1,11 @@
 """Paginated range reads with concurrent writes."""
 
 import asyncio
+from itertools import count
 
 import pytest
 
-from tests.unit.etcd.memory_client import MemoryClient, api_of
+from tests.unit.etcd.memory_client import MemoryClient, api_of, intercept, with_api
 from zraft.client import pages
 from zraft.etcd import reader
 from zraft.etcd.errors import Compacted, EtcdError
@@ -63,7 +64,7 @@ def test_all_pages_have_the_same_revision(limit, order):
 
 
 @pytest.mark.parametrize("page", range(3))
-def test_a_read_restarts_if_its_revision_is_compacted(page):
+def test_a_read_moves_to_a_newer_revision_if_its_own_is_compacted(page):
     found, revision = read_range(*[False] * page, True)
     assert [each.value for each in found.kvs] == [b"new"] + [b"old"] * 8 + [b"new"]
     assert found.header.revision == revision + 2 * (page + 1)
@@ -90,3 +91,29 @@ def test_requesting_a_compacted_revision_is_an_error():
 def test_the_maximum_revision_filters_nothing():
     found, _ = read_range(max_mod_revision=2**63 - 1, max_create_revision=2**63 - 1)
     assert [entry.key for entry in found.kvs] == KEYS
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+@pytest.mark.parametrize("order", [RangeRequest.ASCEND, RangeRequest.DESCEND])
+@with_api
+async def test_a_list_is_finished_although_no_revision_lasts_for_all_its_pages(client, api, order, serializable):
+    async def write_and_compact(step, *_):
+        if step.is_page and next(requests) % 4 == 0:
+            value = b"%d" % client.machine.revision
+            for key in (keys[0], keys[-1], b"k%s+" % value[::-1]):
+                state[key] = value
+                revision = await client.set(key, value)
+            await client.compact_history(revision)
+        return await execute(step)
+
+    await api.health_error()
+    state = dict.fromkeys(keys := [b"k%02d" % number for number in range(60)], b"old")
+    for key, value in state.items():
+        await client.set(key, value)
+    requests, execute = count(1), client._execute
+    intercept(client, RequestKind.READ_HERE if serializable else RequestKind.READ, write_and_compact)
+    found = await api.range(RangeRequest(key=b"k", range_end=b"l", sort_order=order, serializable=serializable))
+    assert [(each.key, each.value) for each in found.kvs] == sorted(
+        state.items(), reverse=order == RangeRequest.DESCEND
+    )
+    assert (found.header.revision, found.count, found.more) == (client.machine.revision, len(state), False)

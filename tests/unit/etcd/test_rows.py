@@ -15,8 +15,8 @@ def message(row):
 
 
 def test_a_response_has_every_field_of_every_page():
-    found = Rows(ROWS[:1], 4, False, 9)
-    found.add_page(Rows(ROWS[1:], 3, True, 12))
+    found = Rows(ROWS[:1], 4, True, 9)
+    found += Rows(ROWS[1:], 3, True, 12)
     response = range_response(RangeRequest(), found, ResponseHeader(revision=found.revision))
     assert list(response.kvs) == list(map(message, ROWS))
     assert (response.count, response.more, response.header.revision, found.data_bytes) == (4, True, 9, 7)
