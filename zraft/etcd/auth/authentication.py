@@ -64,7 +64,7 @@ class AuthPolicy(NamedTuple):
 class Logins:
     """Checks passwords in threads, within bounds on CPU time, memory and waiting requests.
 
-    Hosts take turns, so one that keeps sending a wrong password delays the others by only one hash.
+    Hosts alternate, so one that keeps sending a wrong password delays the others by only one hash.
 
     Each of the `MAX_HASHES` threads takes 16 MiB. The last `MAX_RESULTS` distinct attempts are remembered as keyed
     SHA-256 hashes, in memory only. A repeated attempt skips scrypt, so clients that keep sending an old password do not
@@ -75,7 +75,7 @@ class Logins:
         self._slots = asyncio.Semaphore(MAX_HASHES)
         self._pending: Counter[str] = Counter()
         self._total = 0
-        self._turns: dict[str, asyncio.Lock] = {}
+        self._host_locks: dict[str, asyncio.Lock] = {}
         self._results: dict[bytes, bool] = {}
         self._key = os.urandom(32)
 
@@ -86,13 +86,13 @@ class Logins:
         self._total += 1
         self._pending[host] += 1
         try:
-            async with self._turns.setdefault(host, asyncio.Lock()):
+            async with self._host_locks.setdefault(host, asyncio.Lock()):
                 return await self._check(user, password, expected or PasswordHash())
         finally:
             self._total -= 1
             self._pending[host] -= 1
             if not self._pending[host]:
-                del self._pending[host], self._turns[host]
+                del self._pending[host], self._host_locks[host]
 
     async def _check(self, user: str, password: bytes, expected: PasswordHash) -> bool:
         # All unknown users have the same hash, so without the name a quick rejection would reveal that one is unknown.

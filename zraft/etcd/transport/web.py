@@ -35,7 +35,7 @@ MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_RESPONSE_BYTES = 64 * 1024
 """A larger response takes milliseconds to encode as JSON, so it is encoded in a thread."""
 
-MESSAGES_PER_TURN = 64
+MESSAGES_PER_ITERATION = 64
 """A stream with a backlog lets other calls run after this many requests or responses."""
 
 PREFIXES = ("/v3/", "/v3beta/")
@@ -324,7 +324,7 @@ async def _paced(messages: AsyncIterator[Message]) -> AsyncIterator[Message]:
     async for message in messages:
         yield message
         count += 1
-        if count % MESSAGES_PER_TURN == 0:
+        if count % MESSAGES_PER_ITERATION == 0:
             await asyncio.sleep(0)
 
 

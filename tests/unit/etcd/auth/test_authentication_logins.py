@@ -40,7 +40,7 @@ def scenario(test):
     @wraps(test)
     def run(hashing, **fixtures):
         asyncio.run(test(hashing, **fixtures))
-        assert (hashing.logins._total, hashing.logins._pending, hashing.logins._turns) == (0, {}, {})
+        assert (hashing.logins._total, hashing.logins._pending, hashing.logins._host_locks) == (0, {}, {})
 
     return run
 

@@ -113,4 +113,4 @@ async def test_a_long_stream_lets_other_calls_run(rig, conversions, protocol):
     await observer
     assert [int(json.loads(line)["result"]["ID"]) for line in lines] == list(range(1, count + 1))
     assert conversions == [False] * count
-    assert max(strides) <= 2 * web.MESSAGES_PER_TURN
+    assert max(strides) <= 2 * web.MESSAGES_PER_ITERATION
