@@ -261,7 +261,7 @@ async def test_catching_up_does_not_change_the_page_size(client, api, monkeypatc
 
 @with_api
 async def test_a_list_that_has_become_the_oldest_gives_up_after_three_more_attempts(client, api):
-    await filled(client, api)
+    (await filled(client, api)).is_open.set()
     earlier = lists.ListPlace(api._load.long_lists)
 
     async def leave():
@@ -273,3 +273,15 @@ async def test_a_list_that_has_become_the_oldest_gives_up_after_three_more_attem
         await start_list(api, limit=KEYS)
     assert len({request.origin for request in requests}) == 1 + reader.MAX_ATTEMPTS
     assert raised.value.__cause__ is None, "a reference cycle would keep the list's pages in memory"
+
+
+@with_api
+async def test_the_first_page_of_a_waiting_list_counts_toward_the_memory_limit(client, api):
+    link = await filled(client, api)
+    link.is_open.set()
+    earlier = [lists.ListPlace(api._load.long_lists) for _ in range(lists.MAX_READING)]
+    task = start_list(api)
+    await until(lambda: len(link.queue.places) > len(earlier))
+    assert link.queue.held_bytes > PAGE_KEYS * VALUE_BYTES
+    earlier[0].leave()
+    await assert_complete([task])
