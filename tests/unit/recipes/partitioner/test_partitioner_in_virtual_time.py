@@ -508,8 +508,8 @@ async def test_further_failures_do_not_keep_a_process_from_becoming_active_again
     async def is_passive():
         return any(each.value.endswith(PASSIVE) for each in await node.client.range("a/.partitions/"))
 
-    await started(node, 1, fail, ttl=60)  # it fails after 0, 0, 1, 3, 7, 15, 31 and 63 s
-    await asyncio.sleep(59)
+    await started(node, 1, fail, ttl=60)  # it fails after 0, 0, 1, 3, 7, 15 and 31 s
+    await asyncio.sleep(16)  # passive from 1 to 6 s, and from 7 to 17 s
     assert await is_passive()
     await asyncio.sleep(3)
     assert not await is_passive()
@@ -520,7 +520,7 @@ async def test_a_process_whose_handlers_fail_gives_its_partitions_away_and_tries
     healthy, broken = await started(node, 4), await started(node, 4, fail)
     await asyncio.sleep(2)
     assert (len(healthy.held), len(broken.started)) == (4, 6)
-    await asyncio.sleep(member.PASSIVE_SECONDS + 2)
+    await asyncio.sleep(member.MAX_PASSIVE_SECONDS + 2)
     assert len(healthy.held) == 4 and 6 < len(broken.started) <= 12
 
 
