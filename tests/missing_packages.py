@@ -36,7 +36,9 @@ def _skip_if_missing(report, call, path):
 
 
 def _lacks_package(error):
-    while error is not None and not isinstance(error, ModuleNotFoundError):
+    seen = set()  # the causes can form a cycle
+    while error is not None and not isinstance(error, ModuleNotFoundError) and id(error) not in seen:
+        seen.add(id(error))
         error = error.__cause__
-    package = (getattr(error, "name", None) or "").partition(".")[0]
+    package = (error.name or "" if isinstance(error, ModuleNotFoundError) else "").partition(".")[0]
     return package not in ("", "zraft", "tests", "bin", *sys.stdlib_module_names)
