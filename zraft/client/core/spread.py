@@ -7,8 +7,9 @@ revision.
 Invariants:
 
 - Only a call's first attempt goes to a follower, and only a success counts. Anything else repeats the call at the
-  leader, so every error and every failover is as it is without this module. A read goes there only if it has
-  time for that, even if the follower fails.
+  leader, so every error and every failover is as it is without this module. A read goes there only if its
+  timeout leaves time for that, even if the follower fails. A wait in the throttle does not count: under overload, the
+  reads would be divided between two nodes, and the throttle could measure the queue of neither.
 - The leader keeps the watches of a client that writes or contends for a lock, because it is the first to know a change.
 """
 
@@ -87,8 +88,8 @@ class Spread:
         while queue and (link := self.home.link) is not None:
             is_watch = queue is self._outbox.watches
             room = MAX_CALLS_PER_FRAME if is_watch else self._route.room(link)
-            min_deadline = -inf if is_watch or self.home.is_forced else now + FAILED_HOME_SECONDS
-            calls = _take_movable(queue, room, min_deadline)
+            min_timeout = -inf if is_watch or self.home.is_forced else FAILED_HOME_SECONDS
+            calls = _take_movable(queue, room, min_timeout, now)
             if not calls:
                 return
             yield self._outbox.pack_spread(link, calls, is_watch, now)
@@ -125,13 +126,14 @@ class Spread:
         return body[1:2] == _RESULT_OK  # any other result may be due to this node's shorter history
 
 
-def _take_movable(queue: deque[Call], room: int, min_deadline: float) -> list[Call]:
+def _take_movable(queue: deque[Call], room: int, min_timeout: float, now: float) -> list[Call]:
     """Remove and return the calls that a follower may get. Only a frame's worth is examined, as there can be many."""
     moved: list[Call] = []
     kept: list[Call] = []
     for _ in range(min(len(queue), room, MAX_CALLS_PER_FRAME)):
         call = queue.popleft()
-        (moved if call.deadline >= min_deadline and _is_movable(call) else kept).append(call)
+        timeout = call.deadline - min(now, call.throttled_at)
+        (moved if timeout >= min_timeout and _is_movable(call) else kept).append(call)
     queue.extendleft(reversed(kept))
     return moved
 
