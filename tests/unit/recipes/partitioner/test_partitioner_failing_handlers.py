@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from tests.sampling import repetitions
-from tests.unit.recipes.partitioner.test_partitioner_in_virtual_time import Process, block, fail, never_return, started
+from tests.unit.recipes.partitioner.processes import Process, block, fail, never_return, started
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes.partitioner import member
 

@@ -2,13 +2,13 @@
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
+from tests.unit.recipes.partitioner.processes import Process, block, fail, never_return, started
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft import InvalidRequest, LockLost, OutcomeUnknown, PermissionDenied, Unavailable, txn
 from zraft.client.recipe_lease import RecipeLease
@@ -18,39 +18,6 @@ from zraft.recipes import AsyncLock, AsyncPartitioner
 from zraft.recipes.partitioner import member
 from zraft.recipes.partitioner.assignment import PASSIVE, Assignment
 from zraft.recipes.partitioner.member import Member
-
-
-class Process:
-    """Runs a partitioner until the test ends. `started` has the argument of each call of the handler."""
-
-    def __init__(self, node, count, handler=lambda partition: partition.wait(), *, name="a", ttl=15, **options):
-        self.started = []
-
-        async def serve(partition):
-            self.started.append(partition)
-            await handler(partition)
-
-        self.partitioner = AsyncPartitioner(node.client, name, count, ttl=ttl)
-        self.task = asyncio.create_task(self.partitioner.run(serve, **options))
-        node.exits.push_async_callback(self.stop)
-
-    @property
-    def held(self):
-        return {each.number: each for each in self.started if not each.lost}
-
-    async def stop(self):
-        self.partitioner.stop()
-        await asyncio.wait([self.task])
-
-
-async def started(node, *arguments, **options):
-    process = Process(node, *arguments, **options)
-    await asyncio.sleep(0.5)
-    return process
-
-
-async def never_return(partition):
-    await asyncio.Event().wait()
 
 
 @in_virtual_time
@@ -408,19 +375,6 @@ async def test_a_member_that_loses_the_race_for_one_partition_claims_the_next(no
     with patch.object(member, "BATCH", 1), patch.object(Member, "_write", write_after_a_rival):
         process = await started(node, 2)
     assert list(process.held) == [1 - taken[0]]
-
-
-async def block(seconds):
-    """Sleep like a thread, which cannot be canceled."""
-    now = asyncio.get_running_loop().time
-    end = now() + seconds
-    while now() < end:
-        with suppress(asyncio.CancelledError):
-            await asyncio.sleep(end - now())
-
-
-async def fail(partition):
-    raise OSError("read-only file system")
 
 
 @in_virtual_time
