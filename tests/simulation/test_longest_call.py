@@ -63,6 +63,7 @@ USUAL = [
     ("cut both ways", "load balancer", "stale reads", 100),
     ("cut both ways", "load balancer", "writes", 300),
     ("hang disk", "direct", None, 0),
+    ("hang log_writer", "load balancer", "upload", 0),
     ("hang consensus+supervisor", "direct", None, 0),
     ("hang consensus+supervisor", "load balancer", None, 0),
     ("hang consensus+supervisor", "load balancer", "upload", 0),
