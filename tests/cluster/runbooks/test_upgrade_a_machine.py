@@ -3,6 +3,7 @@
 import json
 import urllib.request
 from contextlib import suppress
+from pathlib import Path
 
 from tests.cluster.runbooks.host import SECONDS, wait_for
 from tests.cluster.runbooks.manual import ROOT
@@ -95,5 +96,7 @@ def test_upgrade_roll_back_and_remove(site, operator, cleanup, previous_release)
     expect(PREVIOUS, f"{m2.link}-first")
 
     operator.follow(m2, remove, again="is not an environment", OLD="second")
-    assert sorted(path.name for path in m2.link.parent.iterdir()) == ["zraft", "zraft-first"]
+    temporary_links = filter(Path.is_symlink, m2.link.parent.glob("Cu??????"))  # an interrupted `ln -f` leaves one
+    remaining = set(m2.link.parent.iterdir()).difference(temporary_links)
+    assert sorted(path.name for path in remaining) == ["zraft", "zraft-first"]
     site.writer.verify()
