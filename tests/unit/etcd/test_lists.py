@@ -1,6 +1,7 @@
 """Concurrent range reads of several pages: their order, their memory, and the requests beside them."""
 
 import asyncio
+import itertools
 import weakref
 from unittest.mock import Mock
 
@@ -285,3 +286,32 @@ async def test_the_first_page_of_a_waiting_list_counts_toward_the_memory_limit(c
     assert link.queue.held_bytes > PAGE_KEYS * VALUE_BYTES
     earlier[0].leave()
     await assert_complete([task])
+
+
+def appender(client, count):
+    """Return a change that adds `count` keys at the end of the range."""
+    numbers = itertools.count()
+
+    async def append():
+        for number in itertools.islice(numbers, count):
+            await client.set(b"kz%04d" % number, b"v")
+
+    return append
+
+
+@with_api
+async def test_a_list_gives_up_if_its_range_grows_faster_than_it_is_read(client, api):
+    (await filled(client, api)).is_open.set()
+    requests = compact_before(client, range(4, 100, 4), appender(client, 2 * PAGE_KEYS))
+    with pytest.raises(EtcdError, match="too large to read"):
+        await start_list(api)
+    assert len(requests) < 20
+
+
+@with_api
+async def test_a_list_catches_up_as_often_as_it_gains_on_the_end_of_its_range(client, api):
+    (await filled(client, api)).is_open.set()
+    requests = compact_before(client, range(4, 100, 4), appender(client, 2 * PAGE_KEYS - 1))
+    found = await start_list(api)
+    assert found.count == len(found.kvs) == KEYS + (2 * PAGE_KEYS - 1) * (len(requests) // 4)
+    assert len(requests) > 4 * (reader.MAX_ATTEMPTS + 1) and len({request.origin for request in requests}) == 1
