@@ -8,8 +8,8 @@ Invariants:
 
 - Only a call's first attempt goes to a follower, and only a success counts. Anything else repeats the call at the
   leader, so every error and every failover is as it is without this module. A read goes there only if its
-  timeout leaves time for that, even if the follower fails. A wait in the throttle does not count: under overload, the
-  reads would be divided between two nodes, and the throttle could measure the queue of neither.
+  timeout leaves time for that, even if the follower fails. A wait in the throttle does not count, nor does the link's
+  patience: under overload, the reads would be divided between two nodes, and the throttle could measure neither queue.
 - The leader keeps the watches of a client that writes or contends for a lock, because it is the first to know a change.
 """
 
