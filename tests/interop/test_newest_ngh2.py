@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-HTTP2_TESTS = [f"tests/unit/etcd/test_{name}.py" for name in ("authority", "rpc", "transport")]
+HTTP2_TESTS = [f"tests/unit/etcd/transport/test_{name}.py" for name in ("authority", "rpc", "transport")]
 
 
 @pytest.mark.long
