@@ -26,6 +26,7 @@ def cluster():
     with Cluster(1, auth=True) as cluster:
         directory.add(cluster.folder / "keys", "app", Role.WRITE, [b"app/"])
         directory.add(cluster.folder / "keys", "reader", Role.READ)
+        directory.add(cluster.folder / "keys", "producer", Role.WRITE, [b"app/jobs/items/"])
         directory.add(
             cluster.folder / "keys", "folders", Role.WRITE, [b"app/jobs/items/", b"app/jobs/claims/"], [b"app/"]
         )
@@ -272,6 +273,16 @@ def test_a_result_survives_an_export_with_its_ttl(client, run, tmp_path):
     client.delete_prefix("app/")
     run(str(path), command="import")
     assert queue.result(job, 0) == b"\xff" and client.range("app/")[0].lease
+
+
+def test_an_import_does_not_repeat_a_job_that_has_failed_since_the_export(client, run):
+    queue = Queue(client, "app/jobs", retry_delay=0)
+    queue.put("job")
+    text = run("app/", command="export")
+    queue.take().give_back()
+    assert run(command="import", stdin=text, credentials="app") == "imported 0 keys\n"
+    assert "read their whole queue" in run(command="import", stdin=text, credentials="producer", status=1)
+    assert queue.size() == 1
 
 
 def test_markers_outlast_a_purge_of_the_jobs_and_need_only_the_queues_prefix(client, run):

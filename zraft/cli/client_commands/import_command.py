@@ -65,8 +65,9 @@ def import_command(
     Records that were extracted from it, for example with jq, need --format. An empty cluster continues etcd's
     revisions, which requires the admin role and ends running watches.
 
-    An exported key keeps its time of expiry, and is omitted if that has passed. A delayed job keeps its due time. The
-    keys of locks, elections, parties and claims are neither imported nor replaced.
+    An exported key keeps its time of expiry, and is omitted if that has passed. A delayed job keeps its due time. A job
+    that its queue still has is not added again. The keys of locks, elections, parties and claims are neither imported
+    nor replaced.
 
     The whole input and the permissions are checked first. If anything would be lost, nothing is written, and the error
     names the option that accepts the loss. A large import is not atomic. Other keys are left unchanged.
@@ -85,6 +86,10 @@ def import_command(
         plan = ImportPlan(records, Choices(leased_ttl, skip_leased, skip_objects, drop_flags))
         with session.connect() as client:
             kept = check_keys(client, plan, overwrite_leased)
+            if plan.queues:  # the recipes are slow to import
+                from zraft.cli.client_commands.import_jobs import keys_of_moved_jobs
+
+                kept |= keys_of_moved_jobs(client, plan)
             if continue_revisions or (records.is_from_etcd and not ignore_revisions):
                 continue_revisions_of(client, records, is_forced=continue_revisions)
             done = _write_all(client, plan, kept, fence)

@@ -1,0 +1,150 @@
+"""`import` beside a queue that has gone on since the export."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from tests.unit.cli.programs import assert_error, outcome, run_cli
+from tests.unit.client.fake_node import FakeNode, Store
+from zraft import Client
+from zraft.recipes import Queue
+from zraft.recipes.queue.layout import Layout
+
+DAY = 86_400
+
+
+@pytest.fixture
+def store(monkeypatch, patient_clients):
+    with FakeNode(Store()) as node, Client([node.endpoint]) as client:
+        monkeypatch.setattr("zraft.cli.shared.session.CliSession.connect", lambda session: nullcontext(client))
+        yield client
+
+
+@pytest.fixture
+def queue(store):
+    return Queue(store, "app/jobs", retry_delay=0)
+
+
+def keep(queue):
+    pass
+
+
+def release(queue):
+    queue.take(timeout=0).release()
+
+
+def retry(queue):
+    queue.take(timeout=0).give_back()
+
+
+def retry_tomorrow(queue):
+    queue.take(timeout=0).give_back(delay=DAY)
+
+
+def reject(queue):
+    queue.take(timeout=0).reject("declined")
+
+
+def requeue(queue):
+    assert run_cli("queues", "requeue", "--all", "app/jobs").exit_code == 0
+
+
+def reject_and_requeue(queue):
+    reject(queue), requeue(queue)
+
+
+def end_the_delay(client):
+    for claim in client.range("app/jobs/claims/"):
+        client.delete(claim.key)
+
+
+def assert_changes_nothing(store, text):
+    before = store.range("")
+    assert outcome(run_cli("import", stdin=text)) == (0, "imported 0 keys\n", "")
+    assert store.range("") == before
+
+
+@pytest.mark.parametrize("priority", [0, 3])
+@pytest.mark.parametrize("after", [keep, release, retry, retry_tomorrow, reject, reject_and_requeue])
+@pytest.mark.parametrize("before", [keep, release, retry, reject_and_requeue])
+def test_a_job_that_the_queue_still_has_is_not_added_again(store, queue, before, after, priority):
+    queue.put("charge", priority=priority)
+    before(queue)
+    text = run_cli("export").stdout
+    after(queue)
+    assert_changes_nothing(store, text)
+
+
+def test_a_dead_letter_that_was_requeued_does_not_return(store, queue):
+    queue.put("charge")
+    reject(queue)
+    text = run_cli("export", "app/jobs/dead/").stdout
+    requeue(queue)
+    assert_changes_nothing(store, text)
+
+
+def test_the_delay_of_a_job_that_has_moved_does_not_return(store, queue):
+    queue.put("charge", delay=DAY)
+    text = run_cli("export").stdout
+    end_the_delay(store)
+    retry(queue)
+    assert_changes_nothing(store, text)
+
+
+@pytest.mark.parametrize("before", [keep, retry])
+@pytest.mark.parametrize("deleted", ["app/", "app/jobs/items/"])
+def test_a_deleted_job_returns_beside_another_with_the_same_random_half(store, queue, monkeypatch, before, deleted):
+    monkeypatch.setattr("secrets.token_hex", lambda size: "ab" * size)
+    lost = queue.put("lost")
+    before(queue)
+    text = run_cli("export").stdout
+    store.delete_prefix(deleted)
+    other = queue.put("other")
+    retry(queue)
+    assert run_cli("import", stdin=text).exit_code == 0
+    assert {queue.take(timeout=0).id for _ in range(2)} == {lost, other}
+
+
+def test_a_job_of_another_queue_does_not_count(store, queue):
+    job = queue.put("charge")
+    text = run_cli("export").stdout
+    retry(queue)
+    copy = Queue(store, "app/copy")
+    copy.put("other")
+    assert run_cli("import", stdin=text.replace("app/jobs/", "app/copy/")).stdout == "imported 1 keys\n"
+    assert copy.find(job).state == "waiting"
+
+
+@pytest.fixture
+def during_the_check(store, monkeypatch):
+    """Return a function that schedules a change for the time between the reads of the jobs and of their records."""
+
+    def schedule(change):
+        def scan(keys, read=store.scan, **options):
+            if keys == Layout(b"app/jobs").records:
+                change()
+            return read(keys, **options)
+
+        monkeypatch.setattr(store, "scan", scan)
+
+    return schedule
+
+
+@pytest.mark.parametrize("move", [retry, reject])
+def test_a_job_that_moves_during_the_check_is_found(store, queue, during_the_check, move):
+    queue.put("charge")
+    text = run_cli("export").stdout
+    retry(queue)
+    before = store.revision()
+    during_the_check(lambda: move(queue))
+    assert run_cli("import", stdin=text).stdout == "imported 0 keys\n"
+    assert store.revision() > before
+
+
+def test_a_compaction_during_the_check_imports_nothing(store, queue, during_the_check):
+    queue.put("charge"), store.set("app/other", "1")
+    text = run_cli("export").stdout
+    retry(queue), store.delete("app/other")
+    during_the_check(lambda: store.compact_history(store.set("app/busy", "")))
+    assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing was imported ... again")
+    assert (queue.size(), store.get("app/other")) == (1, None)
