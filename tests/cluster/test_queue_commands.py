@@ -26,6 +26,7 @@ def cluster():
     with Cluster(1, auth=True) as cluster:
         directory.add(cluster.folder / "keys", "app", Role.WRITE, [b"app/"])
         directory.add(cluster.folder / "keys", "reader", Role.READ)
+        directory.add(cluster.folder / "keys", "worker", Role.WRITE, [b"app/jobs/"])
         directory.add(cluster.folder / "keys", "producer", Role.WRITE, [b"app/jobs/items/"])
         directory.add(
             cluster.folder / "keys", "folders", Role.WRITE, [b"app/jobs/items/", b"app/jobs/claims/"], [b"app/"]
@@ -280,7 +281,7 @@ def test_an_import_does_not_repeat_a_job_that_has_failed_since_the_export(client
     queue.put("job")
     text = run("app/", command="export")
     queue.take().give_back()
-    assert run(command="import", stdin=text, credentials="app") == "imported 0 keys\n"
+    assert "imported 0 keys" in run(command="import", stdin=text, credentials="worker")
     assert "read their whole queue" in run(command="import", stdin=text, credentials="producer", status=1)
     assert queue.size() == 1
 

@@ -66,8 +66,8 @@ def import_command(
     revisions, which requires the admin role and ends running watches.
 
     An exported key keeps its time of expiry, and is omitted if that has passed. A delayed job keeps its due time. A job
-    that its queue still has is not added again. The keys of locks, elections, parties and claims are neither imported
-    nor replaced.
+    that its queue still has, even as a dead letter, is not added again. The keys of locks, elections, parties and
+    claims are neither imported nor replaced.
 
     The whole input and the permissions are checked first. If anything would be lost, nothing is written, and the error
     names the option that accepts the loss. A large import is not atomic. Other keys are left unchanged.

@@ -15,7 +15,8 @@ from itertools import batched
 from typing import TYPE_CHECKING
 
 from zraft import txn
-from zraft.cli.client_commands.import_plan import ImportPlan, refusal
+from zraft.cli.client_commands.import_plan import ImportPlan, KeyTally, refusal
+from zraft.cli.shared.program import note
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, PermissionDenied
 from zraft.protocol.key_layout import DEAD, claim_of, queue_of
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def keys_of_moved_jobs(client: Client, plan: ImportPlan) -> set[bytes]:
-    """Return the input's keys that belong to a job which the cluster has under another key."""
+    """Return the input's keys that belong to a job which the cluster has under another key, and report them."""
     try:
         names = _in_use(client, {queue.removesuffix(DEAD) for queue in plan.queues})
         stored = {name: jobs for name in names if (jobs := _stored_jobs(client, Layout(name)))}
@@ -43,12 +44,19 @@ def keys_of_moved_jobs(client: Client, plan: ImportPlan) -> set[bytes]:
         if (queue := queue_of(record.key)) is not None and queue.removesuffix(DEAD) in stored:
             is_record = record.key.startswith(Layout(queue).records)
             exported[queue].append(KeyValue(record.key, record.value if is_record else b"", 0, 0, 0))
+    # A file may have a job twice. Its first key, which an interrupted import has written, is then no move.
+    keys = {entry.key for entries in exported.values() for entry in entries}
     moved: set[bytes] = set()
+    tally = KeyTally()
     for queue, entries in exported.items():
         layout, jobs = Layout(queue), stored[queue.removesuffix(DEAD)]
         for job, key in _jobs_in(layout, entries):
-            if jobs.get(job, key) != key:
+            if jobs.get(job, key) not in keys:
                 moved.update((key, claim_of(queue, key), layout.record_key(job)))
+                tally.add(key)
+    if tally.count:
+        advice = "`zraft-cli queues requeue` runs a dead letter again"
+        note(f"skipping {tally} of jobs that the cluster still has, as retries or dead letters; {advice}")
     return moved
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.cli.programs import assert_error, outcome, run_cli
 from tests.unit.client.fake_node import FakeNode, Store
+from tests.wording import mentions
 from zraft import Client
 from zraft.recipes import Queue
 from zraft.recipes.queue.layout import Layout
@@ -53,14 +54,11 @@ def reject_and_requeue(queue):
     reject(queue), requeue(queue)
 
 
-def end_the_delay(client):
-    for claim in client.range("app/jobs/claims/"):
-        client.delete(claim.key)
-
-
-def assert_changes_nothing(store, text):
+def assert_changes_nothing(store, text, has_moved=True):
     before = store.range("")
-    assert outcome(run_cli("import", stdin=text)) == (0, "imported 0 keys\n", "")
+    status, stdout, stderr = outcome(run_cli("import", stdin=text))
+    assert (status, stdout) == (0, "imported 0 keys\n")
+    assert mentions(stderr, "skipping 1 key ... app/jobs/ ... queues requeue") if has_moved else not stderr
     assert store.range("") == before
 
 
@@ -72,7 +70,7 @@ def test_a_job_that_the_queue_still_has_is_not_added_again(store, queue, before,
     before(queue)
     text = run_cli("export").stdout
     after(queue)
-    assert_changes_nothing(store, text)
+    assert_changes_nothing(store, text, has_moved=after is not keep)
 
 
 def test_a_dead_letter_that_was_requeued_does_not_return(store, queue):
@@ -83,12 +81,23 @@ def test_a_dead_letter_that_was_requeued_does_not_return(store, queue):
     assert_changes_nothing(store, text)
 
 
-def test_the_delay_of_a_job_that_has_moved_does_not_return(store, queue):
+@pytest.mark.parametrize("name", ["app/jobs", "app/jobs/dead"])
+def test_the_delay_of_a_job_that_has_moved_does_not_return(store, name):
+    queue = Queue(store, name)
     queue.put("charge", delay=DAY)
     text = run_cli("export").stdout
-    end_the_delay(store)
+    store.delete_prefix(f"{name}/claims/")  # as if the delay had ended
     retry(queue)
     assert_changes_nothing(store, text)
+
+
+def test_an_interrupted_import_completes_a_file_that_has_a_job_twice(store, queue):
+    queue.put("charge")
+    waiting = run_cli("export").stdout
+    reject(queue)
+    dead = run_cli("export").stdout
+    assert run_cli("import", stdin=dead + waiting).stdout == "imported 1 keys\n"
+    assert (queue.counts().waiting, queue.counts().dead) == (1, 1)
 
 
 @pytest.mark.parametrize("before", [keep, retry])
@@ -134,7 +143,7 @@ def during_the_check(store, monkeypatch):
 def test_a_job_that_moves_during_the_check_is_found(store, queue, during_the_check, move):
     queue.put("charge")
     text = run_cli("export").stdout
-    retry(queue)
+    retry(queue), retry(queue)  # after the second, only its record has its id
     before = store.revision()
     during_the_check(lambda: move(queue))
     assert run_cli("import", stdin=text).stdout == "imported 0 keys\n"
