@@ -1,4 +1,4 @@
-"""A node that restarts without a quorum serves what it had, unless the previous release has written to its log."""
+"""A node that restarts without a quorum serves what it had, unless 0.15.0 has written to its log."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ def refusal(cluster: Cluster) -> str:
     return str(raised.value) if "salvage" in str(raised.value) else ""
 
 
-def test_a_hint_does_not_outlive_a_rollback(released_code: Path, tmp_path: Path) -> None:
+def test_a_hint_does_not_outlive_a_rollback(releases: dict[str, Path], tmp_path: Path) -> None:
+    released_code = releases["0.15.0"]
     with Cluster(CURRENT_CODE) as cluster:
         cluster.start()
         endpoints = ("-e", cluster.endpoints[0], "--timeout", "30")

@@ -48,7 +48,9 @@ def test_shared_references_stay_shared(opened):
     assert studio.pay_lead(opened.client, "cast") == [100, 1]
 
 
+@pytest.mark.parametrize("folder", ["0.15.0"], indirect=True)
 def test_an_export_keeps_its_ttl_and_its_delay(cluster, folder, expected):
+    """The TTL counts from the import, because this export has no `expires_at`. test_old_clinic_data.py has one."""
     with cluster.client(15.0) as client:
         client.delete_prefix("visits/")
         cli(CURRENT_CODE, "-e", ",".join(cluster.endpoints), "import", folder / "export.jsonl")

@@ -29,8 +29,8 @@ def test_a_follower_of_either_version_forwards_to_a_leader_of_the_other(released
         assert cluster.complaints() == []
 
 
-def test_get_many_reads_past_values_from_released_nodes(released_code):
-    with Cluster(released_code, nodes=1) as cluster, zraft.Client(cluster.endpoints, timeout=15) as client:
+def test_get_many_reads_past_values_from_nodes_without_the_query(releases):
+    with Cluster(releases["0.15.0"], nodes=1) as cluster, zraft.Client(cluster.endpoints, timeout=15) as client:
         cluster.start()
         revision = client.set("k", "old")
         client.set_many({"k": "new", "later": "new"})

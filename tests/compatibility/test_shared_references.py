@@ -1,10 +1,13 @@
-"""A state that holds a mutable object twice: beside the previous release, and as 0.14.0 stored it, in copies."""
+"""A state that holds a mutable object twice: beside 0.15.0, and as 0.14.0 stored it, in copies.
+
+0.15.0 is the last release that creates objects in the basic format.
+"""
 
 from contextlib import ExitStack
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, PREVIOUS, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
 
 SOURCE = """
 import logging
@@ -53,7 +56,7 @@ def interpreters(releases, tmp_path_factory):
     (folder := tmp_path_factory.mktemp("application")).joinpath("orders.py").write_text(SOURCE)
     with Cluster(CURRENT_CODE, nodes=1) as cluster, ExitStack() as exits:
         cluster.start()
-        codes = (releases["0.14.0"], releases[PREVIOUS], CURRENT_CODE)
+        codes = (releases["0.14.0"], releases["0.15.0"], CURRENT_CODE)
         started = [exits.enter_context(interpreter(code, cluster)) for code in codes]
         for program in started:
             program(f"import_module('sys').path.append({str(folder)!r}), (app := import_module('orders')).__name__")
@@ -62,7 +65,7 @@ def interpreters(releases, tmp_path_factory):
 
 @pytest.fixture
 def programs(interpreters, request):
-    """Programs of 0.14.0, the previous release and this one, in which `name` is unique to the test."""
+    """Programs of 0.14.0, 0.15.0 and this version, in which `name` is unique to the test."""
     for program in interpreters:
         program(f"(name := {request.node.name!r}), (replica := None)")
     yield interpreters
@@ -78,7 +81,7 @@ def error_of(program):
     return program("replica.error and type(replica.error).__name__")
 
 
-# ---- beside the previous release -----------------------------------------------------------------------------------
+# ---- beside 0.15.0 -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("checkpoint_every", [1, 3, 1000])

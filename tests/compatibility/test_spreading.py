@@ -1,4 +1,6 @@
-"""Clients that spread, beside the nodes and clients of the previous release, which leave everything to the leader."""
+"""Clients that spread, beside the nodes and clients of 0.15.0, which leave everything to the leader."""
+
+import pytest
 
 from tests.cluster.spreading import force_spreading, read_until_served, spread_reads
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
@@ -24,6 +26,11 @@ async def main():
 
 asyncio.run(main())
 """
+
+
+@pytest.fixture(scope="module")
+def released_code(releases):
+    return releases["0.15.0"]
 
 
 def test_a_current_follower_serves_only_under_a_current_leader(released_code):
