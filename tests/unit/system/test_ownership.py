@@ -34,7 +34,10 @@ def give_away(tmp_path):
         give_away(probe)
     except OSError:
         pytest.skip("needs the capability to change owners")
-    return give_away
+    yield give_away
+    # A later run of pytest removes these files, and may lack the capabilities to remove another user's.
+    for path in (tmp_path, *tmp_path.rglob("*")):
+        os.chown(path, os.geteuid(), os.getegid(), follow_symlinks=False)
 
 
 @pytest.fixture
