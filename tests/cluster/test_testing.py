@@ -21,7 +21,7 @@ def run_pytest(folder, *files, options=()):
     for name, text in files:
         (folder / name).write_text(text)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", str(folder), str(folder)]
-    command += options
+    command += [f"--basetemp={folder / '.pytest'}", *options]  # or it would clean up after other runs, and may warn
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100)
 

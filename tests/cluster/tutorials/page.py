@@ -199,6 +199,8 @@ class Reader:
             self.add_program(".path/nc", f"{python} -c {shlex.quote(_NETCAT)}")
         self.environment = cluster.environment | {
             "PATH": f"{folder / '.path'}{os.pathsep}{os.environ['PATH']}",
+            # In its shared directory, pytest would clean up after other runs, and print a warning if it cannot.
+            "PYTEST_ADDOPTS": shlex.quote(f"--basetemp={folder / '.pytest'}"),
             "PYTHONPATH": str(ROOT),
             "PYTHONUNBUFFERED": "1",  # as on a terminal
         }
