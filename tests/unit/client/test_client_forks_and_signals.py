@@ -225,12 +225,12 @@ def test_a_signal_handler_can_use_the_client_during_another_call(client):
 
     with alarm(handle) as set_alarm:
         client.set("k", "v")
-        for _ in range(300):
+        for number in range(300):
             set_alarm(random.uniform(0.00001, 0.001))
-            assert client.get("k") == b"v"
-            client.set("k", "v")
-    assert len(handled) > 100
-    assert set(handled) == {b"v"}
+            while len(handled) == number:  # a fast machine makes several calls before the signal arrives
+                assert client.get("k") == b"v"
+                client.set("k", "v")
+    assert handled == [b"v"] * 300
 
 
 @pytest.mark.thorough
