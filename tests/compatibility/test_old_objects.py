@@ -1,10 +1,13 @@
 """Replicated objects open as an older release has left them. That is 0.3.0, unless a test names another."""
 
+from contextlib import contextmanager
+
 import pytest
 
 from tests.compatibility import replicas
 from tests.compatibility.released import CURRENT_CODE, cli, writers_since
 from tests.compatibility.replicas import gallery_programs, open_in
+from tests.unit.eventually import eventually
 
 pair = replicas.pair
 
@@ -13,6 +16,27 @@ pair = replicas.pair
 def programs(releases, request):
     with gallery_programs(releases[getattr(request, "param", "0.3.0")]) as programs:
         yield programs
+
+
+@contextmanager
+def checkpointer_without(program, method):
+    """Make a method of the program's checkpointer do nothing."""
+    checkpointer = "import_module('zraft.recipes.replicated.runtime.checkpoints').Checkpointer"
+    patch = f"import_module('unittest.mock').patch.object({checkpointer}, {method!r}, return_value=None)"
+    program(f"(idle := {patch}) and 0")
+    program("idle.start() and 0")
+    try:
+        yield
+    finally:
+        program("idle.stop()")
+
+
+def assert_opens_with(program, cls, state):
+    """The second time, the program opens its own checkpoint."""
+    for _ in range(2):
+        open_in(program, cls)
+        found = program("replica.call.show(), replica.checkpoint(), replica.error, replica.close()")
+        assert found == [state, None, None, None]
 
 
 def test_exceptions_and_extended_results_have_the_same_hash(pair):
@@ -71,7 +95,12 @@ def test_an_object_with_a_bytearray_opens(pair):
             "()",
             id="lost in a checkpoint",
         ),
-        pytest.param("InheritingChunks", "replica.call.save(b'')", "[(0, b'')]", id="with an inherited snapshot"),
+        pytest.param(
+            "InheritingChunks",
+            "replica.call.save(b''), replica.checkpoint(), g.error_of(replica.call.save, b'a')",
+            "()",
+            id="lost in an inherited snapshot",
+        ),
         pytest.param("StartedChunks", "g.error_of(replica.call.save, b'a')", "()", id="lost from the start"),
     ],
 )
@@ -81,22 +110,32 @@ def test_an_object_with_a_look_alike_of_the_tuple_mark_opens_as_it_was_left(pair
     open_in(old, cls)
     assert old(f"({calls},) and replica.call.show()") == state
     old("replica.close()")
-    for _ in range(2):
-        open_in(new, cls)
-        assert new("replica.call.show(), replica.checkpoint(), replica.error, replica.close()") == [state, *[None] * 3]
+    assert_opens_with(new, cls, state)
+
+
+@pytest.mark.parametrize(
+    ("disabled", "position"),
+    [pytest.param("has_work", 1, id="before the switch"), pytest.param("_write", 2, id="before the checkpoint")],
+)
+@pytest.mark.parametrize("programs", ["0.9.0"], indirect=True)
+def test_an_inherited_snapshot_keeps_a_look_alike_that_is_still_in_the_log(pair, disabled, position):
+    """In the background, 0.9.0 switches this object to the extended format, and publishes a lossy checkpoint."""
+    old, new = pair
+    with checkpointer_without(old, disabled):
+        open_in(old, "InheritingChunks")
+        old("replica.call.save(b'')")
+        eventually(lambda: old("replica.position") == position)
+        old("replica.close()")
+    assert_opens_with(new, "InheritingChunks", "[(0, b'')]")
 
 
 @pytest.mark.parametrize("programs", ["0.9.0"], indirect=True)
 def test_an_object_opens_whose_lossy_checkpoint_was_never_published(pair, tmp_path):
     old, new = pair
-    checkpoints, dump = "import_module('zraft.recipes.replicated.runtime.checkpoints').Checkpointer", tmp_path / "dump"
-    old(f"(idle := import_module('unittest.mock').patch.object({checkpoints}, '_write')) and 0")
-    old("idle.start() and 0")
-    try:
+    dump = tmp_path / "dump"
+    with checkpointer_without(old, "_write"):
         open_in(old, "Chunks")
         old("replica.call.save(b''), [replica.call.add(number) for number in range(4)], replica.close()")
-    finally:
-        old("idle.stop()")
     assert new("len(client.range(name + '/live/log/'))") == 5
     endpoints, name = new("client.status()[0]['endpoint'], name")
     cli(CURRENT_CODE, "-e", endpoints, "objects", "dump", name, dump)
