@@ -7,7 +7,7 @@ import pytest
 from tests.compatibility import replicas
 from tests.compatibility.released import CURRENT_CODE, cli, writers_since
 from tests.compatibility.replicas import gallery_programs, open_in
-from tests.unit.eventually import eventually
+from zraft.local.cluster import eventually
 
 pair = replicas.pair
 
@@ -32,7 +32,7 @@ def checkpointer_without(program, method):
 
 
 def assert_opens_with(program, cls, state):
-    """The second time, the program opens its own checkpoint."""
+    """Check that the object opens with this state: first as it was left, then from the program's own checkpoint."""
     for _ in range(2):
         open_in(program, cls)
         found = program("replica.call.show(), replica.checkpoint(), replica.error, replica.close()")
@@ -119,12 +119,12 @@ def test_an_object_with_a_look_alike_of_the_tuple_mark_opens_as_it_was_left(pair
 )
 @pytest.mark.parametrize("programs", ["0.9.0"], indirect=True)
 def test_an_inherited_snapshot_keeps_a_look_alike_that_is_still_in_the_log(pair, disabled, position):
-    """In the background, 0.9.0 switches this object to the extended format, and publishes a lossy checkpoint."""
+    """In the background, 0.9.0 switches formats and publishes a lossy checkpoint. Stop it before either step."""
     old, new = pair
     with checkpointer_without(old, disabled):
         open_in(old, "InheritingChunks")
         old("replica.call.save(b'')")
-        eventually(lambda: old("replica.position") == position)
+        eventually("0.9.0 has written its entries", lambda: old("replica.position") == position)
         old("replica.close()")
     assert_opens_with(new, "InheritingChunks", "[(0, b'')]")
 
