@@ -15,8 +15,6 @@ same-range-20, same-range-500: the same, but all tasks read one range.
 A store that is not installed is skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

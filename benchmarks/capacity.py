@@ -5,8 +5,6 @@ and watches, in which an operation is one event at one client. etcd's client is 
 only one store runs at a time. A rate is the capacity only if the busiest node has used its quota, or a whole core.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

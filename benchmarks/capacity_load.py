@@ -4,8 +4,6 @@ The process prints "ready" once all clients are at work. For each line on its st
 operations since the previous line, as a count and two percentiles. A wrong result or a failed call ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The chart of connections.py: median throughput, with whiskers for the range."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from statistics import median
 

@@ -1,7 +1,5 @@
 """Runs zraft from another checkout, to compare two versions."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -4,8 +4,6 @@ The scripts in bin/ are started with the interpreter from which their virtualenv
 that only imports click, msgpack and pyzmq. Bytecode is cached.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

@@ -3,8 +3,6 @@
 etcd's Python clients are etcd-sdk-python for threads and aetcd for asyncio. All connect to the leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

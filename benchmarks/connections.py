@@ -3,8 +3,6 @@
 The load generators are compiled (C for zraft, Go for etcd), so that they leave most of the CPU to the servers.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path
 

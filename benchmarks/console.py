@@ -5,8 +5,6 @@ The open page is the data view, whose requests include those of the cluster view
 which would normally run on another machine. Open and closed periods alternate under one continuous load.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

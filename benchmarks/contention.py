@@ -4,8 +4,6 @@ Contenders are asyncio tasks that share one client or have one each. Each measur
 counts the CPU time of the clients and of the node. On one client the ratio should be at most 3. Requires Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import time

@@ -1,7 +1,5 @@
 """The load generator of coordination.py. It uses only the public API, so that any version's client can run it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

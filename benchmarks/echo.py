@@ -3,8 +3,6 @@
 `python echo.py` runs the server and prints its port. `echoes_per_s` is the client.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -5,8 +5,6 @@ write starts every 10 ms, so that a request that was lost with the leader does n
 zraft's client has to find the new leader itself; etcd's writes go straight to a surviving member.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -5,8 +5,6 @@ The gateway is loaded by etcd's Go client from 64 connections, and is skipped wi
 server's. Values have 256 bytes unless a row says otherwise. Each group of loads gets a new cluster in each round.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -8,8 +8,6 @@ Memory is the leader's growth over an empty store. RSS includes etcd's memory-ma
 reclaim; anonymous memory does not.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from pathlib import Path

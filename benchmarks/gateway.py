@@ -1,7 +1,5 @@
 """Compares etcd with zraft-etcd, with and without mutual TLS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The heavy clients of overload.py. They use the public client and run in separate processes."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -5,8 +5,6 @@ mean of the three nodes. A wake-up is a voluntary context switch, so it includes
 half as many heartbeats as zraft by default; etcd-tuned has zraft's election timeout.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from pathlib import Path

@@ -5,8 +5,6 @@ clients that start together also renew together, which is cheaper. Each measurem
 runs at a time. Server CPU and log syncs are sums over the three nodes.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import subprocess

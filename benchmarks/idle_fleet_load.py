@@ -4,8 +4,6 @@ The process prints "ready" once all are registered, and idles until its stdin en
 then checks that every watch still works, and prints the number of lost leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

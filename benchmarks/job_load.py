@@ -1,7 +1,5 @@
 """The queue workers of applications.py. They use only the public API, so that any version's client can run them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

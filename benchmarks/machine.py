@@ -1,7 +1,5 @@
 """Process resource usage and the location of the data. Requires Linux."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -6,8 +6,6 @@ a p99 under 100 ms, no election and no lost lock. Only `delete` and `revoke` mus
 Requires Linux.
 """
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import time

@@ -3,8 +3,6 @@
 Both kinds of credentials take turns on one cluster, so that background load affects them equally.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

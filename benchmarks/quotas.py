@@ -1,7 +1,5 @@
 """Limits the CPU time of processes, with one cgroup for each. Requires Linux, with cgroups of version 1 or 2."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ Both replicate the same dictionary in three processes, one of which makes the ca
 PySyncObj's calls come from its leader, which is its best case. The results are medians of interleaved rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import random

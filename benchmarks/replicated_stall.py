@@ -4,8 +4,6 @@ The stall is the most CPU time that the replica's process uses from the start of
 other load on the machine hardly affects it. The state has small records. A checkpoint is shown for comparison.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The TTLs, locks, transactions and ranges of applications.py, for any version of zraft's client and for etcd's."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

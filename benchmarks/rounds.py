@@ -1,7 +1,5 @@
 """Interleaved rounds of measurements, and Markdown tables of their medians."""
 
-from __future__ import annotations
-
 import resource
 import signal
 import sys

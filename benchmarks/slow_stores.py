@@ -1,7 +1,5 @@
 """Clusters with so little capacity that a load generator on the same machine can exceed it."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

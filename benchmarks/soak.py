@@ -12,8 +12,6 @@ key and a queue under new names. Memory is flat if it gains less than 7 bytes pe
 Resident memory moves in steps of up to 1 MiB, so this needs about 500,000 rounds. The processes may be suspended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

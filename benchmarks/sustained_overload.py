@@ -6,8 +6,6 @@ gets by pausing them. A scan compares 10,000 keys. The capacity is measured firs
 flight. Each row uses a new cluster. `--against` runs the other checkout's clients as well as its nodes. Requires Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -4,8 +4,6 @@ Each watch has its own connection, and only counts its events. If it is compacte
 Requires Linux.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """The workers of workers.py. They use only the public API, so that any version since 0.6.0 can run them."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -7,8 +7,6 @@ recovery: 200 jobs of 2 s run at once, with a `ttl` of 2 s. Then their worker is
 are frozen for 4 s. The time counts from the kill, or from the end of the outage, until all jobs are done.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`zraft-cli`, from the start of its process to its exit. Its output goes to a pipe."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

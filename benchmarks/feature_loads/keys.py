@@ -1,7 +1,5 @@
 """Keys, transactions and leases."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Ranges, scans, watches and mirrors. Each load reads the values that it gets."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

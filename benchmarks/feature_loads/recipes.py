@@ -1,7 +1,5 @@
 """Each recipe. The tasks of an `AsyncClient` contend only where the label says so."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Runs one group of loads on a cluster, and prints a line of JSON for each. Arguments: the group, and `Settings`."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -4,8 +4,6 @@ Each load is written once, as a coroutine, for both clients. It passes each call
 it if the client is an `AsyncClient`. A `Client` has one caller, and an `AsyncClient` has `TASKS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import time

@@ -1,7 +1,5 @@
 """Runs one PySyncObj node. It takes its settings as a JSON argument and serves JSON lines on stdin and stdout."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The common interface for starting, loading and stopping the stores under comparison."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """etcd: three members with default settings (fsync on). The load comes from a client in Go, loadgen/etcd.go."""
 
-from __future__ import annotations
-
 import json
 import os
 import urllib.request

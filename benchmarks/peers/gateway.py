@@ -1,7 +1,5 @@
 """zraft-etcd in front of three nodes, under the same load generator as etcd."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """NATS JetStream: a work queue with three replicas, which sync every write."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

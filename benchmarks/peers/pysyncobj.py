@@ -4,8 +4,6 @@ Its latencies therefore exclude the client round trip, and its CPU time includes
 syncs its journal and sends a batch every 100 ms.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

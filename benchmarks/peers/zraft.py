@@ -1,7 +1,5 @@
 """zraft: three nodes with default settings."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

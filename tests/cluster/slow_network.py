@@ -4,8 +4,6 @@ Each host is a network namespace with one TUN device. A relay process forwards t
 exercise the kernel's real TCP stack. Tests that use it must be decorated with `in_user_namespace`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import heapq

@@ -1,7 +1,5 @@
 """Restores and migrations with real nodes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

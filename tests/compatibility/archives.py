@@ -1,7 +1,5 @@
 """Writes and extracts the archives in `data/`, which hold the files that a release has stored."""
 
-from __future__ import annotations
-
 import argparse
 import tarfile
 import tempfile

@@ -20,8 +20,6 @@ The archive is generated once, by:
     python -m tests.compatibility.bank_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -5,8 +5,6 @@ It confirms the first line on stdin with an empty one after its first call. The 
 confirmed too. The third is a revision: once all watches reach that revision, it prints its observations as JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -13,8 +13,6 @@ has room for one more call. The archive is generated once, by:
     python -m tests.compatibility.clinic_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

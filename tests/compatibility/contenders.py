@@ -1,7 +1,5 @@
 """Threads that share a queue and a lock with other processes, for evaluator.py."""
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -3,8 +3,6 @@
 Usage: failing_worker.py ENDPOINTS FOLDER NAME. Each attempt appends a line to FOLDER/VALUE, which survives a kill.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from functools import partial

@@ -12,8 +12,6 @@ Each queue has waiting, delayed, retried, claimed and dead jobs, and under `NAME
     python -m tests.compatibility.mailroom_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -9,8 +9,6 @@ The directory covers every log feature: an installed snapshot, overwritten uncom
 segments, and a later snapshot followed by more entries. n1 ends up as the only voter, so it can serve alone.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import tarfile

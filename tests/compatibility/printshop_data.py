@@ -12,8 +12,6 @@ Beside the snapshot is the summary of deletions that are older than its history.
     python -m tests.compatibility.printshop_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

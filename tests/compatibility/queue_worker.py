@@ -1,7 +1,5 @@
 """A worker for `evaluator.py` that waits for jobs without a timeout."""
 
-from __future__ import annotations
-
 import threading
 
 from zraft import Client

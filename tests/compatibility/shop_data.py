@@ -7,8 +7,6 @@ It is generated once, by:
     python -m tests.compatibility.shop_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -13,8 +13,6 @@ replicated object with shared references and a cycle. The archive is generated o
     python -m tests.compatibility.studio_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

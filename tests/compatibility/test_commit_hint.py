@@ -1,7 +1,5 @@
 """A node that restarts without a quorum serves what it had, unless 0.15.0 has written to its log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Enables authentication on a cluster that 0.1.0 has set up, and then rotates its credentials."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The queues, verified objects, safety stops and set-aside data of 0.5.0 keep their meaning (see bank_data.py)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The priorities, unique jobs and rate limits that 0.16.0 stored keep their meaning (clinic_data.py)."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """A data directory and a backup from 0.2.0 load completely, including leases, held locks and queue items."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

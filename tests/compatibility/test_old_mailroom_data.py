@@ -1,7 +1,5 @@
 """The queues of 0.6.0 can be drained from its log, snapshot and backup, with only the public API (mailroom_data.py)."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest

@@ -1,7 +1,5 @@
 """The job records and the summary of deletions that 0.7.0 stored keep their meaning (printshop_data.py)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility import opened_archive, printshop

@@ -1,7 +1,5 @@
 """Programs written for the previous release keep working, whether the client or the nodes are upgraded first."""
 
-from __future__ import annotations
-
 import json
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compatibility of configuration files, the wire protocol, the JSON lines port, zraft.testing and the simulator."""
 
-from __future__ import annotations
-
 import json
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A data directory, a backup and credentials of each release from 0.3.0 on load completely (see shop_data.py)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

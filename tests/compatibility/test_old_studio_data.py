@@ -1,7 +1,5 @@
 """The job results, partitions, permits and shared references that 0.15.0 stored keep their meaning (studio_data.py)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility import opened_archive, studio

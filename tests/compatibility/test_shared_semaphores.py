@@ -1,7 +1,5 @@
 """A semaphore stays within its limit in a rolling deploy, and locks of either version exclude it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter

@@ -15,8 +15,6 @@ It is generated once, by:
     python -m tests.compatibility.warehouse_data VERSION
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

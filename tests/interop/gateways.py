@@ -1,7 +1,5 @@
 """Runs one zraft-etcd gateway for each node of a cluster."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A probe runs just before a method that enforces limits, and gets the same argume
 limits is reached, and changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
