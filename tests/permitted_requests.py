@@ -82,7 +82,6 @@ WATCHES = {Query.WATCH: ranges(READ, (0,)), Query.CHANGES: ranges(READ, (0,), (T
 QUEUES = {b"app": True, b"app/q": True, b"cfg/q": True, b"ap": False, b"app0": False, b"": False}
 QUERIES = WATCHES | {
     Query.AVAILABLE: [((queue, 0, False), permitted) for queue, permitted in QUEUES.items()],
-    Query.WAITERS: [((b"", None, 9), True)],
     Query.QUEUES: [
         *[((b"", queue + b"/", b"", limit), permitted) for queue, permitted in QUEUES.items() for limit in (0, 9)],
         ((b"app/", b"", b"", 9), True),

@@ -1,13 +1,9 @@
-"""The query WAITERS, which the protocol has for other clients. zraft's own commands use QUEUES."""
+"""Lists the queues for which clients wait."""
 
-from zraft.client.core.request_types import query
-from zraft.protocol.query_schema import MAX_QUEUE_NAMES, Query
+from zraft.recipes.queue.admin.summaries import summarize_all
 
 
-async def waited_queues(client, start, end):
-    """Return the queues in [start, end) that clients wait for, each with their number."""
-
-    def to_rows(result):
-        return [(name, count) for name, count, *_ in result[1]]
-
-    return await client.send(query("list queues", to_rows, Query.WAITERS, start, end, MAX_QUEUE_NAMES))
+async def waited_queues(client, prefix=b""):
+    """Return the queues under `prefix` that clients wait for, each with their number."""
+    queues = await summarize_all(client, prefix)
+    return [(name, summary.waiting_clients) for name, summary in queues.items() if summary.waiting_clients]

@@ -224,8 +224,8 @@ def test_withdrawing_a_prefix_ends_only_its_waits_for_items(cluster, app):
         while not finish(wait_for_items(awaited(worker), queue, deadline)):
             pass
 
-    def listed(client):
-        return [name for name, _ in finish(waited_queues(awaited(client), b"", None))]
+    def listed(client, prefix=b""):
+        return [name for name, _ in finish(waited_queues(awaited(client), prefix))]
 
     directory.add(cluster.folder / "keys", "worker", Role.WRITE, [b"app/", b"retired/"])
     wait_for_reload(cluster)
@@ -233,7 +233,7 @@ def test_withdrawing_a_prefix_ends_only_its_waits_for_items(cluster, app):
     with ThreadPoolExecutor() as pool, client_of(cluster, "worker") as worker, cluster.client(15) as admin:
         ended, kept = pool.submit(wait, b"retired/q"), pool.submit(wait, b"app/q")
         eventually("both wait", lambda: listed(admin) == [b"app/q", b"retired/q"], 15)
-        assert listed(app) == [b"app/q"]
+        assert listed(app, b"app/") == [b"app/q"]
         path = cluster.folder / "keys" / "clients"
         path.with_suffix(".new").write_text(path.read_text().replace("retired", "another"))
         path.with_suffix(".new").replace(path)

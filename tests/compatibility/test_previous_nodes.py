@@ -8,8 +8,6 @@ from tests.unit.etcd.memory_client import api_of, call
 from tests.unit.etcd.watch_client import watching
 from tests.web.console import Console
 from zraft import AsyncClient
-from zraft.client.core.request_types import Origin
-from zraft.client.pages import _read_past_values
 from zraft.etcd.progress import MIN_SCANNED
 from zraft.etcd.store import member_id_of
 from zraft.local.cluster import eventually
@@ -27,15 +25,6 @@ def test_a_follower_of_either_version_forwards_to_a_leader_of_the_other(released
                 client.set(leader, value)
                 assert client.get(leader) == value
         assert cluster.complaints() == []
-
-
-def test_get_many_reads_past_values_from_nodes_without_the_query(releases):
-    with Cluster(releases["0.15.0"], nodes=1) as cluster, zraft.Client(cluster.endpoints, timeout=15) as client:
-        cluster.start()
-        revision = client.set("k", "old")
-        client.set_many({"k": "new", "later": "new"})
-        steps = _read_past_values([b"k", b"later", b"absent"], revision, Origin())
-        assert client._run(steps, None) == {b"k": b"old", b"later": None, b"absent": None}
 
 
 def test_the_cluster_view_shows_released_nodes(released_code):

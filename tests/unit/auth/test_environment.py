@@ -33,7 +33,6 @@ FORMS = {
 def path(tmp_path, monkeypatch):
     directory.create(tmp_path)
     monkeypatch.delenv("ZRAFT_CREDENTIALS", raising=False)
-    monkeypatch.delenv("ZRAFT_KEY", raising=False)
     monkeypatch.setenv(CLIENT, (tmp_path / "admin.key").read_text())
     return tmp_path / "admin.key"
 
@@ -92,13 +91,3 @@ def test_a_pickled_client_carries_the_variable_name_but_not_the_secret(path, mon
     monkeypatch.delenv("MY_SECRET")
     with pytest.raises(ConfigError, match=facts("MY_SECRET: ... not set")):
         pickle.loads(pickled)
-
-
-@pytest.mark.parametrize("value", ["app.key", ""])
-def test_zraft_key_is_refused_wherever_it_would_have_chosen_the_credentials(monkeypatch, value):
-    monkeypatch.setenv("ZRAFT_KEY", value)
-    with pytest.raises(ConfigError, match="ZRAFT_KEY.*rename it to ZRAFT_CREDENTIALS"):
-        find_credentials(None)
-    assert find_credentials("") is None
-    monkeypatch.setenv("ZRAFT_CREDENTIALS", "")  # `zraft-cli lock` of the previous release sets both for its command
-    assert find_credentials(None) is None

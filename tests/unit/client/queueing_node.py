@@ -16,7 +16,6 @@ from zraft.protocol.codec import Op, Query, decode_command, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
     CROWD_OF_READS,
-    SERVES_ANY,
     WHAT_IS_PENDING,
     TermReport,
     pack_ids,
@@ -167,7 +166,7 @@ class QueueingNode:
                 held = [each for each, holder in self._held[core].items() if holder == endpoint]
                 self._respond(core, endpoint, wire_id, pack_ids(held))
             elif kind == RequestKind.PING:
-                self._respond(core, endpoint, wire_id, body if endpoint == self.leader or body == SERVES_ANY else b"")
+                self._respond(core, endpoint, wire_id, body if endpoint == self.leader else b"")
             elif kind in (RequestKind.CLUSTER, RequestKind.FORWARD):
                 continue
             elif endpoint != self.leader and not (self.leader and kind == RequestKind.READ_ANY):

@@ -12,7 +12,6 @@ from tests.unit.client.direct_client import DirectClient
 from tests.unit.recipes.virtual_node import in_virtual_time
 from tests.wording import facts
 from zraft.client import pages
-from zraft.client.core.request_types import query
 from zraft.client.values import Entries, KeyValue
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result
 from zraft.protocol.kinds import RequestKind
@@ -147,12 +146,8 @@ async def test_get_many_reads_keys_again_in_batches(node, monkeypatch, prefix, i
     assert queries == [Query.GET] * 600 + [Query.VALUES] * 5
 
 
-@pytest.mark.parametrize("cause", ["large values", "previous release"])
-def test_get_many_reads_singly_what_no_batch_has_returned(monkeypatch, cause):
-    if cause == "large values":
-        monkeypatch.setattr(pages, "PAGE_BYTES", 100)
-    else:
-        monkeypatch.setattr(pages, "query", lambda *given: query(*given)._replace(body=b"\x91\x63"))  # query 99
+def test_get_many_reads_singly_what_no_batch_has_returned(monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_BYTES", 100)
     test_get_many_shows_the_state_at_one_revision()
 
 

@@ -12,14 +12,12 @@ from tests.unit.statemachine.driver import chunks_of, restored
 from zraft.actors.applier import queue_waiters
 from zraft.actors.applier.queue_waiters import LINGER_MS, ROUNDS, SHARE_MS, QueueWaiters
 from zraft.flow.fair_queue import lane_of, next_token
-from zraft.protocol.codec import Op, Query, decode_result, encode_query, prefix_end
-from zraft.protocol.permissions import Permissions
+from zraft.protocol.codec import Op, Query, decode_result, prefix_end
 from zraft.protocol.query_schema import MAX_AVAILABLE
 from zraft.protocol.txn_schema import Delete, Put
 from zraft.protocol.wire.clients import WATCH_MS
 from zraft.statemachine import queue_index
 from zraft.statemachine.history import History
-from zraft.statemachine.work import finish
 
 PATIENCE_MS = ROUNDS[0].patience_ms
 
@@ -390,21 +388,6 @@ def test_a_client_counts_between_two_polls_but_not_after_its_last(leader):
     assert list(leader.waiters.counts()) == [(b"q", 2)]
     leader.wait(WATCH_MS + LINGER_MS)
     assert not leader.waiters
-
-
-def listed(leader, start, end, limit, header=b""):
-    query = header + encode_query(Query.WAITERS, start, end, limit)
-    _, rows = decode_result(finish(leader.user.machine.start_query(query, step=2, waiters=leader.waiters.counts)))
-    return [name for name, _ in rows]
-
-
-def test_the_list_is_sorted_and_limited_and_has_only_readable_queues(leader):
-    for queue in (b"shop/b", b"cfg/q", b"shop", b"shops", b"billing/q", b"shop/a", b"half"):
-        leader.poll(queue=queue)
-    header = Permissions("shop", (b"shop/",), (b"cfg/", b"half/items/")).header
-    assert listed(leader, b"c", b"shop/b", 99) == [b"cfg/q", b"half", b"shop", b"shop/a"]
-    assert listed(leader, b"", None, 99, header) == [b"cfg/q", b"shop", b"shop/a", b"shop/b"]
-    assert listed(leader, b"", None, 2, header) == [b"cfg/q", b"shop"]
 
 
 # ---- costs -----------------------------------------------------------------------------------------------------------

@@ -44,8 +44,9 @@ def scene():
 def test_the_applier_hints_lists_and_becomes_idle_again(scene):
     scene.say(put_item(11))
     assert scene.responses() == [(2, OK, ONE)]
-    scene.say(ReadAt(11, ((3, encode_query(Query.WAITERS, b"", None, 9)),)))
-    assert [decode_result(body) for _, _, body in scene.responses()] == [(0, ((b"q", 2),))]
+    scene.say(ReadAt(11, ((3, encode_query(Query.QUEUES, b"", b"", b"", 9)),)))
+    ((_, _, body),) = scene.responses()
+    assert [(queue, clients) for _, _, clients, _, queue in decode_result(body)[1]] == [(b"q", 2)]
     scene.wake()
     assert scene.responses() == [(1, OK, ONE)]
     for _ in range(2):
@@ -66,8 +67,8 @@ def test_an_older_client_may_say_that_it_has_a_lease(scene):
         ((Query.AVAILABLE, "q", 9, True), "key"),
         ((Query.AVAILABLE, b"q", -1, True), "wait_ms"),
         ((Query.AVAILABLE, b"q", 9, 1), "has_lease"),
-        ((Query.WAITERS, b"", None, 1_001), "limit"),
-        ((Query.WAITERS, b"", None, 9), "can wait"),
+        ((Query.QUEUES, b"", b"", b"", 1_001), "limit"),
+        ((Query.QUEUES, b"", b"", b"", 9), "can wait"),
     ],
 )
 def test_a_malformed_poll_is_rejected(scene, fields, word):

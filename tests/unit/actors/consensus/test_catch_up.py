@@ -35,7 +35,7 @@ class Follower(ConsensusHarness):
             self.apply()
 
     def notice(self, commit_index, lag_ms=0, sender="n2"):
-        self.peers_say((sender, CommitNotice(commit_index, lag_ms)))
+        self.peers_say((sender, CommitNotice(commit_index, lag_ms, 0)))
 
     def receive(self, through, leader_commit):
         last = self.raft.log.last_index

@@ -92,7 +92,7 @@ def test_a_smaller_crowd_lasts_until_it_ends():
 @pytest.mark.parametrize(
     ("kind", "query"),
     [
-        (RequestKind.READ_ANY, encode_query(Query.WAITERS, b"", None, 10)),
+        (RequestKind.READ_ANY, encode_query(Query.QUEUES, b"", b"", b"", 10)),
         (RequestKind.READ_ANY, encode_query(Query.LEASE, 1)),
         (RequestKind.READ_ANY, b""),
         (RequestKind.WATCH_ANY, encode_query(Query.AVAILABLE, b"jobs", 100, False)),

@@ -1,14 +1,15 @@
 """A client uses a follower only while it is known to serve, and is neither distant nor slow."""
 
 import random
+from itertools import pairwise
 
 import pytest
 
 from tests.unit.client.scripted_cluster import A, B
 from zraft.client.core.home import COMPARABLE_SECONDS, MAX_SKIP_SECONDS, SLOW_READS, Home
-from zraft.client.core.responders import Responder
+from zraft.client.core.link import MAX_ROUND_TRIP_SECONDS
 from zraft.client.core.route import Route
-from zraft.protocol.wire.clients import SERVES_ANY
+from zraft.errors import Unavailable
 
 
 class PrefersFollower(random.Random):
@@ -26,28 +27,21 @@ def home():
     return Home(Route([A, B], random.Random(1)), PrefersFollower())
 
 
-def answer(home, now, seconds=0.001, body=SERVES_ANY):
+def answer(home, now, seconds=0.001, error=None):
     """Respond to the probe that is due, and return its endpoint, or None if there is none."""
     if (probe := home.take_probe(now)) is None:
         return None
     link, call = probe
     link.on_frame(now + seconds)
     link.on_round_trip(seconds)
-    call.on_done(body, None)
+    call.on_done(None if error else b"", error)
     return link.endpoint
 
 
-def test_an_older_version_is_probed_ever_less_often_and_never_used(home):
-    probed_at = [now for now in range(200) if answer(home, now, body=b"")]
-    assert home.link is None and probed_at[:4] == [0, 1, 3, 7]
-    assert probed_at[-1] - probed_at[-2] == MAX_SKIP_SECONDS
-
-
-def test_a_restarted_home_is_probed_again(home):
-    answer(home, 0)
-    home.link.responder = Responder()
-    home.check(0.1)
-    assert home.link is None and answer(home, 0.1) == B == home.link.endpoint
+def test_a_member_that_fails_its_probes_is_probed_ever_less_often_and_never_used(home):
+    probed_at = [now for now in range(200) if answer(home, now, error=Unavailable("timed out"))]
+    skipped = [later - earlier - MAX_ROUND_TRIP_SECONDS for earlier, later in pairwise(probed_at)]
+    assert home.link is None and skipped[:3] == [1, 2, 4] and skipped[-1] == MAX_SKIP_SECONDS
 
 
 @pytest.mark.parametrize(("leader_seconds", "is_used"), [(0.001, False), (0.07, True)])

@@ -237,10 +237,8 @@ def test_each_field_of_a_peer_message_is_checked(cls):
             fields = [*valid[:position], wrong, *valid[position + 1 :]]
             with pytest.raises(WireError, match=cls.__name__):
                 unpack_peer(msgpack.packb([tag, *fields]))
-    required = valid[: len(valid) - len(cls._field_defaults)]  # an earlier version omits the others
-    assert unpack_peer(msgpack.packb([tag, *required]))[len(required) :] == tuple(cls._field_defaults.values())
     with pytest.raises(WireError, match=cls.__name__):
-        unpack_peer(msgpack.packb([tag, *required[:-1]]))
+        unpack_peer(msgpack.packb([tag, *valid[:-1]]))
 
 
 @pytest.mark.parametrize("entry", [(1, 2, 1), (1, 2, 1, "x"), (-1, 2, 1, b""), (1, -2, 1, b""), (True, 2, 1, b""), 7])

@@ -525,7 +525,7 @@ async def test_handlers_that_run_on_after_their_timeout_are_bounded(node, monkey
 
 
 async def register_silently(node, ttl):
-    """Write the key of a member that answers no roll call: it has crashed, or runs 0.15.0."""
+    """Write the key of a member that answers no roll call: it has crashed."""
     lease = await node.client.grant_lease(ttl)
     await node.client.set(f"a/.partitions/{lease.id:x}", "12 partitions, member 00", lease=lease)
     return lease
@@ -541,15 +541,6 @@ async def test_a_new_process_takes_nothing_while_a_crashed_one_has_a_share(node)
     await node.client.revoke_lease(lease.id)
     await asyncio.sleep(0.5)
     assert (len(healthy.held), len(new.held)) == (6, 6)
-
-
-@in_virtual_time
-async def test_a_member_that_never_answers_delays_a_new_one_by_one_ttl(node):
-    await register_silently(node, 60)
-    new = await started(node, 12, ttl=3)
-    assert not new.held
-    await asyncio.sleep(4)
-    assert len(new.held) == 6
 
 
 @pytest.mark.parametrize("milliseconds", [*range(12), 25, 30, 500])
