@@ -167,7 +167,7 @@ Command("program", callback=write)([])
 
 
 def test_a_closed_pipe_ends_a_command_silently_on_windows(python):
-    assert python("windows", "-c", FAILED_WRITE, status=1).stderr == b""
+    assert python("windows", "-c", FAILED_WRITE, status=141).stderr == b""
     assert b"a?b: Invalid argument" in python("windows", "-c", FAILED_WRITE, "a?b", status=2).stderr
 
 

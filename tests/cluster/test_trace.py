@@ -135,7 +135,7 @@ def test_ctrl_c_ends_a_trace(cluster):
 def test_a_trace_ends_with_its_reader(cluster, command):
     script = command.format(f"timeout {PATIENT_SECONDS} {shlex.join(TRACE)}") + "; exit ${PIPESTATUS[0]}"
     done = subprocess.run(["bash", "-c", script], env=cluster.environment, capture_output=True, text=True)
-    assert done.returncode in (0, 1) and not re.search("Traceback|Error|Exception", done.stderr), done
+    assert done.returncode in (0, 141) and not re.search("Traceback|Error|Exception", done.stderr), done
 
 
 @pytest.mark.parametrize("hangs_up", [True, False], ids=["with SIGHUP", "disowned"])
