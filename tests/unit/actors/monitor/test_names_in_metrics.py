@@ -1,6 +1,7 @@
 """The HTTP port can hide the names of queues, prefixes and applications, and the alerts fire either way."""
 
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -13,6 +14,7 @@ from tests.unit.fake_bus import run_batch
 from zraft.actors.monitor.names import ALL_QUEUES
 from zraft.actors.monitor.queue_metrics import label_of
 from zraft.messages import QueueReport, QueueRow
+from zraft.protocol.quotas import prefix_bytes, prefix_text
 
 RULES = Path(__file__).resolve().parents[4] / "deploy/prometheus/rules.yml"
 STUCK = QueueRow(b"secret-stuck", waiting=5, clients=1, oldest_due_ms=400_000, wait_ms=390_000)
@@ -53,6 +55,15 @@ def test_the_name_of_a_single_queue_prefix_or_owner_is_hidden_too():
     usage = {**USAGE, "prefix_quotas": USAGE["prefix_quotas"][:1], "lease_owners": {"secret-only": 4}}
     text = scrape(shows_names=False, report=QueueReport((STUCK,), (), 1, 5_000), usage=usage)
     assert "secret" not in text and 'zraft_owned_leases{owner="(largest owner)"} 4' in text
+
+
+def test_control_characters_in_a_name_are_escaped():
+    prefixes = ["\x1b[2J\r\n\0\x85\u2028ö/".encode(), b"\x1b/", b"\\x1b/"]
+    quotas = [{"prefix": prefix_text(each), "used_bytes": 1, "quota_bytes": 2} for each in prefixes]
+    text = scrape(shows_names=True, usage={**USAGE, "prefix_quotas": quotas})
+    assert text.replace("\n", "").isprintable()
+    labels = re.findall(r'zraft_prefix_bytes{prefix=(".*")}', text)
+    assert [prefix_bytes(json.loads(label)) for label in labels] == prefixes
 
 
 def test_a_store_without_queues_has_no_total():
