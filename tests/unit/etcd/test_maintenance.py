@@ -26,6 +26,15 @@ async def test_status_tolerates_nodes_with_stalled_actors(client, api):
         assert status.dbSize and status.header.revision
 
 
+@with_api
+async def test_status_has_the_version_and_the_fields_of_etcd_3_6(client, api):
+    """With `RejectOldCluster`, etcd's Go client 3.7 refuses an older server."""
+    client.report = {"quota_bytes": 10**8}
+    status = await call(api, "maintenance/status")
+    assert (status.version[:4], status.storageVersion, status.dbSizeQuota) == ("3.6.", "3.6.0", 10**8)
+    assert status.HasField("downgradeInfo") and not status.downgradeInfo.enabled
+
+
 @pytest.mark.parametrize(("used", "alarms"), [(10**8 - 10**6, [NOSPACE]), (10**9, [NOSPACE]), (9 * 10**7, [])])
 @with_api
 async def test_the_alarm_follows_the_size_of_the_store(client, api, used, alarms):

@@ -76,7 +76,7 @@ def test_liveness_fails_without_nodes_only_for_the_named_check(gateway, monkeypa
 
 
 def test_the_cluster_version_has_no_patch_level(gateway):
-    assert http_request(gateway, "/version")[1] == {"etcdserver": "3.5.30", "etcdcluster": "3.5.0"}
+    assert http_request(gateway, "/version")[1] == {"etcdserver": "3.6.18", "etcdcluster": "3.6.0", "storage": "3.6.0"}
 
 
 @pytest.mark.slow
