@@ -140,3 +140,21 @@ class InheritingChunks(Chunks, Snapshots):
 @dataclass
 class StartedChunks(Chunks):
     chunks: list = field(default_factory=lambda: [(0, b"")])
+
+
+@dataclass
+class Limits:
+    """0.16.0 and earlier store a frozendict as a dict. They do not see what it shares, either."""
+
+    current: object = field(default_factory=lambda: frozendict(hosts=[]))
+    earlier: list = field(default_factory=list)
+
+    @command
+    def change(self, value):
+        self.earlier.append(self.current)
+        self.current = frozendict(self.current, limit=value)
+        return self.current, bytearray(b"a"), memoryview(b"b")
+
+    @query
+    def show(self):
+        return type(self.current).__name__, self.current["limit"], len(self.earlier)

@@ -142,3 +142,22 @@ def test_an_object_opens_whose_lossy_checkpoint_was_never_published(pair, tmp_pa
     new(f"import_module('zraft.testing.determinism').check(g.Chunks, [], dump={str(dump)!r})")
     open_in(new, "Chunks")
     assert new("replica.call.show(), replica.checkpoint(), replica.error") == ["(0, 1, 2, 3)", None, None]
+
+
+@pytest.mark.parametrize("programs", ["0.16.0"], indirect=True)
+@pytest.mark.parametrize(("changes", "kind"), [(3, "frozendict"), (4, "dict")])
+def test_an_object_whose_frozendict_lost_its_type_opens_as_it_was_left(pair, changes, kind):
+    old, new = pair
+    open_in(old, "Limits")
+    old(f"[replica.call.change(number) for number in range({changes})] and replica.close()")
+    assert_opens_with(new, "Limits", [kind, changes - 1, changes])
+
+
+@pytest.mark.parametrize("programs", ["0.16.0"], indirect=True)
+def test_a_log_continues_from_an_unpublished_checkpoint_in_which_a_frozendict_lost_its_type(pair):
+    old, new = pair
+    with checkpointer_without(old, "has_work"):
+        open_in(old, "Limits")
+        old("[replica.call.change(number) for number in range(5)] and replica.close()")
+    open_in(new, "Limits")
+    assert new("replica.call.show(), replica.close()")[0] == ["frozendict", 4, 5]

@@ -8,4 +8,11 @@
 
 Each of them imports only from those before it. `api` has the public classes. `runtime.verification` describes how
 replicas detect changed code.
+
+Left out on purpose:
+
+- Results are not compared. Only the caller sees one, so a command that returns the time goes unnoticed outside `check`.
+- Nothing enforces determinism. A mistake is found afterwards, by the next checksum.
+- A checkpoint is never incremental, and pauses every replica. That limits the state to a few MiB.
+- A replica that has diverged does not adopt another's state, because that could hide which one callers were told.
 """

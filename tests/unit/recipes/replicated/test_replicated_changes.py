@@ -13,7 +13,7 @@ from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, locate
 from zraft.testing import check
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
 
 SOURCE = """
 from dataclasses import dataclass, field
@@ -147,17 +147,20 @@ async def test_a_parameter_keeps_its_recorded_name_through_renames_and_a_recover
 
 
 @in_virtual_time
-async def test_a_renamed_exception_needs_a_checkpoint(node, release, tmp_path):
+async def test_a_renamed_exception_stops_no_replica(node, release, tmp_path):
     before = release()
     async with opened(node, before.Shop) as old:
         with pytest.raises(before.Rejected):
             await old.call.add(-1)
         await asyncio.sleep(0.2)
-        await assert_refused(node, app := release(("Rejected", "Refused")), tmp_path, Diverged, "position 1")
-        await old.checkpoint()
-    async with opened(node, app.Shop) as new:
-        with pytest.raises(app.Refused):
-            await new.call.add(-1)
+        app = release(("Rejected", "Refused"))
+        check(app.Next, [], previous=app.Shop, dump=await save(node, tmp_path / "dump"))
+        async with opened(node, app.Shop) as new:
+            with pytest.raises(app.Refused):
+                await new.call.add(-1)
+            await old.call.add(1)
+            await new.checkpoint()
+            assert [await each.call.counts() for each in (old, new)] == [[10], [10]]
 
 
 @in_virtual_time

@@ -35,7 +35,7 @@ from zraft.recipes.replicated.runtime.checkpoints import TAKEOVER_SECONDS
 from zraft.recipes.replicated.runtime.checksums import QUIET_PER_CHECKSUM_SECONDS, QUIET_SECONDS
 from zraft.recipes.replicated.runtime.confirmation import PROOF_SECONDS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
 
 
 @dataclass
@@ -75,13 +75,13 @@ async def checksum_position(node):
 # ---- edited commands -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("ending", ["close", "crash after a pause"])
+@pytest.mark.parametrize("ending", ["close without a checkpoint", "crash after a pause"])
 @in_virtual_time
 async def test_an_edit_is_refused_and_a_refactoring_is_not(node, ending):
     account = await opened(node, Account).start()
     for _ in range(3):
         await account.call.deposit(10)
-    if ending == "close":
+    if ending.startswith("close"):
         await account.close()
     else:
         await asyncio.sleep(2 * QUIET_SECONDS)
@@ -430,7 +430,7 @@ async def test_an_extended_value_switches_the_format_once(node, cause):
 
 @pytest.mark.parametrize("is_stored", [False, True])
 @in_virtual_time
-async def test_extended_results_are_compared_in_the_extended_format(node, is_stored):
+async def test_another_result_is_accepted_in_every_format(node, is_stored):
     class Other(Typed):
         @command
         def as_set(self):
@@ -441,7 +441,8 @@ async def test_extended_results_are_compared_in_the_extended_format(node, is_sto
     async with opened(node, Typed) as journal:
         await journal.call.add(Decimal(1) if is_stored else 1)
         await journal.call.as_set()
-    await seconds_to_fail(node, Diverged, opened(node, Other).start())
+    async with opened(node, Other) as other:
+        assert (await other.call.read(), await other.call.as_set()) == ([1], {"other"})
 
 
 @in_virtual_time

@@ -68,6 +68,7 @@ def test_the_default_options_of_a_blocking_replica(client):
         zraft.recipes.Replicated(client, "j", Journal)
 
 
+@pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
 async def test_a_new_object_reserves_both_slots_and_keeps_its_first_options(node):
     await asyncio.gather(loaded(node), loaded(node))
@@ -96,6 +97,7 @@ async def test_start_and_close_are_idempotent_and_an_object_can_be_started_again
     assert logged(caplog, logging.ERROR) == logged(caplog, logging.WARNING) == []
 
 
+@pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
 async def test_changes_yields_each_new_position_until_the_object_is_closed(node):
     async def follow():
@@ -244,6 +246,7 @@ async def test_results_that_nobody_awaits_are_not_kept(node):
 
 
 @pytest.mark.parametrize(("delay", "outcome"), [(1, int), (1.5, ResultLost)])
+@pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
 async def test_closing_fails_queued_commands_and_reports_a_committed_one(node, monkeypatch, delay, outcome):
     monkeypatch.setattr(engine, "CHECKSUM_SECONDS", 1)
@@ -294,6 +297,7 @@ async def test_concurrent_upgrades_migrate_once_and_commands_continue(node):
 
 
 @pytest.mark.parametrize("is_trimmed", [False, True])
+@pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
 async def test_a_replica_behind_the_history_applies_only_what_it_lacks(node, is_trimmed):
     applied = []
@@ -415,6 +419,7 @@ async def test_a_slow_command_is_logged(node, caplog, share, warnings):
     assert len(logged(caplog, logging.WARNING)) == warnings
 
 
+@pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
 async def test_a_replica_that_detects_a_divergence_at_its_start_fails_alone(node):
     class Different(Journal):

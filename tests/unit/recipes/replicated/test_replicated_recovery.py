@@ -17,7 +17,7 @@ from tests.unit.recipes.replicated.scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
 
 
 async def diverge(node):

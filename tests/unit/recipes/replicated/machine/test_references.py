@@ -344,6 +344,7 @@ async def test_a_migration_and_a_new_instance_may_share_objects(node, is_basic):
 
 
 @pytest.mark.parametrize("is_basic", [False, True])
+@pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
 async def test_a_dump_keeps_shared_objects(node, tmp_path, is_basic):
     if is_basic:

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass, field
 from hashlib import sha256
-from itertools import product
 
 import pytest
 
@@ -11,8 +10,8 @@ from tests.wording import facts
 from zraft.recipes import Diverged, VersionMismatch, command, query
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.model import Model
-from zraft.recipes.replicated.machine.records import CommandEntry, Manifest, digest
-from zraft.recipes.replicated.machine.replica import RECENT_HASHES, CallFailure, Replica
+from zraft.recipes.replicated.machine.records import Checksum, CommandEntry, Manifest, digest
+from zraft.recipes.replicated.machine.replica import RECENT_HASHES, CallFailure, Reading, Replica
 from zraft.recipes.replicated.store.layout import Layout, head_value
 
 KIB = 1024
@@ -30,8 +29,8 @@ def apply(replica, *calls, upgrade_to=0):
     return apply_stored(replica, entry.encode(), 100 + replica.position)
 
 
-def apply_stored(replica, data, revision, verify=True):
-    return replica.apply(CommandEntry.decode(data), len(data), revision, verify)
+def apply_stored(replica, data, revision):
+    return replica.apply(CommandEntry.decode(data), len(data), revision)
 
 
 def checkpoint_positions(replica, entries):
@@ -140,24 +139,42 @@ def test_a_checkpoint_is_due_after_1_mib_and_a_quarter_of_the_state(checkpoint_e
     assert not (replica.checkpoint and replica.checkpoint.is_requested)
 
 
-def test_only_recent_positions_are_verified():
-    replica, hashes = new_replica(checkpoint_every=10**6), []
-    for _ in range(RECENT_HASHES + 3):
-        apply(replica, ("drop", 0))
-        hashes.append(replica.running_hash)
-    for position in (0, 1, 2, 3, replica.position + 1):
-        replica.verify(position, b"other")
-    for position, other in product((4, 5, replica.position), (b"", b"\xff" * 17)):
-        replica.verify(position, bytes(bytearray(hashes[position - 1])))
+def test_only_recent_checkpoints_are_verified():
+    replica, manifests = new_replica(checkpoint_every=4), {}
+    for number in range(RECENT_HASHES + 4):
+        apply(replica, ("drop", 0) if number > 12 else ("add", number))
+        if replica.checkpoint:
+            manifests[replica.checkpoint.manifest.position] = replica.checkpoint.manifest
+    for position in (0, 4, replica.position + 1):
+        replica.verify(manifests[8]._replace(position=position))
+    for position in (8, 12, replica.position):
+        replica.verify(manifests[position]._replace(running_hash=b"other"))
         with pytest.raises(Diverged):
-            replica.verify(position, other)
+            replica.verify(manifests[position]._replace(state_hash=manifests[4].state_hash))
+        with pytest.raises(Diverged):  # this replica has taken none there
+            replica.verify(manifests[position]._replace(position=position - 1))
+    assert len(replica._checkpoints) <= RECENT_HASHES // 4
 
 
-def test_an_entry_is_verified_unless_the_object_is_recovering():
-    entry = CommandEntry(0, b"other", []).encode()
-    with pytest.raises(Diverged):
-        apply_stored(new_replica(), entry, 1)
-    assert apply_stored(new_replica(), entry, 1, verify=False) == []
+def test_only_a_lenient_reading_accepts_another_running_hash_and_adopts_it():
+    entry = CommandEntry(0, b"other", [pack(["drop", [0], {}])]).encode()
+    for reading in (Reading.EXACT, Reading.AS_RELEASED):
+        (replica := new_replica()).reading = reading
+        with pytest.raises(Diverged):
+            apply_stored(replica, entry, 1)
+    apply_stored(replica := new_replica(), entry, 1)
+    assert replica.running_hash == (adopted := digest(b"other" + pack(None)))
+    apply_stored(replica, entry, 2)  # its sender had not seen the previous entry
+    assert replica.running_hash == digest(adopted + pack(None))
+
+
+def test_a_checksum_begins_with_the_fields_of_earlier_releases():
+    apply(replica := new_replica(), ("add", "a"))
+    state = digest(pack({"items": pack(["a"])}))
+    released = (1).to_bytes(8) + digest(replica.running_hash + state)
+    assert replica.checksum().encode() == released + bytes(8) + state
+    assert Checksum.decode(released).confirms(replica.checksum())
+    assert not Checksum.decode(released).confirms(replica.checksum()._replace(value=b"other"))
 
 
 @pytest.mark.parametrize("state_hash", [bytes(16), b"\xff" * 16])

@@ -215,16 +215,6 @@ def test_another_time_zone_class_is_stored_only_if_its_offset_is_fixed():
         stored(Model(Box), datetime(2026, 1, 1, tzinfo=Varying()))
 
 
-@pytest.mark.parametrize("value", [bytearray(b"a"), {"k": [(bytearray(b"a"),)]}, Job(bytearray(b"a"))])
-def test_a_bytearray_in_the_state_stays_one(value):
-    assert repr(stored(Model(Box), value)) == repr(value)
-
-
-def test_a_bytearray_argument_still_arrives_as_bytes():
-    model = Model(Box)
-    assert model.encode_call("put", [bytearray(b"a")], {}) == model.encode_call("put", [b"a"], {})
-
-
 def containing_itself():
     items = [bytearray()]
     items.append(items)

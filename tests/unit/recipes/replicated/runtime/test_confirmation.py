@@ -37,7 +37,7 @@ from zraft.recipes.replicated.runtime.confirmation import PROOF_SECONDS, REQUEST
 from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import locate
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
 
 
 # ---- opening beside running replicas -------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ from zraft.recipes.replicated.machine.records import CommandEntry
 from zraft.recipes.replicated.runtime.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
 from zraft.txn import put
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
 
 ERRORS = {
     "overflow": lambda: OSError(errno.EOVERFLOW, "too large"),

@@ -31,7 +31,7 @@ from zraft.recipes.replicated.store import loading
 from zraft.recipes.replicated.store.transfer import Dump, Loader, _moved, locate
 from zraft.txn import put
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
 
 
 async def fill(node, count, checkpoint_every=1000):
