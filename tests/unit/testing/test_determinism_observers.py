@@ -91,9 +91,29 @@ ORDERED = [
     "return list(itertools.islice(s, 1))",
     "return list((lambda: (yield from s))())",
     "return list(s)[1]",
+    "return list(itertools.batched(s, 2))",
+    "return list(itertools.chain([0], s))",
+    "return list(itertools.compress(s, [1]))",
+    "return list(itertools.filterfalse(lambda x: 0, s))",
+    "return list(itertools.combinations_with_replacement(s, 1))",
+    "return list(itertools.tee(s)[0])",
+    "return list(map(max, [0, 0], s))",
+    "return functools.reduce(lambda a, b: a, s)",
+    "return heapq.nsmallest(1, s, key=bool)",
+    "return list(collections.Counter(s))",
+    "return collections.deque(s)",
+    "return bytearray(s)",
+    "return frozendict({(x, x) for x in s})",
+    "return frozendict.fromkeys(s)",
+    "d = {}; d.update({(x, x) for x in s}); return d",
+    "return str.join(',', {'a', 'b'})",
+    "return [*each for each in [s]]",
+    "return list((*each for each in [s]))",
 ]
 UNORDERED = [
     "return sorted(s)",
+    "return set(s) == frozenset(s), any(s), math.prod(s)",
+    "return (lambda iterable: len(iterable))(s)",
     "return sum(s), min(s), len(s), 1 in s",
     "return sorted({x % 2 for x in s})",
     "return max(s, {1, 2}) is s",
@@ -115,7 +135,7 @@ def run(case, order):
 print(json.dumps([len({run(case, order) for order in (None, *ORDERS)}) > 1 for case in cases.CASES]))
 """
 SET_MODULE = """
-import functools, itertools
+import collections, functools, heapq, itertools, math
 class Sorted(set):
     def __iter__(self): return iter(sorted(set.__iter__(self)))
     def name(self): return "sorted"
