@@ -13,6 +13,12 @@ PROGRAMS = {"zraft-cli": "main", "zraft-node": "node", "zraft-etcd": "etcd"}
 EXTRAS = {"": [], "web": ["aiohttp"], "etcd": ["aiohttp", "protobuf"]}
 
 
+def install_python(directory, script, name="python3", version=sys.version_info[:2]):
+    """Install a Python that runs `-c` as if it had this version, and `script` for anything else."""
+    check = f'exec "{sys.executable}" -IS -c "import sys; sys.version_info = {version}; $3"'
+    install(directory, name, f"[[ $2 != -c ]] || {check}\n{script}")
+
+
 class Packages:
     """Installs `python3` in `programs`. Without `has_index`, every installation fails."""
 
@@ -21,9 +27,7 @@ class Packages:
         self.pip = StandIn(programs, "pip", self._install)
         install(programs, "venv-pip", f'exec "{programs}/pip" "${{0%/bin/pip}}" "$@"')
         venv = f'"{sys.executable}" -m venv --without-pip "${{@: -1}}"'
-        install(
-            programs, "python3", f'[[ $* == *"-m venv "* ]] && {venv} && cp "{programs}/venv-pip" "${{@: -1}}/bin/pip"'
-        )
+        install_python(programs, f'[[ $* == *"-m venv "* ]] && {venv} && cp "{programs}/venv-pip" "${{@: -1}}/bin/pip"')
 
     def _install(self, arguments, _streams):
         environment, command, source, *others = arguments

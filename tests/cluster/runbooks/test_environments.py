@@ -2,6 +2,7 @@
 
 import fcntl
 import json
+import shutil
 import subprocess
 import sys
 
@@ -10,6 +11,7 @@ import pytest
 from tests.cluster.runbooks.host import SECONDS
 from tests.cluster.runbooks.machine import Machine
 from tests.cluster.runbooks.manual import ROOT, blocks
+from tests.cluster.runbooks.packages import install_python
 from tests.cluster.runbooks.stand_in import install
 from tests.cluster.runbooks.terminal import Operator
 
@@ -143,8 +145,9 @@ def test_the_check_runs_as_the_user_of_the_node_and_a_failure_changes_nothing(sh
 
 def test_every_user_can_read_an_environment_whatever_the_umask(shell):
     shell.run("umask 077 && zraft-env build a PATH_OF_THE_CHECKOUT")
-    [pin] = shell.environment("a").rglob("00-zraft-env.pth")
-    assert [path.stat().st_mode & 0o777 for path in (shell.environment("a"), pin.parent, pin)] == [0o755, 0o755, 0o644]
+    [pin] = shell.environment("a").rglob("00-zraft-env.start")
+    paths = shell.environment("a"), pin.parent, pin, pin.with_name("_zraft_env.py")
+    assert [path.stat().st_mode & 0o777 for path in paths] == [0o755, 0o755, 0o644, 0o644]
 
 
 @pytest.mark.parametrize(("extra", "packages"), [("", ""), ("[web]", "aiohttp"), ("[etcd]", "aiohttp protobuf")])
@@ -180,7 +183,7 @@ def test_a_build_neither_changes_the_checkout_nor_keeps_a_copy(shell):
 def test_an_interrupted_build_leaves_no_credentials_or_backups(shell):
     shell.run("cd PATH_OF_THE_CHECKOUT && mkdir auth venv && touch own.md auth/own.{key,pem} own.backup")
     shell.run("touch PATH_OF_THE_CHECKOUT/venv/{pyvenv.cfg,own.py}")
-    install(shell.machine.root / "bin", "python3", "kill -KILL $PPID")
+    install_python(shell.machine.root / "bin", "kill -KILL $PPID")
     shell.fail("zraft-env build a PATH_OF_THE_CHECKOUT", "")
     assert [path.name for path in shell.environment("a").rglob("own.*")] == ["own.md"]
 
@@ -188,16 +191,27 @@ def test_an_interrupted_build_leaves_no_credentials_or_backups(shell):
 def test_a_build_does_not_use_the_python_of_an_environment(shell):
     """After an upgrade of the operating system, that Python is about to be removed."""
     for environment in (shell.link, shell.environment("old")):
-        install(environment / "bin", "python3", "exit 1")
+        install_python(environment / "bin", "exit 1")
     shell.run("PATH=/opt/zraft/bin:/opt/zraft-old/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT")
 
 
 def test_a_build_does_not_depend_on_an_activated_virtualenv(shell):
     """The new environment must outlive that virtualenv."""
-    install(shell.machine.root / "base", "python3", 'echo "started as $0"; exit 1')
+    install_python(shell.machine.root / "base", 'echo "started as $0"; exit 1')
     shell.run(f"mkdir -p venv/bin && ln -s {shell.machine.root}/base/python3 venv/bin/")
     command = "PATH=$PWD/venv/bin:$PATH zraft-env build a PATH_OF_THE_CHECKOUT"
     shell.fail(command, f"started as {shell.machine.root}/base/python3")
+
+
+def test_a_build_passes_over_an_old_python(shell):
+    programs = shell.machine.root / "programs"
+    install_python(programs, "exit 1", version=(3, 11))
+    for tool in ("bash", "chmod", "flock", "mkdir", "mv", "realpath", "rm", "sort", "tar", "tr", "xargs"):
+        (programs / tool).symlink_to(shutil.which(tool))
+    command = f"PATH={programs} /usr/local/sbin/zraft-env build a PATH_OF_THE_CHECKOUT"
+    shell.fail(command, "no Python 3.15 or later is on the PATH")
+    install_python(programs, 'echo "started as $0"; exit 1', name="python3.15")
+    shell.fail(command, f"started as {programs}/python3.15")
 
 
 def test_bad_arguments_change_nothing(shell):
