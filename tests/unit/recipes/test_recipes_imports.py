@@ -1,0 +1,39 @@
+"""A program loads only the recipes that it uses."""
+
+import subprocess
+import sys
+
+import pytest
+
+from zraft import recipes
+
+pytestmark = pytest.mark.slow
+
+MODULES = {
+    "Counter": "counter",
+    "Election": "election",
+    "Lock": "locks",
+    "Mirror": "mirror",
+    "Partitioner": "partitioner",
+    "Party": "party",
+    "Queue": "queue",
+    "RateLimit": "rate_limit",
+    "Replicated": "replicated",
+}
+BUILT_ON_LOCKS = {"Election", "Partitioner", "Party", "RateLimit"}
+
+
+NEEDS_MIRROR = pytest.mark.xfail(strict=True, reason="lifecycle.py imports SILENCE_SECONDS through the mirror")
+
+
+@pytest.mark.parametrize("name", [*list(MODULES)[:-1], pytest.param("Replicated", marks=NEEDS_MIRROR)])
+def test_importing_a_recipe_loads_no_other(name):
+    program = f"import sys; from zraft.recipes import {name}; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
+    loaded = {recipe for recipe, module in MODULES.items() if f"zraft.recipes.{module}" in modules}
+    assert loaded == ({name, "Lock"} if name in BUILT_ON_LOCKS else {name})
+
+
+def test_every_recipe_is_listed():
+    modules = {getattr(recipes, name).__module__ for name in recipes.__all__} - {"zraft.errors"}
+    assert {module.split(".")[2] for module in modules} == set(MODULES.values())
