@@ -1,10 +1,16 @@
 """zraft-cli restore: options, output and errors."""
 
+import bz2
 import gzip
 import json
+import lzma
 import os
 import shutil
+import subprocess
+import sys
+import tracemalloc
 from collections.abc import Callable
+from compression import zstd
 from functools import partial
 from pathlib import Path
 
@@ -13,6 +19,7 @@ import pytest
 from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
+from zraft.errors import StorageError
 from zraft.node import offline
 from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
@@ -138,14 +145,68 @@ def test_a_configuration_for_other_machines(tmp_path, backup, config):
     assert restored(tmp_path, "-c", config, "restore", backup)
 
 
-def test_a_backup_from_stdin_and_one_that_is_compressed(tmp_path, backup):
+def test_a_backup_from_stdin(tmp_path, backup):
     new = ["--data-dir", str(tmp_path / "new"), "--node", "n1", "--members", "backup"]
     result = run("restore", "-", *new, stdin=backup.read_bytes())
     assert result.exit_code == 0, result.stderr
     result = run("restore", "-", *new[2:], "--data-dir", str(tmp_path / "other"), stdin=b"no backup")
     assert_error(result, 1, "zraft-cli: stdin: ... valid backup")
-    backup.write_bytes(gzip.compress(backup.read_bytes()))
-    assert mentions(run("restore", backup, *new).stderr, "compressed ... gunzip")
+
+
+COMPRESSIONS = {
+    "gzip": gzip.compress,
+    "bzip2": partial(bz2.compress, compresslevel=1),
+    "xz": partial(lzma.compress, preset=0),
+    "zstd": zstd.compress,
+}
+
+
+def pzstd(data):
+    """Compress in several frames, each after a skippable frame with its size."""
+    frames = [zstd.compress(data[:50]), zstd.compress(data[50:])]
+    return b"".join(b"P*M\x18\4\0\0\0" + len(frame).to_bytes(4, "little") + frame for frame in frames)
+
+
+@pytest.mark.parametrize("compress", [*COMPRESSIONS.values(), pzstd], ids=[*COMPRESSIONS, "pzstd"])
+def test_a_compressed_backup_restores_the_same_cluster(tmp_path, backup, config, compress):
+    expected = json.loads(run("-c", config, "-o", "json", "restore", backup).stdout)["cluster_id"]
+    backup.write_bytes(compress(backup.read_bytes()))
+    options = ("--data-dir", tmp_path / "n2", "--node", "n2", "--members", "backup")
+    result = run("-o", "json", "restore", "-", *options, stdin=backup.read_bytes())
+    assert result.exit_code == 0 and json.loads(result.stdout)["cluster_id"] == expected, result.stderr
+    assert run("inspect", backup).stdout.startswith(f"{backup}: whole;")
+    assert run("export", "--backup", backup).exit_code == 0
+
+
+@pytest.mark.parametrize("name", COMPRESSIONS)
+def test_a_damaged_compressed_backup_restores_nothing(tmp_path, backup, config, name):
+    data = COMPRESSIONS[name](backup.read_bytes())
+    for length in (7, len(data) // 2, len(data) - 1):
+        backup.write_bytes(data[:length])
+        assert_error(run("-c", config, "restore", backup), 1, f"zraft-cli: {backup}: ... {name} file is truncated")
+    for offset in (12, len(data) // 2):
+        backup.write_bytes(data[:offset] + b"\xff" * 8 + data[offset + 8 :])
+        assert_error(run("-c", config, "restore", backup), 1, f"zraft-cli: {backup}: not a valid backup")
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize("name", COMPRESSIONS)
+def test_a_compressed_file_is_never_expanded_at_once(backup, name):
+    backup.write_bytes(COMPRESSIONS[name](backup.read_bytes()) + COMPRESSIONS[name](bytes(2**20)) * 256)
+    tracemalloc.start()
+    try:
+        with pytest.raises(StorageError, match="unexpected data"):
+            offline.read_backup(backup, lambda done, total: None)
+        assert tracemalloc.get_traced_memory()[1] < 16 * 2**20
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_compression_that_python_lacks(backup):
+    backup.write_bytes(zstd.compress(backup.read_bytes()))
+    program = "import sys; sys.modules['_zstd'] = None; from zraft.cli.main import main; main()"
+    done = subprocess.run([sys.executable, "-c", program, "inspect", backup], capture_output=True, text=True)
+    assert done.returncode == 1 and mentions(done.stderr, "without zstd ... decompress"), done.stderr
 
 
 def test_inspect_reads_a_pipe(backup):

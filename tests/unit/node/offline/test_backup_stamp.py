@@ -4,7 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from zraft.node.offline.backup_stamp import Stamp, read_header, stamped
+from zraft.node.offline.backup_file import read_header
+from zraft.node.offline.backup_stamp import Stamp, stamped
 from zraft.storage.errors import CorruptSnapshot
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
