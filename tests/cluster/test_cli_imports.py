@@ -1,7 +1,10 @@
-"""What zraft-cli and the blocking client import, which decides how fast they start."""
+"""What zraft-cli, the blocking client and a node import, and when."""
 
+import os
+import signal
 import subprocess
 import sys
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -51,7 +54,22 @@ def test_get_and_set_import_no_more_than_they_need(endpoint, command):
     imported = imported_by(action, after="import click, msgpack, zmq")  # what they import is not our choice
     commands = {name for name in imported if name.startswith("zraft.cli.client_commands.")}
     assert commands == {"zraft.cli.client_commands.key_values"}
-    assert not imported & UNWANTED
+    assert not imported & (UNWANTED | {"json", "traceback", "zraft.diagnosis", "zraft.net.curve"})
+
+
+@pytest.mark.parametrize(
+    ("words", "mode"),
+    [
+        ("get k", "all"),
+        ("-e A -eB --timeout=1 --output json set k v", "all"),
+        ("-c get lock set -- get", "normal"),
+        ("watch get", "normal"),
+    ],
+)
+def test_only_short_commands_make_every_import_lazy(words, mode):
+    stub = "main.cli = type('Cli', (), {'main': lambda *_, **__: print(sys.get_lazy_imports())})"
+    code = f"import sys; from zraft.cli import main; {stub}; main.main()"
+    assert subprocess.check_output([sys.executable, "-c", code, *words.split()], text=True).strip() == mode
 
 
 @pytest.mark.essential
@@ -68,3 +86,25 @@ client.status()
 client.close()
 """
     assert imported_by(action, after=f"import zraft; client = zraft.Client({endpoint!r})") == set()
+
+
+def test_a_running_node_imports_nothing(monkeypatch, tmp_path):
+    """Its files may have been upgraded, and its descriptors may be short."""
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)  # so that the node is not forked
+    with Cluster(1, tmp_path) as cluster:
+        cluster.start()
+        node = cluster.nodes["n1"]
+        started = len(node.log())
+        assert "import time:" in node.log()
+        os.kill(node.pid, signal.SIGHUP)
+        cluster.kill_actor(node, "applier")
+        with cluster.client(30) as client:
+            client.set("key", "value", ttl=5)
+            client.snapshot(node.endpoint)
+            client.usage()
+        url = node.config["http"]
+        with build_opener(ProxyHandler({})).open(f"{url.replace('tcp', 'http')}/metrics", timeout=30) as response:
+            response.read()
+        assert node.stop() == 0
+        assert [line for line in node.log()[started:].splitlines() if "import time:" in line] == []

@@ -8,7 +8,7 @@ from bin.checkout_files import shipped
 from tests.docs.command_reference import FOR_CONTRIBUTORS, LISTED, PAGE, PROGRAMS, render, visible_commands
 from tests.docs.markdown import COMMAND, anchor
 from tests.unit.cli.programs import run
-from zraft.cli import chaos, main
+from zraft.cli import chaos, command_table, main
 
 
 def test_the_page_is_up_to_date():
@@ -20,7 +20,7 @@ def test_every_program_is_documented():
 
 
 def test_a_command_without_a_section_is_an_error(monkeypatch):
-    monkeypatch.delitem(main.SECTIONS, "Set up the shell")
+    monkeypatch.delitem(command_table.SECTIONS, "Set up the shell")
     with pytest.raises(LookupError, match="completion"):
         render()
 
