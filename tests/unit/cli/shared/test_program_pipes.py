@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.missing_packages import needs
 from tests.patience import PATIENT_SECONDS
 from tests.unit.client.fake_node import FakeNode, Store
 
@@ -37,6 +38,13 @@ def test_without_a_reader_of_the_output(unbuffered):
 @pytest.mark.parametrize("module", ["node", "chaos"])
 def test_without_a_reader_of_the_help(module):
     assert run("stdout", module, "--help") == (141, b"")
+
+
+def test_without_a_reader_of_the_address_of_the_console():
+    needs("aiohttp")
+    with FakeNode(Store()) as node:
+        status, errors = run("stdout", "web", "-e", node.endpoint, "--listen", "127.0.0.1:0")
+    assert status == 141 and b"pipe" not in errors
 
 
 def test_an_error_keeps_its_status_without_a_reader():
