@@ -11,6 +11,11 @@ from tests.sampling import sampled
 
 ANSWERS = read_transcript((Path(etcd_cases.__file__).parent / "etcd-3.5.30-answers.txt").read_text())
 
+# The gateway reports version 3.6, which has added these fields. `dbSizeQuota` needs a store with a quota.
+ANSWERS["general/version"][-1] = ANSWERS["general/version"][-1].replace("}", ', "storage": <storage>}')
+ANSWERS["general/status"].insert(5, '  "downgradeInfo": {},')
+ANSWERS["general/status"].insert(-2, '  "storageVersion": <storageVersion>,')
+
 DIFFERENT = {
     "election/campaign again with another value": "the header has the revision after the update, not before",
     "odd/path /v3": "404 instead of a redirect to a 404",
