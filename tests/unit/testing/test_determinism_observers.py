@@ -103,6 +103,7 @@ ORDERED = [
     "return list(collections.Counter(s))",
     "return collections.deque(s)",
     "return bytearray(s)",
+    "a = array.array('i'); a.extend(s); return a",
     "return frozendict({(x, x) for x in s})",
     "return frozendict.fromkeys(s)",
     "d = {}; d.update({(x, x) for x in s}); return d",
@@ -135,7 +136,7 @@ def run(case, order):
 print(json.dumps([len({run(case, order) for order in (None, *ORDERS)}) > 1 for case in cases.CASES]))
 """
 SET_MODULE = """
-import collections, functools, heapq, itertools, math
+import array, collections, functools, heapq, itertools, math
 class Sorted(set):
     def __iter__(self): return iter(sorted(set.__iter__(self)))
     def name(self): return "sorted"

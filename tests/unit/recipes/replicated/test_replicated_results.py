@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
+from types import NoneType
 
 import pytest
 
@@ -14,6 +15,7 @@ from tests.wording import facts
 from zraft.recipes import Diverged, VersionMismatch, command, query
 from zraft.recipes.replicated.machine import code
 from zraft.recipes.replicated.machine.model import Model
+from zraft.recipes.replicated.runtime import checksums
 from zraft.testing import check
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("replayed_log")]
@@ -129,3 +131,24 @@ async def test_callers_on_two_versions_of_python_are_told_the_likely_cause(node,
     await asyncio.sleep(1)
     with pytest.raises(Diverged, match=facts("Python ... likely cause ... recover=True")):
         await new.call.total()
+
+
+@pytest.mark.parametrize("price", [10, 20])
+@in_virtual_time
+async def test_different_results_bring_one_checksum_of_a_large_state_forward(node, monkeypatch, price):
+    def telling(price):
+        class Telling(shop(price)):
+            @command
+            def buy(self):
+                return super().buy(), next(TICKS)
+
+        return Telling
+
+    monkeypatch.setattr(checksums, "PROBE_SECONDS", 100)
+    replicas = [await opened(node, telling(each)).start() for each in (10, price)]
+    async with busy(replicas[0].call.buy), busy(replicas[1].call.buy):
+        await asyncio.sleep(0.09)  # before the log could count as quiet
+        errors = {type(each.error) for each in replicas}
+        await asyncio.sleep(1)
+    assert errors == {NoneType if price == 10 else Diverged}
+    assert (await node.client.get_entry("j/live/probe")).version in (2, 3)

@@ -13,7 +13,7 @@ from zraft.recipes import command, query, register_type
 from zraft.recipes.replicated.machine import classes
 from zraft.recipes.replicated.machine.basic_values import pack
 from zraft.recipes.replicated.machine.model import Model
-from zraft.recipes.replicated.machine.records import Manifest, digest
+from zraft.recipes.replicated.machine.records import Checksum, Manifest, digest
 from zraft.recipes.replicated.machine.replica import Replica
 
 KEPT = [
@@ -130,7 +130,18 @@ def test_objects_are_shared_and_cyclic_through_a_frozendict():
     cycle.append(frozendict(shared=shared, cycle=cycle))
     copy = in_a_field(cycle)
     assert copy[1]["shared"] is copy[0] and copy[1]["cycle"] is copy
-    assert Model(Box).encode_as_released(Box(cycle))
+
+
+def test_a_state_that_earlier_releases_could_not_encode_is_compared_but_matches_their_checksum():
+    def checksum(limit):
+        data = Model(Box).encode(Box([frozendict(limit=limit), shared := [], shared]))
+        manifest = Manifest(1, 1, 1, position=1, is_extended=True, keeps_references=True)
+        return Replica({1: Model(Box)}, manifest, data, {1: Model(Box).schema}).checksum()
+
+    own, released = checksum(1), Checksum(1, digest(bytes(16) + digest(b"")))
+    assert released.confirms(own) and not released.confirms_state(own)
+    assert Checksum.decode(own.encode()).confirms_state(own)
+    assert not Checksum.decode(checksum(2).encode()).confirms(own)
 
 
 def test_a_set_in_a_frozendict_is_found():

@@ -1,8 +1,10 @@
-"""The program works as a replicated object, in `check`, and as the handler of jobs and partitions."""
+"""The program in modern/ works as a replicated object, in `check`, and as the handler of jobs and partitions."""
 
 import importlib
 import sys
+from dataclasses import dataclass
 from functools import partial
+from importlib.util import module_from_spec, spec_from_file_location
 
 import pytest
 
@@ -44,6 +46,16 @@ def test_every_kind_of_annotation_names_its_class():
     assert Model(Till).schema.classes.keys() == {"Cash", "Coupon", "Gift", "Line", "Note", "Size"}
 
 
+def test_a_default_or_constraint_that_is_not_used_refuses_nothing():
+    type Rows[T = set] = list[T]
+
+    @dataclass
+    class Table[N: (int, complex)]:
+        rows: Rows[N] = ()
+
+    assert (Model(Table).problems(), Model(Table).sets(Table())) == ([], [])
+
+
 @pytest.mark.thorough
 def test_check_accepts_the_class_and_finds_a_mistake_in_the_new_syntax():
     check(NextTill, [*calls(), "upgrade", (NextTill.undo,)], previous=Till)
@@ -75,7 +87,7 @@ IMPORTS = [
 
 
 @pytest.mark.parametrize(("statement", "expression"), IMPORTS)
-def test_a_code_id_covers_a_lazy_import_whether_or_not_it_has_run(tmp_path, monkeypatch, statement, expression):
+def test_a_code_id_covers_a_lazy_import_whether_or_not_it_has_run(tmp_path, statement, expression):
     def code_id(lazy, price=3, has_run=False):
         (folder := tmp_path / f"{lazy}{price}{has_run}" / "store").mkdir(parents=True)
         (folder / "__init__.py").write_text(
@@ -83,7 +95,9 @@ def test_a_code_id_covers_a_lazy_import_whether_or_not_it_has_run(tmp_path, monk
         )
         (folder / "prices.py").write_text(f"PRICE = {price}\ndef price(): return PRICE")
         (folder / "shop.py").write_text(SHOP.format(lazy=lazy, statement=statement, expression=expression))
-        monkeypatch.syspath_prepend(folder.parent)
+        spec = spec_from_file_location("store", folder / "__init__.py")
+        sys.modules["store"] = module_from_spec(spec)
+        spec.loader.exec_module(sys.modules["store"])
         try:
             shop = importlib.import_module("store.shop").Shop
             if has_run:
