@@ -23,10 +23,7 @@ MODULES = {
 BUILT_ON_LOCKS = {"Election", "Partitioner", "Party", "RateLimit"}
 
 
-NEEDS_MIRROR = pytest.mark.xfail(strict=True, reason="lifecycle.py imports SILENCE_SECONDS through the mirror")
-
-
-@pytest.mark.parametrize("name", [*list(MODULES)[:-1], pytest.param("Replicated", marks=NEEDS_MIRROR)])
+@pytest.mark.parametrize("name", MODULES)
 def test_importing_a_recipe_loads_no_other(name):
     program = f"import sys; from zraft.recipes import {name}; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()

@@ -27,12 +27,12 @@ from tests.unit.recipes.replicated.scene import (
 )
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
-from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated.machine.model import Model
 from zraft.recipes.replicated.machine.records import CommandEntry, Manifest
 from zraft.recipes.replicated.runtime import engine, lifecycle, log_reader
 from zraft.recipes.replicated.runtime.appender import GRACE_SECONDS
 from zraft.recipes.replicated.store import loading
+from zraft.recipes.waiting import SILENCE_SECONDS
 from zraft.sim.workloads.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow
