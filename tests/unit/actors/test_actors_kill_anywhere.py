@@ -77,6 +77,7 @@ def check_recovery(scene, machine, name):
     assert scene.longest_gap_ms() < SERVES_AGAIN_MS
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize(
     "places",
     [
@@ -149,6 +150,7 @@ def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
         serve_and_check(scene)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     "seeds", [range(1), pytest.param(range(1, 8), marks=REPETITION), pytest.param(range(8, 30), marks=LONG)]
 )
@@ -223,6 +225,7 @@ def test_a_node_that_was_away_too_long_gets_a_snapshot():
     assert all(incarnations(machine) == ALL_ONCE for machine in scene.machines.values())
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     "places",
     [

@@ -143,6 +143,7 @@ def test_an_idle_node_repeats_a_failed_snapshot_if_its_file_system_reports_no_si
     assert not scene.problems() and scene.status(machine)["snapshot_bytes"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.thorough
 @pytest.mark.parametrize("slice_pause_ms", [snapshot_taker.SLICE_PAUSE_MS, 15], ids=["usual", "slow snapshots"])
 def test_continuous_overwrites_never_fill_the_disk(monkeypatch, slice_pause_ms):
@@ -153,6 +154,7 @@ def test_continuous_overwrites_never_fill_the_disk(monkeypatch, slice_pause_ms):
     assert scene.status(scene.pick("leader"))["snapshot_bytes"] < QUOTA_BYTES + 4.5 * MIB, "its history is limited"
 
 
+@pytest.mark.long
 @pytest.mark.thorough
 def test_the_log_that_is_retained_for_a_follower_never_fills_the_disk(monkeypatch):
     scene = Volumes(monkeypatch)

@@ -30,6 +30,7 @@ async def scenario(seed):
     return model
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("seed", sampled(range(8), range(1)))
 def test_watches_match_the_model(seed):
     asyncio.run(asyncio.wait_for(scenario(seed), 100)).check()

@@ -69,6 +69,7 @@ def test_only_the_setters_assign_them():
     assert assigning == {("node.py", "__init__"), ("node.py", "set_hard_state"), ("node.py", "commit_to")}
 
 
+@pytest.mark.long
 @pytest.mark.thorough
 @pytest.mark.timeout(300)
 def test_mypy_rejects_every_misspelled_field_of_a_peer_message(tmp_path):

@@ -97,6 +97,7 @@ class Contender:
         await self._release()
 
 
+@pytest.mark.sample(3)
 @batches
 @pytest.mark.parametrize("kind", KINDS)
 def test_acquisitions(kind, batch):
@@ -146,6 +147,7 @@ async def settle(job):
         await job.done()
 
 
+@pytest.mark.sample(1)
 @batches
 def test_take(batch):
     async def take_jobs(scene, queue, jobs):
@@ -163,6 +165,7 @@ def test_take(batch):
     play(batch, "jobs/claims/", start)
 
 
+@pytest.mark.sample(1)
 @batches
 def test_work(batch):
     async def work(scene, queue):

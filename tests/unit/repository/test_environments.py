@@ -77,6 +77,7 @@ def test_plain_pytest_skips_a_directory_whose_fixtures_need_another_package():
     assert "1 skipped in" in plain_pytest("-p", "pytest_timeout", "-m", "cluster", *others, without="playwright")[1]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("module", "variables", "outcome"),
     [
@@ -96,6 +97,7 @@ def test_only_plain_pytest_skips_and_only_for_another_package(tmp_path, module, 
     assert outcome in plain_pytest(*options, "--confcutdir", tmp_path, tmp_path, **variables)[1]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("selection", [[], ["-k", "mypy"], ["-m", "thorough"], ["tests/unit/raft/test_raft_guards.py"]])
 def test_plain_pytest_runs_thorough_tests_only_if_they_are_selected(selection):
     options = "-p", "pytest_timeout", "--collect-only", "-o", "testpaths=tests/unit/raft/test_raft_guards.py"

@@ -315,6 +315,7 @@ def test_an_advanced_revision_is_replicated_and_survives_restarts_and_restores(s
     assert 5_002 < scene.write() < LUA_LIMIT
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "seed",
     [

@@ -88,6 +88,7 @@ def machines(caplog):
     return SimulatedMachines()
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("case", sampled(CASES, ["RRO", "REE", "ROO", "Reo", "AAE", "AaR", "ARR"]))
 def test_the_first_remedy_leads_to_a_cluster_with_the_data_of_the_backup(machines, case, caplog):
     arrange(machines, case)

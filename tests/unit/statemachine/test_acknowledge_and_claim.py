@@ -128,6 +128,7 @@ def random_history(seed):
     return results
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("limit", [None, "MAX_DELETED_KEYS", "MAX_CHANGED_KEYS"])

@@ -48,6 +48,7 @@ def run(seed, pair):
         pair.send(*sent[-1])
 
 
+@pytest.mark.sample(10)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(30), range(3)))
 def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):

@@ -31,6 +31,7 @@ def write_at_random(user, rng):
         user.transact([], [Delete(*sorted(rng.sample(KEYS, 2)))])
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("seed", range(20))
 def test_suspended_reads_show_their_revisions_beside_writes_compaction_and_each_other(seed, monkeypatch):
     monkeypatch.setattr(history, "MAX_CHANGED_KEYS", 4)  # makes bulk revisions

@@ -425,6 +425,7 @@ def test_counters_stay_exact_while_quotas_change_before_their_keys_are_counted(s
     assert incomplete > 10
 
 
+@pytest.mark.sample(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "level"), sampled(enumerate([4, 4, 4, 4, 5, 5, 5]), every=4))
 def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed, level, monkeypatch):

@@ -121,6 +121,7 @@ def random_command(rng, leases):
     return rng.choices(list(weights), list(weights.values()))[0]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 9)]])
 def test_the_machine_agrees_with_the_reference_model(monkeypatch, seed):

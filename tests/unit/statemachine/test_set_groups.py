@@ -39,6 +39,7 @@ def observed(machine):
     return machine.state_hash, machine.store_bytes, machine.commands, runs, machine._store.excess_bytes
 
 
+@pytest.mark.sample(6)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(24), [0, 3, 6, 7]))
 def test_groups_have_the_effect_of_single_entries(seed, monkeypatch):

@@ -76,6 +76,7 @@ def test_deterministic_calls_pass_even_if_they_raise():
     )
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     ("calls", "message"),
     [
@@ -132,6 +133,7 @@ def test_it():
 """
 
 
+@pytest.mark.sample(1)
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("arguments", "ending"),

@@ -167,6 +167,7 @@ def test_state_that_a_checkpoint_would_lose_is_reported():
         check(Unannotated, [(Unannotated.see, "alice")])
 
 
+@pytest.mark.sample(1)
 @thorough
 @pytest.mark.parametrize("names", [["alice", "bob"], [1, 2]])
 def test_dependence_on_the_order_of_a_set_is_located(names):
@@ -174,6 +175,7 @@ def test_dependence_on_the_order_of_a_set_is_located(names):
         check(Holds, [(Holds.choose, names)])
 
 
+@pytest.mark.sample(1)
 @thorough
 @pytest.mark.parametrize(
     ("cls", "calls", "message"),
@@ -264,6 +266,7 @@ def test_django_is_set_up_automatically(tmp_path):
     assert done.returncode == 0 and "Ran 1 test" in done.stderr, done.stderr
 
 
+@pytest.mark.long
 @thorough
 def test_setup_runs_before_the_import_and_is_suggested(tmp_path):
     program = """
@@ -302,6 +305,7 @@ class Box:
 """
 
 
+@pytest.mark.long
 @thorough
 def test_a_class_that_needs_no_django_is_checked_although_its_setup_fails(tmp_path):
     program = """
@@ -320,6 +324,7 @@ check(Seats, [(Seats.label,)])
     assert re.search(r"TypeError: .*django.setup\(\) failed .*settings", done.stderr)
 
 
+@pytest.mark.long
 @thorough
 def test_a_script_without_a_guard_checks_both_versions(tmp_path):
     ending = """

@@ -189,6 +189,7 @@ print([read.description.partition("(")[0] for read in reads])
 """
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     "difference",
     [

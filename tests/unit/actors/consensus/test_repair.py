@@ -338,6 +338,7 @@ def test_two_of_five_nodes_are_repaired_at_once():
     scene.finish()
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("delay_us", sampled(range(0, 8_000, 500), [3_000]))
 @pytest.mark.parametrize("victim", ["power", "log_writer"])
 def test_a_repair_continues_after_a_crash_while_the_files_are_set_aside(victim, delay_us):
@@ -453,6 +454,7 @@ def test_damage_that_snapshots_cover_needs_no_peers():
 CASES = [(file, kind) for file in FILES for kind in KINDS]
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize(("file", "kind"), sampled(CASES, [("log-end", "delete"), ("snapshot", "flip")]))
 @pytest.mark.parametrize("is_idle", sampled([False, True], [True]))
 def test_running_nodes_replace_damaged_files_by_themselves(file, kind, is_idle):

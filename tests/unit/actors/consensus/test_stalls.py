@@ -30,6 +30,7 @@ def test_a_short_stall_of_the_applier_causes_no_election():
     assert (scene.leader(), raft_of(leader).current_term) == (leader, term)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     ("name", "role"),
     sampled(product(ACTORS, ["leader", "follower"]), [("applier", "leader")]),

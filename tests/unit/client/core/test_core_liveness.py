@@ -224,6 +224,7 @@ class Simulation:
         return int(node.rejection), node.hint.encode() if node.rejection == NOT_LEADER else b""
 
 
+@pytest.mark.sample(20)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(100), range(8)))
 def test_every_call_completes_soon_after_the_cluster_stabilizes(seed, monkeypatch):

@@ -108,6 +108,7 @@ class Cluster:
             self._apply(encode_command(session, 2**40, 0, Op.CLOSE_SESSION))
 
 
+@pytest.mark.sample(10)
 @pytest.mark.parametrize("seed", sampled(range(40), every=3))
 def test_each_write_applies_at_most_once_and_reports_its_true_outcome(seed):
     cluster = Cluster(seed, faults=(0.02, 0.1, 0.3)[seed % 3])

@@ -96,6 +96,7 @@ def crossings(link):
     return (link.up.large_bytes + link.down.large_bytes) / SIZE
 
 
+@pytest.mark.sample
 @every_link
 @every_load
 @pytest.mark.parametrize("endpoints", ROUTES.values(), ids=ROUTES)

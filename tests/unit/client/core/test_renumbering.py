@@ -256,6 +256,7 @@ def run_with_late_attempts(seed):
     return placeholders
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", sampled([range(3), range(3, 30)], [range(3)]), ids=str)
 def test_each_write_is_applied_once_however_attempts_are_delayed_or_lost(seeds):

@@ -99,6 +99,7 @@ GIVING_BACK = {
 }
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("name", GIVING_BACK)
 @pytest.mark.parametrize("is_reader", [True, False])
 def test_a_follower_that_cannot_serve_gives_its_clients_back(name, is_reader):

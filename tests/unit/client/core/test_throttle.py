@@ -43,6 +43,7 @@ def errors(node, since=0.0):
     return [each.error for each in node.ended if each.error is not None and each.began >= since]
 
 
+@pytest.mark.sample(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(("clients", "capacity"), [(1, 30), (4, 30), (40, 60)])
 @pytest.mark.parametrize("load", LOADS)
@@ -66,6 +67,7 @@ def test_clients_that_spread_use_the_capacity_of_their_nodes(clients, load, node
     assert any(core._spread.home.link for core in node.cores) or clients == 1
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(("clients", "capacity"), [(1, 100), (4, 100), (40, 100)])
 def test_the_first_write_of_a_batch_is_not_taken_for_a_lone_one(clients, capacity):

@@ -265,6 +265,7 @@ def excess(load, is_spread, share, disturbance):
     return max(throttled[name] - unthrottled[name] for name in throttled)
 
 
+@pytest.mark.sample
 @pytest.mark.thorough
 @pytest.mark.parametrize("share", SHARES)
 @pytest.mark.parametrize("disturbance", DISTURBANCES)

@@ -22,6 +22,7 @@ def requests_with(authority):
     return client.data_to_send()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("authority", ["http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "", "[::1]:2379"])
 @pytest.mark.parametrize("step", sampled([1, 100, 100_000], [100]))

@@ -144,6 +144,7 @@ def test_disk_error_at_any_step_preserves_the_data(tmp_path, backup, monkeypatch
             break
 
 
+@pytest.mark.long
 @pytest.mark.thorough
 def test_a_single_disk_error_anywhere_in_force_new_cluster(tmp_path, monkeypatch):
     """Here the cleanup after the error works, and must not remove what a committed recovery needs."""

@@ -86,6 +86,7 @@ def test_a_write_on_its_own_is_timed_exactly():
     }  # fmt: skip
 
 
+@pytest.mark.sample(1)
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", sampled(["frontend", "consensus", "applier", "log_writer"], ["consensus"]))
 def test_profiling_survives_actor_crashes(recorders, monkeypatch, name):

@@ -431,6 +431,7 @@ async def test_a_free_permit_is_found_behind_a_waiter_that_has_stalled(world):
     assert waiter.result()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", sampled(["lock", "semaphore"], ["lock"]))
 @simulated

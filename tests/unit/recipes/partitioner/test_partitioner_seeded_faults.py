@@ -42,6 +42,7 @@ def play(seed):
         fleet.settle(TTL + 3)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", [*sampled(range(8), [1]), *repetitions(range(8, 100))])
 def test_the_guarantees_hold(seed):
     play(seed)
@@ -80,6 +81,7 @@ BUGS = {
 }
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("plant", sampled(BUGS, [larger_shares_ignore_the_owners]))
 def test_a_deliberate_bug_is_found(monkeypatch, plant):
     plant(monkeypatch.setattr)

@@ -96,6 +96,7 @@ def play(seed):
             fleet.cluster.coordination.end()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", [*sampled(range(6), [1]), *repetitions(range(6, 60))])
 def test_no_two_handlers_overlap_and_healthy_processes_serve_everything(seed):
     play(seed)
@@ -120,6 +121,7 @@ BUGS = {
 }
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("plant", sampled(BUGS, [a_late_handler_loses_its_partition]))
 def test_a_deliberate_bug_is_found(monkeypatch, plant):
     plant(monkeypatch.setattr)

@@ -394,6 +394,7 @@ def live(seed, steps, monkeypatch, deploy):
     return lifetime.counts
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", [*sampled(range(5), [0]), *repetitions(range(5, 30))])
 def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch, deploy):
     counts = live(seed, 60, monkeypatch, deploy)

@@ -11,6 +11,7 @@ from zraft.sim.transcript import Trace
 from zraft.sim.workloads.event_loop import recipes_in_virtual_time
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("min_seeds", sampled([1, 3], [1]))
 def test_all_replicas_decide_as_the_model_does_while_access_lists_differ(min_seeds):

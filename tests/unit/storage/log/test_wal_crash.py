@@ -35,12 +35,14 @@ def check_survivor(disk, contents, cluster_ids):
     return found
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("mode", sampled(CRASH_MODES, ["lost", "torn-0"]))
 def test_crash_at_every_disk_operation(moments, mode):
     for moment in moments:
         check_survivor(moment.image.after_crash(mode), moment.contents, moment.cluster_ids)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.thorough
 @pytest.mark.parametrize("mode", ["lost", "kept", "torn-1", "torn-2"])
 def test_crash_at_every_disk_operation_of_the_recovery_from_a_crash(moments, mode):

@@ -80,6 +80,7 @@ def test_an_exception_is_logged_and_stored(client, jobs, caplog):
     assert "failed in attempt 1\nTraceback" in caplog.text and 'raise Declined("no funds")' in caplog.text
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("job", "end"),
     [

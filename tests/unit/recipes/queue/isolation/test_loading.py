@@ -38,6 +38,7 @@ def run(client, node, tmp_path):
     return run
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("command", ["-m shop", "shop", "shop.pyz"])
 def test_a_handler_named_main_in_a_main_module(run, command):
     relative_import = "from . import name\n" if command == "-m shop" else ""
@@ -85,6 +86,7 @@ def test_a_stack_has_the_source_lines_of_a_path_beyond_ascii(run):
     assert "; os.abort()" in run({"é店🛒/worker.py": script + GUARDED}, "é店🛒/worker.py")
 
 
+@pytest.mark.long
 def test_the_state_of_a_handler_is_pickled_once_and_kept_once(run):
     script = """
 class Model:
@@ -130,6 +132,7 @@ def serve():
 """
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "start",
     [

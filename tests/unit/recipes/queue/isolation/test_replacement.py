@@ -87,6 +87,7 @@ def test_a_child_stays_if_its_processes_cannot_be_listed(client, jobs, monkeypat
     assert child_numbers(client, jobs, "raises", "healthy") == [0, 0]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("job", "timeout"), [("raises", None), ("waits", 0.1)])
 def test_a_replacement_that_cannot_load_is_retried_without_a_claim(client, jobs, caplog, monkeypatch, job, timeout):
     monkeypatch.setattr(parent, "FIRST_RETRY_SECONDS", 0.01)
