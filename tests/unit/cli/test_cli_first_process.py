@@ -36,7 +36,8 @@ def test_a_service_handles_sigterm_before_its_slow_imports(entry):
 
 
 def test_a_client_command_handles_sigterm(tmp_path):
-    assert status_of("main import main", "yaml", "-c", tmp_path / "missing.yaml", "get", "key") == HANDLED
+    (tmp_path / "empty.yaml").touch()
+    assert status_of("main import main", "yaml", "-c", tmp_path / "empty.yaml", "get", "key") == HANDLED
 
 
 def test_any_other_process_is_killed_by_the_signal():
