@@ -55,7 +55,8 @@ def as_text(value: object) -> str:
 
 def main(endpoints: str, credentials: str) -> None:
     with Client(endpoints, 15.0, credentials) as client:
-        names = vars(recipes) | {"client": client, "pool": pool, "RecipeLoad": RecipeLoad}
+        names = {name: getattr(recipes, name) for name in recipes.__all__}
+        names |= {"client": client, "pool": pool, "RecipeLoad": RecipeLoad}
         names["import_module"] = import_module
         for line in sys.stdin:
             print(json.dumps(eval(line, names), default=as_text), flush=True)
