@@ -15,6 +15,7 @@ from tests.unit.recipes.journal import Journal
 from tests.wording import mentions
 from zraft.local.cluster import eventually
 from zraft.recipes import Diverged, ReplicaFailed, Replicated, command, query
+from zraft.recipes.replicated.runtime.engine import Engine
 from zraft.testing import Cluster
 
 
@@ -63,12 +64,13 @@ def cli(single):
     return lambda *arguments, **options: run_cli("-e", single.endpoints[0], "--timeout", 30, *arguments, **options)
 
 
-def test_an_object_is_inspected_without_its_class(client, cli):
+def test_an_object_is_inspected_without_its_class(client, cli, monkeypatch):
     client.set("other/live/manifest", "not an object")
     with Replicated(client, "shop/orders", Orders) as orders:
         orders.call.add(DAY, ORDER)
         assert cli("objects", "checkpoint", "shop/orders").exit_code == 0
         orders.call.add(DAY, Order(Size.LARGE, Decimal(2)), note=["\x1b[2J", 2**20_000])
+        monkeypatch.setattr(Engine, "_owes_checkpoint", lambda self: False)  # so that the log remains
     assert (cli("objects", "list").stdout, cli("objects", "list", "x").stdout) == ("shop/orders\n", "")
     shown = json.loads(cli("-o", "json", "objects", "show", "shop/orders").stdout)
     assert (shown["format"], shown["commands"], shown["diverged"]) == ("references", ["add"], False)

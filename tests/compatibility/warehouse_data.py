@@ -58,8 +58,6 @@ def make(folder: Path, work: Path, code: Path) -> None:
         (folder / "backups").mkdir()
         cli(code, *connect, "backup", folder / "backups")
         cli(code, *connect, "objects", "dump", f"{PREFIXES[0]}/stock", folder / "stock.dump")
-        with gateway(code, cluster) as url:
-            expected["token"] = log_in(url)
     for name, path in (("directory", folder / "n1"), ("backup", backup_in(folder))):
         expected[name] = json.loads(cli(code, "-o", "json", "inspect", path))
     make_repairs(folder / "repairs", work / "repairs", code)
