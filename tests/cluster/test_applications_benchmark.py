@@ -16,6 +16,7 @@ def run(directory, loads):
     return run_benchmark("applications.py", arguments, environment)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("loads", ["take-16,take-64", "work-1,work-64", "lock,compare-and-put,range-20"])
 def test_each_load_gets_a_row_and_missing_stores_are_skipped(tmp_path, loads):
     done = run(tmp_path, loads)

@@ -11,6 +11,7 @@ from tests.cluster.benchmark_scripts import run_benchmark
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
 @pytest.mark.skipif(not (ROOT / ".venv").exists(), reason="the checkout has no .venv")
 @pytest.mark.parametrize(

@@ -175,6 +175,7 @@ def test_the_tables_have_every_online_command():
     assert {row[0] for row in (*COMMANDS, *MEMBERSHIP)} == commands - OFFLINE
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize(
     ("command", "arguments", "status", "words", "exceptions"),
     COMMANDS,
@@ -185,6 +186,7 @@ def test_a_command_on_a_healthy_cluster(route, tmp_path, command, arguments, sta
     route.check(command, arguments, *exceptions.get(route.name, (status, words)))
 
 
+@pytest.mark.sample(2)
 def test_membership_changes(route):
     new = route.cluster.start_joining(f"n{len(route.cluster.nodes) + 1}")
     route.facts |= {"new": new.name, "peer": new.peer, "client": new.endpoint}

@@ -10,6 +10,7 @@ from tests.cluster.benchmark_scripts import run_benchmark
 pytestmark = [pytest.mark.thorough, pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("groups", "row"),
     [

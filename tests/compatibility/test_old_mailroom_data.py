@@ -26,6 +26,7 @@ def test_keys_and_leases_are_unchanged(opened, expected):
     assert len(places) == IDLE_WORKERS * len(QUEUES)
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("name", QUEUES)
 def test_every_job_is_delivered_once_with_its_attempts(opened, expected, name):
     cluster, client, _ = opened

@@ -38,6 +38,7 @@ def test_keys_and_leases_are_unchanged(opened, expected):
     assert opened.found == expected["contents"]
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("name", QUEUES)
 def test_every_job_keeps_its_id_attempts_and_error(opened, expected, name):
     cluster, client, _ = opened

@@ -84,6 +84,7 @@ def error_of(program):
 # ---- beside 0.15.0 -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("checkpoint_every", [1, 3, 1000])
 @pytest.mark.parametrize("caller", [0, 1], ids=["previous calls first", "current calls first"])
 @pytest.mark.parametrize("creator", [0, 1], ids=["previous creates", "current creates"])

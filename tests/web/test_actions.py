@@ -172,6 +172,7 @@ def test_only_actions_js_sends_changes():
 # --- An action affects exactly what the user saw and confirmed, once.
 
 
+@pytest.mark.sample(4)
 @every_action
 def test_a_double_click_acts_once(scene, page, action):
     action.prepare(scene).hover()
@@ -184,6 +185,7 @@ def test_a_double_click_acts_once(scene, page, action):
     assert len(scene.posts) == 1
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("prepare", [create, save, requeue, heal_all, tour_step])
 def test_a_control_is_ignored_while_its_action_runs(scene, page, prepare):
     unanswered = []
@@ -305,6 +307,7 @@ def test_healing_a_node_leaves_the_isolation_of_another(scene, page, console, cl
 # --- A message reports only what has happened.
 
 
+@pytest.mark.sample(4)
 @every_action
 def test_a_lost_response_is_an_unknown_outcome(scene, page, action):
     control = action.prepare(scene)
@@ -371,6 +374,7 @@ def live_key(request, scene, client):
         yield entry.key.decode(), warning
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("clicks", [["Save"], ["Delete"], ["History", "Restore"]], ids=" ".join)
 def test_a_change_of_a_live_key_warns_first(scene, page, live_key, clicks):
     key, warning = live_key

@@ -163,6 +163,7 @@ def test_rotate_the_key_of_an_application(own, operator):
     own.writer.verify()
 
 
+@pytest.mark.long
 def test_rotate_the_key_of_the_cluster(own, operator):
     [connect] = operator.steps("Connect an application on Kubernetes")
     rotate, application, check, finish = operator.steps("Rotate the cluster's key on Kubernetes")
@@ -198,6 +199,7 @@ def test_scheduled_backup_and_restore(own, operator):
     own.expect_voters(3)
 
 
+@pytest.mark.long
 def test_quorum_loss(own, operator):
     orphan, recover, reset, release, start, add = operator.steps("Recover on Kubernetes")
     pods, lost = own.kubernetes.pods, own.kubernetes.claims["data-zraft-2"]
