@@ -32,7 +32,7 @@ from zraft.raft import Raft
 from zraft.sim.limits.shrinking import MODULE_RANGES, RANGES
 from zraft.sim.replaced import replaced
 from zraft.sim.slot import SimContext
-from zraft.statemachine import machine, sessions
+from zraft.statemachine import sessions
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.sessions import Session, Sessions
 
@@ -282,7 +282,7 @@ def _results(budget: Capacity, size_bytes: int) -> Reached:
 @_before(Session, "cached_bytes")
 def _cached_results(session: Session, acknowledged: int) -> Reached:
     size_bytes = sum(len(result) for number, result in session.results.items() if number > acknowledged)
-    return {"MAX_CACHED_BYTES": size_bytes > vars(machine)["MAX_CACHED_BYTES"]}
+    return {"MAX_CACHED_BYTES": size_bytes > vars(sessions)["MAX_CACHED_BYTES"]}
 
 
 @_before(Sessions, "close")

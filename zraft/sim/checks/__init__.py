@@ -14,6 +14,9 @@ The nodes must then come to rest without any request: no actor still waits for a
 an error. Requests can hide such faults, so in a quarter of the seeds the clients also pause from before the last fault
 until the cluster is at rest.
 
+Every seed without a profile has a pipelined client. Each of its writes is applied at most once, and never after one
+that started later, if the cluster was at feature level 6 when it started.
+
 In half of the seeds without a profile, clients send their reads and watches to followers and learners, and often read
 a key just after writing it. Further clients only watch. The same checks apply, and a follower that lags must give its
 clients back.
