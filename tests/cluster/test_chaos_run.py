@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -18,8 +19,8 @@ NODES = ("n1", "n2", "n3")
 SHORT_SECONDS = 12.0
 LONG_SECONDS = 600.0
 ROWS = (
-    "linearizable", "exactly once", "transfers", "changes told", "equal states", "serves again", "no bug met",
-    "faults took effect",
+    "linearizable", "exactly once", "write order", "transfers", "changes told", "equal states", "serves again",
+    "no bug met", "faults took effect",
 )  # fmt: skip
 
 
@@ -126,6 +127,14 @@ def test_stale_reads_from_a_deposed_leader_are_detected(tmp_path):
         "--clients", "12", mutant="stale_leader",
     )  # fmt: skip
     check_violation(done, history)
+
+
+def test_reordered_writes_are_detected():
+    done = chaos("run", "--duration", "1", "--faults", "delay", "-o", "json", mutant="reordered_writes")
+    assert done.returncode == 1, (done.stdout, done.stderr[-3000:])
+    shutil.rmtree(done.stderr.split("node logs: ")[1].split(";")[0])
+    (row,) = (row for row in json.loads(done.stdout)["rows"] if row["holds"] == "violated")
+    assert row["name"] == "write order" and mentions(row["detail"], "was applied after")
 
 
 def check_violation(done, history):
