@@ -126,7 +126,8 @@ def test_an_outdated_member_gets_no_entries_until_it_is_upgraded(cluster):
     propose(cluster, b"b")
     cluster.run(1_000)
     assert cluster["n3"].raft.log.last_index == last
-    assert len([note for note in cluster["n1"].notes if mentions(note, "n3 ... older version ... level 5")]) == 1
+    words = f"n3 ... older version ... level {HIGHEST_LEVEL}"
+    assert len([note for note in cluster["n1"].notes if mentions(note, words)]) == 1
     announce(cluster, HIGHEST_LEVEL, "n3")
     cluster.run(200)
     assert kinds(cluster["n3"]) == kinds(cluster["n1"])
@@ -137,7 +138,8 @@ def test_a_node_stops_on_an_unsupported_level(cluster):
     finalize(cluster)
     cluster["n3"].raft.settings = SETTINGS
     cluster.settle()
-    assert "uses feature level 6 since entry 2, but this version supports only level 5" in cluster["n3"].stop_reason
+    reason = f"uses feature level {NEXT_LEVEL} since entry 2, but this version supports only level {HIGHEST_LEVEL}"
+    assert reason in cluster["n3"].stop_reason
 
 
 # ---- the log clock and lease expiry
