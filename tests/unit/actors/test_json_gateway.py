@@ -264,6 +264,21 @@ def test_a_timeout_has_an_unknown_outcome_only_for_writes(scene):
     assert "outcome" not in failed
 
 
+def test_only_the_connection_of_a_write_that_timed_out_waits_until_its_number_is_acknowledged(scene):
+    scene.line(1, op="set", key="k", value="v")
+    scene.serve()
+    assert not scene.actor.core._outbox.session.is_ordered
+    scene.line(1, op="set", key="older", value="v")
+    scene.line(2, op="set", key="k", value="timed out")
+    scene.actor.core.set_deadline(scene.actor.connections[2].last_write, scene.actor.now() + 0.01)
+    scene.bytes_in((2, b'{"op": "set", "key": "k", "value": "next"}'), (2, b""))
+    scene.pass_time(0.05)
+    scene.line(3, op="set", key="other", value="v")
+    assert [b"next" in frame for _, frame in scene.cluster.sent] == [False] * 3
+    scene.serve()
+    assert ([each["ok"] for each in scene.responses(2)], scene.store[b"k"]) == ([False, True], b"next")
+
+
 def test_a_failed_send_to_the_cluster_is_retried(scene):
     scene.cluster.accepts = False
     scene.line(1, op="set", key="k", value="v")

@@ -79,11 +79,12 @@ def test_a_batch_is_forwarded_as_one_message_per_kind(scene):
     assert scene.port.sent == []
 
 
-def test_commands_are_forwarded_with_whether_they_may_use_leases():
-    sent = FrontendHarness().ask((1, COMMAND, b"later"), (2, WRITE, b"as ever"), (3, COMMAND, b"later, too"))
+def test_writes_of_both_kinds_leave_in_order_with_whether_any_may_use_leases():
+    harness = FrontendHarness()
+    sent = harness.ask((1, WRITE, b"a"), (2, COMMAND, b"b"), (3, WRITE, b"c")) + harness.ask((4, WRITE, b"d"))
     assert [(message.may_use_leases, [body for _, body in message.proposals]) for _, message in sent] == [
-        (True, [b"later", b"later, too"]),
-        (False, [b"as ever"]),
+        (True, [b"a", b"b", b"c"]),
+        (False, [b"d"]),
     ]
 
 

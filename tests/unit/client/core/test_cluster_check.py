@@ -157,6 +157,15 @@ def switch_with_a_write_in_flight(script):
     return outcome, in_flight
 
 
+def test_writes_in_order__a_later_write_waits_for_that_rejection(script):
+    _, in_flight = switch_with_a_write_in_flight(script)
+    script.set(b"later")
+    script.response(script.next_accepted(), body=ok(1000))
+    assert script.sent() == []
+    assert script.is_refused(in_flight)
+    assert [attempt.command[4][1] for attempt in script.sent(after=0.06)] == [b"v", b"later"]
+
+
 def test_a_write_is_retried_if_its_rejection_arrives_after_the_switch(script, caplog):
     outcome, in_flight = switch_with_a_write_in_flight(script)
     assert outcome.error is None

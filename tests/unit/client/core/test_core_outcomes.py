@@ -178,10 +178,10 @@ def test_an_expired_session_is_replaced_if_no_attempt_is_in_doubt(script):
     script.response(attempts[0], NOT_LEADER, B.encode())
     (moved,) = script.sent()
     script.response(moved, body=SESSION_UNKNOWN)
-    (one,) = script.open_session(script.sent())
-    assert one.command == (1001, 1, 0, Op.SET, (b"k", b"1"))
+    assert script.open_session(script.sent()) == []
     script.response(attempts[1], body=SESSION_UNKNOWN)
-    (two,) = script.sent()  # it joins the new session
+    one, two = script.sent()
+    assert one.command == (1001, 1, 0, Op.SET, (b"k", b"1"))
     assert two.command == (1001, 2, 0, Op.SET, (b"k", b"2"))
     script.reply_all([(one, 0, ok(8)), (two, 0, ok(9))])
     assert [outcome.value for outcome in outcomes] == [8, 9]

@@ -176,7 +176,7 @@ def test_only_consecutive_sequence_numbers_are_batched(script):
     script.core.cancel(outcomes[2].call)
     script.now += 0.2
     again = script.items()
-    assert [numbers(one) for one in again] == [[2, 3], [5, 6]]
+    assert [numbers(one) for one in again] == [[4], [2, 3], [5, 6]], "the canceled one is filled"
 
 
 def test_a_late_response_to_a_retried_batch_is_accepted(script):
