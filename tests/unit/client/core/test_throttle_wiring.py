@@ -1,5 +1,9 @@
 """The throttle hands its calls back in order, and never closes for good. The times are virtual."""
 
+from math import inf
+
+import pytest
+
 from tests.unit.client.queueing_node import QueueingNode
 from zraft.client import requests
 from zraft.client.core.throttle import CALM_SECONDS
@@ -43,13 +47,14 @@ def test_a_write_that_arrives_as_the_throttle_ends_follows_those_that_wait():
     assert [int(command[1][1]) for command in node.executed if command[1][1] != b"v"] == numbers
 
 
-def test_calls_succeed_again_if_every_abandoned_call_loses_its_response():
+@pytest.mark.parametrize("timeout", [8, inf])
+def test_calls_succeed_again_if_every_abandoned_call_loses_its_response(timeout):
     node = draining()
     node.loses_responses = True
-    node.run(9)
+    node.run(9.6)  # until the backlog has been executed
     assert is_throttled(node)
     node.loses_responses, outcomes = False, []
     for _ in range(5):
-        node.submit(WRITE, timeout=8, then=outcomes.append)
+        node.submit(WRITE, timeout=timeout, then=outcomes.append)
     node.run(8)
     assert outcomes == [None] * 5
