@@ -30,7 +30,7 @@ def refusal(cluster: Cluster) -> str:
 def test_a_hint_does_not_outlive_a_rollback(releases: dict[str, Path], tmp_path: Path) -> None:
     released_code = releases["0.15.0"]
     with Cluster(CURRENT_CODE) as cluster:
-        cluster.start()
+        cluster.start_at_the_level_of(released_code)
         endpoints = ("-e", cluster.endpoints[0], "--timeout", "30")
         write_and_leave_n1_alone(cluster, "red")
         with interpreter(released_code, cluster) as evaluate:
