@@ -15,6 +15,7 @@ from pathlib import Path
 
 import yaml
 
+import tests.simulation.mutants  # noqa: F401 (registers them)
 from zraft.sim.runner import SimPlan, run
 
 EXPECTED = yaml.safe_load((Path(__file__).parent / "mutants.yaml").read_text())

@@ -42,16 +42,15 @@ def _overtakes_a_rejected_write(patch: Any) -> None:
 
 
 @mutant("overtakes-a-deferred-transaction", "writes-in-order")
-@instead_of(StateMachine, "_execute_batch")
+@instead_of(StateMachine, "_execute_once")
 def _overtakes_a_deferred_transaction(
-    original: Any, self: StateMachine, session: Session, first: int, acknowledged: int, *rest: Any
+    original: Any, self: StateMachine, session: Session, number: int, max_new: int, *rest: Any
 ) -> Any:
-    """Checks only the start of a batch for a gap, so it goes on after a transaction that exceeds the entry's budget."""
-    is_ordered, session.is_ordered = session.is_ordered, session.is_early(first, acknowledged, self.level)
-    try:
-        return original(self, session, first, acknowledged, *rest)
-    finally:
-        session.is_ordered = is_ordered
+    """A transaction that exceeds its entry's budget leaves no gap, so later writes do not wait for its retry."""
+    result = original(self, session, number, max_new, *rest)
+    if result is None and max_new:
+        session._missing = max(session._missing, number + 1)
+    return result
 
 
 @mutant("overtakes-an-ended-session", "writes-in-order")

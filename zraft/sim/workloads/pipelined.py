@@ -12,7 +12,7 @@ from zraft.errors import InvalidRequest, OutcomeUnknown
 from zraft.protocol.codec import Op, encode_command
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import LEVEL_2, LEVEL_6
-from zraft.protocol.wire.clients import pack_requests
+from zraft.protocol.wire.clients import pack_requests, pack_responses, unpack_responses
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -21,7 +21,7 @@ from zraft.sim.workloads.clients import PendingOperation, SimClient
 PATIENT_SHARE = 0.8  # the fraction of calls without a timeout, which would end a deadlock and so hide it
 CANCELED_SHARE = 0.1
 RENEWAL_SHARE = 0.15  # the fraction of writes that a renewal accompanies
-EVICTION_SHARE = 0.02  # the fraction of writes at whose start the session ends, during the faults
+SPLIT_SHARE = 0.5  # the fraction of frames whose responses arrive one by one
 SERIES = 4  # the mean number of bursts that follow each other closely
 MAX_OPEN = 16
 UNUSED = 1 << 62  # as a lease id and as a sequence number
@@ -57,6 +57,15 @@ class PipelinedClient(SimClient):
     def whole_history(self) -> list[RecordedOperation]:
         return []
 
+    def take(self, node: str, frame: bytes) -> None:
+        """A node may end a frame after any response, so the client must not depend on the next one."""
+        frontend_id, responses = unpack_responses(frame)
+        if len(responses) < 2 or self._rng.random() >= SPLIT_SHARE:
+            return super().take(node, frame)
+        for response in responses:
+            super().take(node, pack_responses(frontend_id, [response]))
+            self._run(self._next_run_us)
+
     def _schedule_next(self) -> None:
         """The next burst goes in the same frame, or while this one is in flight, or after a pause."""
         rng = self._rng
@@ -84,7 +93,7 @@ class PipelinedClient(SimClient):
             self._scheduler.at(now_us + rng.randrange(rng.choice([2_000, 50_000])), self._cancel, number)
         if rng.random() < RENEWAL_SHARE:  # it takes a sequence number and may overtake, even if its lease is unknown
             self._core.submit(leases.renew(UNUSED), now + timeout_ms / 1000, lambda value, error: None)
-        if rng.random() < EVICTION_SHARE and now_us < self._options.faults_ms * 1000:
+        if rng.random() < self._options.evictions and now_us < self._options.faults_ms * 1000:
             self._evict_session()
 
     def _draw_write(self, value: str) -> Request:
