@@ -9,7 +9,10 @@ from zraft.local.cluster import eventually
 SECONDS = 60.0
 LARGE_BYTES = 800_000
 READERS = 4
-"""How many transactions read the large value twice. Their results exceed a session's cache, so some are deferred."""
+"""How many transactions read the large value twice. Their results exceed a session's cache, so some are deferred.
+
+At feature level 5, the last plain `set` overtakes those.
+"""
 
 
 class Writer:
@@ -38,7 +41,7 @@ class Writer:
 
         writes = []
         for _ in range(READERS):
-            writes += [client.set("key", ""), client.set("key", "", ttl=600), read_and_put()]
+            writes += [client.set("key", "", ttl=600), read_and_put(), client.set("key", "")]
         *revisions, count = await asyncio.gather(*writes, client.increment("count"))
         assert (count, (await client.get_entry("key")).version) == (number, number * len(writes))
         return revisions == sorted(revisions)
