@@ -7,6 +7,7 @@ from zraft import txn
 from zraft.client.txn import transaction
 from zraft.protocol.codec import Op, ResultCode, decode_result, encode_command, pack_batch, pack_command
 from zraft.protocol.levels import LEVEL_5, LEVEL_6
+from zraft.protocol.permissions import Permissions
 
 OK, DEFERRED = ResultCode.OK, ResultCode.TOO_MANY_UNANSWERED
 RENEW = (Op.RENEW, (31,))
@@ -137,3 +138,10 @@ def test_the_order_is_part_of_the_hash_and_of_a_snapshot():
         before, client.machine = client.machine.state_hash, restored(chunks_of(client.machine))
         assert client.machine.state_hash == before
     assert [client.do(3, put(3)) for client in clients] == [(DEFERRED, 2), (DEFERRED, 2), OK]
+
+
+def test_an_unordered_session_keeps_its_owner_in_a_snapshot():
+    driver, header = Driver(LEVEL_6), Permissions("app", (b"k",), ()).header
+    _, session = driver.raw(header + encode_command(0, 0, 0, Op.OPEN_SESSION, False))
+    driver.machine = restored(chunks_of(driver.machine))
+    assert driver.raw(header + encode_command(session, 2, 0, *put(2)))[0] == OK

@@ -104,13 +104,14 @@ def test_a_write_that_is_canceled_in_flight_delays_no_other(script):
     assert numbers(script.sent()) == [4]
 
 
-def test_writes_in_order__a_new_session_waits_for_the_writes_of_the_expired_one(script):
+@pytest.mark.parametrize(("first", "second"), [(2, 3), (3, 2)])
+def test_writes_in_order__a_new_session_waits_for_the_writes_of_the_expired_one(script, first, second):
     _, attempts = in_flight(script, 2)
-    script.response(attempts[3], body=SESSION_UNKNOWN)
+    script.response(attempts[first], body=SESSION_UNKNOWN)
     script.set(b"4"), script.submit(renew(31))
     [renewal] = script.open_session(script.sent())
     assert renewal.command[3] == Op.RENEW
-    script.response(attempts[2], body=SESSION_UNKNOWN)
+    script.response(attempts[second], body=SESSION_UNKNOWN)
     assert [attempt.command[4][1] for attempt in script.sent()] == [b"2", b"3", b"4"]
 
 
