@@ -6,7 +6,8 @@ oldest command is never deferred for a full cache, so a write keeps its number (
 
 At level 5, later results may fill the cache, and the client cannot acknowledge them before this write is settled. So
 the write takes a new number, as it does in a new session. That is safe only if no attempt under the old number can
-still be applied (exactly-once).
+still be applied (exactly-once). If one may, the client first sends a placeholder under that number, which no cache
+defers. The response is either the write's own result, or the placeholder's, which proves that it was not applied.
 """
 
 from itertools import takewhile
@@ -14,7 +15,7 @@ from itertools import takewhile
 from zraft.client.core.call import Call
 from zraft.client.core.calls import Calls
 from zraft.client.core.outbox import RequestOutbox
-from zraft.client.core.request_types import CLOSE_SESSION
+from zraft.client.core.request_types import CLOSE_SESSION, PLACEHOLDER
 from zraft.client.core.route import Route
 from zraft.protocol.codec import Op
 
@@ -25,7 +26,6 @@ class Deferrals:
     def __init__(self, route: Route, calls: Calls, outbox: RequestOutbox) -> None:
         self._route, self._calls, self._outbox = route, calls, outbox
         self._searched = (0, 0)  # the latest deferral for which lost attempts were searched: (session id, missing)
-        self._oldest = (0, 0)  # the latest write that was deferred at level 5 as the oldest: (session id, number)
 
     def on_deferred(self, call: Call, missing: int) -> None:
         session = call.session
@@ -47,25 +47,26 @@ class Deferrals:
                     self._outbox.add(call)
 
     def on_deferred_at_level_5(self, call: Call) -> None:
+        if call.may_be_applied:
+            call.placeholder = PLACEHOLDER
+            self._outbox.add(call)
+        else:
+            self.renumber(call)
+
+    def renumber(self, call: Call) -> None:
+        """Queue a write that can no longer be applied under its number."""
         session = call.session
         assert session is not None
-        if not call.may_be_applied or self._oldest == (session.id, call.number):
-            self._start_over(call, "too many results are waiting to be acknowledged")
-            session.rewind(session.low_water + 1)  # so that it finds an empty cache
-            return
-        if call.number == session.low_water + 1:
-            self._oldest = session.id, call.number
+        call.start_over()
+        session.rewind(session.low_water + 1)  # so that it finds an empty cache
         self._outbox.add(call)
 
     def on_session_unknown(self, call: Call) -> None:
         """Neither this attempt nor a later one can take effect, but an earlier one may have."""
         assert call.session is not None
         self._outbox.end_session(call.session)
-        self._start_over(call, "the session expired")
-
-    def _start_over(self, call: Call, why: str) -> None:
         if call.may_be_applied or call.request is CLOSE_SESSION:
-            self._calls.give_up(call, why)
+            self._calls.give_up(call, "the session expired")
         else:
             call.start_over()
             self._outbox.add(call)

@@ -8,8 +8,9 @@ from tests.sampling import repetitions
 from tests.unit.client.scripted_cluster import BUSY, UNKNOWN, A, Script, ok
 from zraft import txn
 from zraft.client.core.renewals import renew
+from zraft.client.core.request_types import PLACEHOLDER, PLACEHOLDER_RESULT
 from zraft.client.txn import transaction
-from zraft.errors import OutcomeUnknown, Unavailable
+from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import (
     Op,
     Query,
@@ -24,13 +25,15 @@ from zraft.statemachine.machine import StateMachine
 CACHE_FULL = encode_result(ResultCode.TOO_MANY_UNANSWERED)
 """A deferral at feature level 5."""
 SESSION_UNKNOWN = encode_result(ResultCode.SESSION_UNKNOWN)
+VOID = encode_result(*PLACEHOLDER_RESULT)
 LARGE_BYTES = 1_003_117  # four of them fit in one log entry's results, and in a session's cache
 
 
 def describe(attempt):
-    """Return the number, acknowledgment and value of a SET."""
-    _, number, acknowledged, _, arguments = attempt.command
-    return number, acknowledged, arguments[1]
+    """Return the number and acknowledgment of a SET or a placeholder, and the value or "placeholder"."""
+    _, number, acknowledged, op, arguments = attempt.command
+    is_placeholder = (op, arguments) == (PLACEHOLDER.op, PLACEHOLDER.arguments)
+    return number, acknowledged, "placeholder" if is_placeholder else arguments[1]
 
 
 def sent(script, after=0.0):
@@ -104,30 +107,69 @@ def test_a_rejected_write_moves_to_a_new_session(script):
     assert [describe(each) for each in script.open_session(script.sent())] == [(1, 0, b"a"), (2, 0, b"b")]
 
 
-def test_a_write_with_an_unresolved_attempt_keeps_its_number(script):
+def lose_and_reject(script):
+    """Return a write, its first attempt, which is still in transit, and the placeholder that follows a rejection."""
     outcome = script.set(b"a")
-    script.sent()
+    (lost,) = script.sent()
     script.response(retry_without_response(script), body=CACHE_FULL)
+    (placeholder,) = script.sent()
+    assert describe(placeholder) == (2, 1, "placeholder")
+    return outcome, lost, placeholder
+
+
+def test_a_write_with_an_unresolved_attempt_is_renumbered_after_its_placeholder(script):
+    outcome, lost, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=VOID)
     (again,) = script.sent()
-    assert describe(again) == (2, 1, b"a")
-    script.response(again, body=ok(7))
-    assert (outcome.times, outcome.value) == (1, 7)
+    assert describe(again) == (3, 2, b"a")
+    script.response(lost, body=VOID)
+    assert (outcome.times, sent(script)) == (0, [])
+    script.response(again, body=ok(8))
+    assert (outcome.times, outcome.value) == (1, 8)
 
 
-def test_such_a_write_has_an_unknown_outcome_if_it_is_deferred_even_as_the_oldest(script):
-    earlier, outcome = script.set(b"earlier"), script.set(b"a", timeout=1_000)
-    script.sent()
-    script.frontend_id[A] += 10
-    script.sign_of_life(A)
-    first, attempt = script.sent()
-    for _ in range(3):
-        script.response(attempt, body=CACHE_FULL)
-        (attempt,) = script.sent()
-    script.response(first, body=ok(7))
-    script.response(attempt, body=CACHE_FULL)
-    assert (earlier.value, outcome.times) == (7, 0)
-    script.response(script.next_attempt(), body=CACHE_FULL)
+def test_a_placeholder_returns_the_result_of_the_attempt_that_came_first(script):
+    outcome, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=ok(7))
+    assert (outcome.value, sent(script)) == (7, [])
+
+
+def test_a_placeholder_returns_the_rejection_of_the_attempt_that_came_first(script):
+    outcome, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=encode_result(ResultCode.BAD_COMMAND, "too large"))
+    assert (type(outcome.error), sent(script)) == (InvalidRequest, [])
+
+
+@pytest.mark.parametrize("status", [BUSY, UNKNOWN])
+def test_a_placeholder_is_retried(script, status):
+    _, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, status)
+    assert sent(script, after=0.1) == [(2, 1, "placeholder")]
+
+
+def test_a_late_response_with_the_result_of_a_queued_placeholder_queues_the_write_once(script):
+    _, lost, placeholder = lose_and_reject(script)
+    script.response(placeholder, UNKNOWN)
+    script.response(lost, body=VOID)
+    script.response(script.next_attempt(), body=VOID)
+    assert sent(script) == [(3, 2, b"a")]
+
+
+def test_a_session_that_expires_before_the_placeholder_leaves_the_outcome_unknown(script):
+    outcome, _, placeholder = lose_and_reject(script)
+    script.response(placeholder, body=SESSION_UNKNOWN)
     assert (type(outcome.error), sent(script)) == (OutcomeUnknown, [])
+
+
+def test_a_late_response_from_a_former_session_is_ignored(script):
+    outcome, lost, placeholder = lose_and_reject(script)
+    repeated = retry_without_response(script)
+    script.response(placeholder, body=VOID)
+    script.response(repeated, body=SESSION_UNKNOWN)
+    (again,) = script.open_session(script.sent())
+    script.response(lost, body=VOID)
+    script.response(again, body=ok(8))
+    assert (outcome.error, outcome.value) == (None, 8)
 
 
 # ---- with the real state machine -----------------------------------------------------------------------------------
@@ -225,9 +267,8 @@ def run_with_late_attempts(seed, level, is_ordered):
     for attempt in in_transit:
         store.apply(attempt.body)
     for name, outcome in outcomes.items():
-        is_unknown = name in canceled or (level == LEVEL_5 and type(outcome.error) is OutcomeUnknown)
         applications, _ = store.applications(name)
-        assert applications <= 1 if is_unknown else (outcome.error, applications) == (None, 1)
+        assert applications <= 1 if name in canceled else (outcome.error, applications) == (None, 1)
     revisions = [revision for _, revision in map(store.applications, outcomes) if revision]
     assert revisions == sorted(revisions) or not (is_ordered and level >= LEVEL_6)
     return deferrals
