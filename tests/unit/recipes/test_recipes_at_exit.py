@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+import zraft
 from tests.patience import PATIENT_SECONDS
 from tests.unit.client.fake_node import FakeNode, Store
 
@@ -41,3 +42,23 @@ def test_a_destructor_closes_everything_quietly(owner):
         command = [sys.executable, "-c", f"{PROGRAM}\n{owner} = Service()", node.endpoint]
         done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENT_SECONDS)
     assert (done.returncode, done.stdout, done.stderr) == (0, "closed at exit", "")
+
+
+@pytest.mark.slow
+def test_an_object_that_a_destructor_closes_leaves_no_command_to_replay():
+    program = """
+import sys, zraft
+from tests.unit.recipes.journal import Journal
+from zraft.recipes import Replicated
+
+class Service:
+    def __del__(self):
+        self.journal.close()
+
+service = Service()
+service.journal = Replicated(zraft.Client(sys.argv[1], timeout=60), "j", Journal)
+service.journal.call.add("a")
+"""
+    with FakeNode(Store()) as node, zraft.Client([node.endpoint], timeout=PATIENT_SECONDS) as client:
+        subprocess.run([sys.executable, "-c", program, node.endpoint], check=True, timeout=PATIENT_SECONDS)
+        assert client.get("j/live/manifest") and client.range("j/live/log/") == []

@@ -78,7 +78,7 @@ def test_checksums_are_stored_at_exit_while_another_thread_opens_a_replica(clien
     with Replicated(client, "j", Journal) as journal, monkeypatch.context() as patch:
         patch.setattr(journal._engine, "store_checksum", store_checksum)
         with growing(api._open_engines):
-            api._store_checksums()
+            api._store_states()
     assert stored == [True]
 
 
@@ -95,7 +95,7 @@ def test_checksums_are_stored_at_exit_while_another_thread_closes_a_replica(clie
     with first, second, third, monkeypatch.context() as patch:
         patch.setattr(first._engine, "store_checksum", close_the_second)
         patch.setattr(third._engine, "store_checksum", store_checksum)
-        api._store_checksums()
+        api._store_states()
     assert stored == [True]
 
 

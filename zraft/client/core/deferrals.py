@@ -35,6 +35,7 @@ class Deferrals:
         if self._searched != (session.id, missing):  # a batch has many deferrals
             self._searched = session.id, missing
             self._retry_lost(call, missing)
+            session.narrow()
         session.rewind(missing)
         self._outbox.add(call)
 

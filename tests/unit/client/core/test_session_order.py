@@ -7,6 +7,7 @@ from tests.wording import facts
 from zraft import txn
 from zraft.client import operations, requests
 from zraft.client.core.renewals import renew
+from zraft.client.core.session import MIN_WINDOW
 from zraft.client.txn import transaction
 from zraft.errors import InvalidRequest
 from zraft.flow.limits import MAX_REQUEST_BYTES
@@ -144,3 +145,27 @@ def test_a_command_that_just_fits_is_sent_although_its_estimate_does_not(script)
     request = put_bytes(3_000_000 + MAX_REQUEST_BYTES - len(pack_command(1000, 2, 1, request.op, request.arguments)))
     script.submit(request)
     assert len(script.next_attempt().body) == MAX_REQUEST_BYTES
+
+
+def test_every_gap_is_filled_however_many_there_are(script):
+    outcomes, attempts = in_flight(script, 700)
+    script.reply_all([(attempt, NOT_LEADER, B.encode()) for attempt in attempts.values()])
+    for number in range(3, 701):
+        script.core.cancel(outcomes[number].call)
+    batches = [each.command for each in script.sent() if each.command[3] == Op.BATCH]
+    assert [(first, len(commands)) for _, first, _, _, (commands,) in batches] == [(3, 256), (259, 256), (515, 186)]
+
+
+def test_repeated_deferrals_narrow_the_window_and_successes_widen_it(script):
+    outcomes, attempts = in_flight(script, 1000)
+    pending, sizes = list(attempts.values()), []
+    for _ in range(8):  # as if a log entry had room for the results of only 10
+        results = [ok(1)] * 10 + [deferred(pending[10].number)] * (len(pending) - 10)
+        script.reply_all([(attempt, 0, result) for attempt, result in zip(pending, results, strict=True)])
+        sizes.append(len(pending := script.sent()))
+    assert sizes[0] == 990 and sizes[-1] == MIN_WINDOW
+    while pending:
+        script.reply_all([(attempt, 0, ok(1)) for attempt in pending])
+        sizes.append(len(pending := script.sent()))
+    assert sizes[8:10] == [2 * MIN_WINDOW, 4 * MIN_WINDOW]
+    assert {outcome.value for outcome in outcomes.values()} == {1}

@@ -140,7 +140,7 @@ MISTAKES = [
 
 async def exit_with_hook(replica):
     """End without `close`, but with what `atexit` runs for a blocking replica."""
-    await replica._running().store_checksum()
+    await replica._running().store_state()
     await crash(replica)
 
 

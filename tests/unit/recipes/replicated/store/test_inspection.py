@@ -17,6 +17,7 @@ from zraft.recipes.replicated.store.inspection import _as_json
         ({2, 1}, [1, 2]),
         ({(1, 2): b"\xff"}, {"[1, 2]": {"base64": "/w=="}}),
         ([1 << 1024], ["0x1" + "0" * 256]),
+        ({1: "a", "1": "b"}, [[1, "a"], ["1", "b"]]),
     ],
 )
 def test_every_value_becomes_valid_json(value, shown):
