@@ -40,7 +40,7 @@ class Rig:
         monkeypatch.setattr("zraft.auth.passwords.COST", {"n": 2, "r": 1, "p": 1})
         monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.01)
         monkeypatch.setattr("zraft.etcd.transport.rpc.GOAWAY_SECONDS", 0)
-        monkeypatch.setattr("zraft.etcd.auth.identities.AsyncClient", self._new_store)
+        monkeypatch.setattr("zraft.etcd.auth.identities.SharedClient", self._new_store)
         self.folder, self.stores, self.tls = folder, {}, None
         self.exits = AsyncExitStack()
         folder.mkdir()

@@ -34,7 +34,7 @@ def fail(*_, **__):
 )
 def test_reloading_continues(tmp_path, monkeypatch, caplog, target, is_isolated):
     monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.01)
-    monkeypatch.setattr("zraft.etcd.auth.identities.AsyncClient", Mock())
+    monkeypatch.setattr("zraft.etcd.auth.identities.SharedClient", Mock())
     directory.create(tmp_path / "auth")
     pki, credentials = Pki(tmp_path), CredentialsDirectory(tmp_path / "auth", [])
     with serving(certificates=Certificates(pki.certificate, pki.key, pki.ca), credentials=credentials) as gateway:

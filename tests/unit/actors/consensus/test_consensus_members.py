@@ -38,10 +38,11 @@ from zraft.messages import (
     TransferLeadership,
     VoteResponse,
 )
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Address, Membership, RaftRole
 
 ADD = {"op": "add", "id": "n4", "client": "client 4", "peer": "peer 4"}
-FOUND = NodeFound("peer 4", "n4", 44, 0, True, "client 4", 5)
+FOUND = NodeFound("peer 4", "n4", 44, 0, True, "client 4", HIGHEST_LEVEL)
 
 
 def adding(scene):

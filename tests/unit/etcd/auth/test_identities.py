@@ -14,7 +14,7 @@ from zraft.protocol.kinds import Role
 
 @pytest.fixture
 def identities(tmp_path, monkeypatch):
-    monkeypatch.setattr("zraft.etcd.auth.identities.AsyncClient", Mock())
+    monkeypatch.setattr("zraft.etcd.auth.identities.SharedClient", Mock())
     directory.create(tmp_path / "auth")
     return CredentialsDirectory(tmp_path / "auth", [])
 
@@ -35,7 +35,7 @@ def test_an_emptied_file_is_reported_as_not_revoked(identities):
 
 def test_a_client_that_cannot_be_created_is_retried(identities, monkeypatch):
     error = FileNotFoundError(errno.ENOENT, "No such file")  # removed between two reads
-    monkeypatch.setattr("zraft.etcd.auth.identities.AsyncClient", Mock(side_effect=[error, Mock()]))
+    monkeypatch.setattr("zraft.etcd.auth.identities.SharedClient", Mock(side_effect=[error, Mock()]))
     added = (identities.path / "admin.key").rename(identities.path / "app.key")
     assert identities.reload() == [f"{added}: {error.strerror}"]
     assert identities.reload() == []
@@ -63,7 +63,7 @@ def test_a_missing_directory_ends_all_identities_and_prevents_a_start(identities
 
 
 def test_an_identity_keeps_its_client_after_a_rotation_but_not_under_another_name(identities, monkeypatch):
-    monkeypatch.setattr("zraft.etcd.auth.identities.AsyncClient", lambda *_, **__: object())
+    monkeypatch.setattr("zraft.etcd.auth.identities.SharedClient", lambda *_, **__: object())
     client = identities.clients["admin"]
     directory.rotate(identities.path, "admin")
     assert identities.reload() == [] and identities.clients["admin"] is client
