@@ -6,9 +6,9 @@
 - `unit/repository/`: import rules, the manual and its site, and the deployment files.
 - `simulation/`: whole clusters in virtual time, and scenarios.
 - `cluster/`: real processes, including the commands and examples of the manual.
-- `cluster/runbooks/`: the commands of the operators' guides; each step runs twice, because an operator may repeat it,
-  and `--long` also interrupts it.
-- `cluster/tutorials/`: the tutorials; each is followed twice on one cluster, because a reader may start over.
+- `cluster/runbooks/`: the commands of the operators' guides; `--long` also repeats and interrupts each step, as an
+  operator may.
+- `cluster/tutorials/`: the tutorials; `--long` follows each twice on one cluster, because a reader may start over.
 - `docs/`: the generators of the API and command references.
 - `web/`: the web console; its browser tests run with `--all`, and need Chromium; one with `--long` needs Firefox and
   geckodriver.

@@ -26,6 +26,7 @@ def test_each_load_gets_a_row_and_missing_stores_are_skipped(tmp_path, loads):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_child_process_is_measured(tmp_path):
     environment = {**os.environ, "ZRAFT_BENCHMARKS_DIR": str(tmp_path)}
     done = run_benchmark("workers.py", ["--rounds", "1", "--loads", "child"], environment)

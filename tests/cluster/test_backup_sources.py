@@ -44,6 +44,7 @@ def damage(cluster, name):
         file.write(b"damage")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("step", "fault"),
     [("_take_snapshot", die), ("_take_snapshot", stall), ("_take_snapshot", fill_disk)]

@@ -61,6 +61,7 @@ def test_a_node_that_stops_applying_is_detected(cluster, sabotaged_run, monkeypa
     assert sabotaged_run("_converge", fill_disk)["equal states"] == "violated"
 
 
+@pytest.mark.long
 def test_a_cluster_that_does_not_recover_is_detected(cluster, sabotaged_run, monkeypatch):
     def isolate(client, _keys):
         for endpoint in cluster.endpoints:
@@ -71,6 +72,7 @@ def test_a_cluster_that_does_not_recover_is_detected(cluster, sabotaged_run, mon
     assert sabotaged_run("_begin", isolate, is_after=True)["serves again"] == "violated"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("setup", [":", "trap '' INT"], ids=["foreground", "background"])
 def test_a_hangup_heals_the_cluster(cluster, setup):
     command = [sys.executable, "-m", "zraft.cli.chaos", "-e", cluster.endpoints[0], "run", "--faults", "delay"]

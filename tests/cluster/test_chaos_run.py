@@ -92,6 +92,7 @@ def test_a_short_run_with_every_kind_of_fault_but_damage(tmp_path):
     assert not Path(folder).exists() and not processes_with(folder)
 
 
+@pytest.mark.long
 def test_a_run_with_every_kind_of_fault():
     check_all_holds(chaos("run", "--duration", "30", "--seed", "5", "--faults", "all", "-o", "json"), KINDS)
 
@@ -105,6 +106,7 @@ def test_followers_and_a_learner_serve_in_a_run_that_spreads():
     assert {sample["node"] for sample in verdict["roles"] if sample["role"] == "learner"} == {"n6"}
 
 
+@pytest.mark.long
 @pytest.mark.exclusive
 def test_lost_fsyncs_are_detected(tmp_path):
     """Nodes acknowledge before they sync, and are all killed at once, so the last acknowledged writes are lost."""

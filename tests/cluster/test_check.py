@@ -116,6 +116,7 @@ def test_what_a_start_warns_about_is_neither_valid_nor_an_error(node, tmp_path):
     assert_warns(node, "that client is denied")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("name", ["n1.yaml", "keys/clients", "keys/cluster.key"])
 def test_an_invalid_file_is_named_in_one_line(node, tmp_path, name):
     (tmp_path / name).write_text("invalid\n")
@@ -133,12 +134,14 @@ def test_too_few_files(node):
 # --- addresses
 
 
+@pytest.mark.long
 def test_an_address_of_another_machine(node, tmp_path):
     (tmp_path / "keys/admin.key").unlink()  # beyond loopback, it causes a warning
     configure(node, bind={"peer": "192.0.2.1:7201"})
     assert_cannot_start(node, "cannot listen on peer address tcp://192.0.2.1:7201")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("name", "others"), [("http", {}), ("json", {"json_role": "read"})])
 def test_a_port_of_another_program(node, name, others):
     with socket.create_server((HOST, 0)) as other:
@@ -146,6 +149,7 @@ def test_a_port_of_another_program(node, name, others):
         assert_cannot_start(node, f"{name} address tcp://{HOST}:{other.getsockname()[1]} is in use")
 
 
+@pytest.mark.long
 def test_a_running_node_may_change_its_ports_or_its_directory(node, tmp_path):
     start(node)
     with Cluster(tmp_path / "other", 1) as other:
@@ -158,6 +162,7 @@ def test_a_running_node_may_change_its_ports_or_its_directory(node, tmp_path):
 # --- the data directory
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "path", ["n1.yaml", "n1.yaml/n1", "link", "x" * 300], ids=["file", "in a file", "link", "long"]
 )
@@ -167,12 +172,14 @@ def test_a_path_that_cannot_be_a_directory(node, tmp_path, path):
     assert_cannot_start(node, path[:100])
 
 
+@pytest.mark.long
 def test_a_directory_that_cannot_be_created(node, tmp_path, unprivileged):
     (tmp_path / "lib").mkdir(mode=0o555)
     configure(node, data_dir="lib/zraft/n1")
     assert_cannot_start(node, f"{tmp_path / 'lib'}: this user cannot", unprivileged)
 
 
+@pytest.mark.long
 def test_files_that_cannot_be_written(node, data, unprivileged):
     for path in (data / "lock", data / "meta", max(data.glob("*.wal"))):
         path.chmod(0o400)
@@ -182,6 +189,7 @@ def test_files_that_cannot_be_written(node, data, unprivileged):
     assert_valid(node, unprivileged)
 
 
+@pytest.mark.long
 def test_a_recovery_that_another_user_did_not_finish(node, tmp_path, unprivileged):
     (staging := make_node(tmp_path / "n1") / STAGING_NAME).mkdir(mode=0)
     assert_cannot_start(node, f"{staging}: this user cannot", unprivileged)
@@ -222,6 +230,7 @@ def test_a_lost_log_that_no_peer_can_replace(node, data):
     assert_cannot_start(node, "a repair from peers needs three voters")
 
 
+@pytest.mark.long
 def test_a_lost_log_that_peers_can_replace(make_cluster):
     cluster = make_cluster(3)
     cluster.expected_complaints += ["data is damaged"]
@@ -235,11 +244,13 @@ def test_a_lost_log_that_peers_can_replace(make_cluster):
     assert_valid(node)
 
 
+@pytest.mark.long
 def test_a_repair_that_has_begun(node, data):
     mark(data, Stage.APPROVED, "a lost log")
     assert_warns(node, "continues when the node starts")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("name", ["meta", "repair", "0000000000000001.snapshot", f"{STAGING_NAME}/meta"])
 def test_what_a_start_repairs_by_itself_is_valid(node, data, name):
     (data / name).parent.mkdir(exist_ok=True)

@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.benchmark_scripts import BENCHMARKS, run_benchmark
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(2)
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
 @pytest.mark.parametrize(
     ("script", "options", "row"),

@@ -17,6 +17,7 @@ FILES = 256
 IDLE = {"client": 150, "peer": 100, "http": 30, "json": 8}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("has_auth", [False, True])
 def test_idle_connections_lock_nobody_out(tmp_path, has_auth):
     with Cluster(tmp_path, 2) as unused:  # for its free ports

@@ -147,6 +147,7 @@ def test_every_result_arrives_through_a_kill_of_a_worker_and_of_the_leader(app, 
     cluster.restart_node(leader)
 
 
+@pytest.mark.long
 def test_a_result_and_a_retry_outlast_an_outage(app, cluster):
     messages = [app.square.send(3, gate="open"), app.square.send(4, failures=1, gate="open")]
     app.start_worker(timeout=1)
@@ -193,6 +194,7 @@ def test_a_backlog_that_fills_its_quota_drains(app):
     app.wait_for_log("a result is lost")
 
 
+@pytest.mark.long
 def test_max_retries_applies_at_a_full_quota(app):
     for number in range(3):
         app.square.send(number, failures=1000)
@@ -231,6 +233,7 @@ def test_a_message_whose_successor_never_fits_becomes_a_dead_letter(app):
     assert app.starts() == [2, 2, 2] and app.queue.dead_letters.size() == 1
 
 
+@pytest.mark.long
 def test_callbacks_accompany_pipelines_retries_and_dead_letters(app):
     app.run_pipeline(app.square.message_with_options(args=(2,), on_success="callback"), app.square.message())
     app.square.send_with_options(args=[3, 1000], on_failure="callback")

@@ -62,6 +62,7 @@ def test_every_member_moves_and_running_clients_follow(make_cluster, address):
     cluster.wait_converged()
 
 
+@pytest.mark.long
 def test_a_member_that_lost_the_entry_of_a_move_is_repaired_by_the_moved_leader(make_cluster, address):
     cluster = make_cluster(election_timeout_ms=[2000, 4000])
     cluster.expected_complaints += ["the file is missing"]
@@ -135,6 +136,7 @@ def test_members_move_while_all_are_stopped(make_cluster, address, size, moving)
     move_at_once(cluster, {name: {"client": address(), "peer": address()} for name in moving})
 
 
+@pytest.mark.long
 def test_members_swap_their_addresses_and_swap_them_back(make_cluster, address):
     """The second swap uses only former addresses, which a node ignores in its file until a probe confirms them."""
     cluster = make_cluster(**SETTINGS)

@@ -127,6 +127,7 @@ def test_locks_watches_and_workers_survive_each_freeze_behind_the_shipped_config
         freeze_each_node(balancer, lambda: balancer, ADVISED_TTL, exits)
 
 
+@pytest.mark.long
 @pytest.mark.exclusive
 def test_locks_watches_and_workers_leave_each_frozen_node_by_themselves(tmp_path):
     """The bound for this holds only if the next connection goes to another node, so no two clients share a balancer."""

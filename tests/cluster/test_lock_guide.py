@@ -67,6 +67,7 @@ def status(port, request):
         return connection.getresponse().status
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("module", ["shop.scheduler", "shop.async_scheduler"])
 def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(cluster, start, module):
     with cluster.client() as client:
@@ -86,6 +87,7 @@ def test_an_elected_service_leads_again_after_a_freeze_and_stops_on_sigterm(clus
         assert "leading" not in standby.log() and "Traceback" not in first.log() + second.log() + standby.log()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_candidate_campaigns_again_after_each_loss_and_stops_cleanly(cluster, start, number):
     service = start("shop.standby")
@@ -160,6 +162,7 @@ def test_workers_that_join_leave_and_crash_share_the_shards(cluster, start):
         assert "Traceback" not in first.log() + second.log() + third.log()
 
 
+@pytest.mark.long
 def test_workers_share_the_shards_again_after_an_outage_and_after_their_keys_are_deleted(make_cluster, start):
     cluster = make_cluster(1)
     with cluster.client(timeout=30) as client:
@@ -174,6 +177,7 @@ def test_workers_share_the_shards_again_after_an_outage_and_after_their_keys_are
         assert [stop(each) for each in workers] == [0, 0]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_web_application_serves_a_burst_and_gives_up_on_a_held_lock(cluster, start, ports, server):
     process = start(SERVERS[server].format(port=(port := ports.take())))
@@ -188,6 +192,7 @@ def test_a_web_application_serves_a_burst_and_gives_up_on_a_held_lock(cluster, s
     assert stop(process) in (0, -signal.SIGTERM)  # uvicorn raises the signal again after its shutdown
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_web_application_responds_and_stops_without_a_cluster(start, ports, server):
     port, nowhere = ports.take(), f"tcp://127.0.0.1:{ports.take()}"

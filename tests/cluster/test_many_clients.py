@@ -14,6 +14,7 @@ from zraft.testing import Cluster
 PROGRAM = Path(__file__).with_name("many_clients.py")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.exclusive
 @pytest.mark.skipif(0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 8192, reason="needs a file limit of 8,192")
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, each ZeroMQ socket takes two descriptors")

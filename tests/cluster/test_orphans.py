@@ -56,6 +56,7 @@ def orphan(folder, steps, module="zraft.testing", cluster="Cluster"):
                 os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("case", STEPS)
 def test_a_node_ends_after_its_test_is_killed(tmp_path, case):
     with orphan(tmp_path, STEPS[case]) as pid:

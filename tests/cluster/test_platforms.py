@@ -114,6 +114,7 @@ def test_client_commands_work_on_windows(python, cluster, tmp_path):
     assert NEEDS_UNIX in refusal.stderr.decode() and not (tmp_path / "data").exists()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     "line",
     [

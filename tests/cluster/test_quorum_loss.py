@@ -84,6 +84,7 @@ def test_the_best_survivor_is_named_and_recovered(make_cluster):
     assert again.exit_code == 1 and mentions(again.stderr, f"{best.name} belongs to cluster")
 
 
+@pytest.mark.long
 def test_a_member_counts_towards_the_quorum_even_if_it_rejects_the_key(make_cluster, tmp_path):
     cluster = make_cluster(3)
     cluster.wait_converged()

@@ -16,6 +16,7 @@ def test_each_load_gets_a_row():
     assert "| 1 | zraft |" in done.stdout and "| 64 | zraft |" in done.stdout
 
 
+@pytest.mark.long
 @pytest.mark.thorough
 def test_the_stall_gets_a_row_for_each_kind_of_state():
     command = [sys.executable, SCRIPT.with_name("replicated_stall.py"), "--mib", "0.1", "--rounds", "1"]

@@ -20,6 +20,7 @@ def cli(cluster: Cluster, node: str, *arguments: object, stdin: str | None = Non
     return result.stdout + result.stderr
 
 
+@pytest.mark.long
 def test_a_member_that_is_restored_again_waits_for_a_recovery_or_a_complete_restore(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Cluster(**PATIENT) as cluster, cluster.client(timeout=40) as client:

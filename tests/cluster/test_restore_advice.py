@@ -94,7 +94,7 @@ def machines(tmp_path):
         yield RealMachines(cluster, tmp_path / "cluster.backup")
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("case", sampled(["RRO", "REE", "ROO", "Reo", "AAE", "AaR"], ["RRO", "REE"]))
 def test_the_first_remedy_leads_to_a_cluster_with_the_data_of_the_backup(machines, case):
     arrange(machines, case)

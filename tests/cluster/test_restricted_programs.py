@@ -171,6 +171,7 @@ def test_two_identities_share_a_recipe_only_inside_their_prefix(cluster, scenari
             run(cluster, api, scenario, f"{prefix}name")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("api", ["sync", "async"])
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["narrowed", "revoked"])

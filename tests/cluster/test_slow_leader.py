@@ -4,6 +4,8 @@ import os
 import signal
 import time
 
+import pytest
+
 from tests.cluster.cluster import eventually
 
 PATIENT = {"election_timeout_ms": [2_000, 3_000], "heartbeat_ms": 100}
@@ -19,6 +21,7 @@ def test_a_leader_with_a_slow_disk_hands_over_and_health_names_the_disk(make_clu
     assert f"{slow.name} has a slow disk" in cluster.run("zraft-cli", "health", status=1).output
 
 
+@pytest.mark.long
 def test_a_leader_that_rarely_runs_hands_over(make_cluster):
     cluster = make_cluster(3, **PATIENT)
     slow = cluster.leader()

@@ -77,6 +77,7 @@ def cluster(tmp_path: Path) -> Iterator[SlowCluster]:
                     node.kill()
 
 
+@pytest.mark.sample(1)
 @in_user_namespace
 def test_large_values_are_sent_once_and_cause_no_election(cluster: SlowCluster) -> None:
     with cluster.client(NEAR) as near, cluster.client(AWAY) as away:
@@ -103,6 +104,7 @@ def test_large_values_are_sent_once_and_cause_no_election(cluster: SlowCluster) 
         assert 2 * len(VALUE) <= sent[pair] <= 1.3 * 2 * len(VALUE), pair
 
 
+@pytest.mark.sample(1)
 @in_user_namespace
 def test_a_new_member_is_sent_a_snapshot_once(cluster: SlowCluster) -> None:
     with cluster.client(NEAR) as near:

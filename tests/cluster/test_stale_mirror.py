@@ -82,6 +82,7 @@ def test_with_a_leader_it_reads_from_the_leader(make_cluster, monkeypatch, probe
             assert (flags.error, flags["flags/a"]) == (None, b"new")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("fault", ["kill_node", "pause"])
 def test_the_newest_copy_wins_although_only_a_lagging_node_is_configured(cluster, monkeypatch, fault):
     monkeypatch.setattr(pages, "PAGE_ENTRIES", 2)
@@ -95,6 +96,7 @@ def test_the_newest_copy_wins_although_only_a_lagging_node_is_configured(cluster
         assert isinstance(flags.error, Unavailable) and "without a leader, from the copy on n3" in str(flags.error)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_it_catches_up_and_reports_only_what_it_has_missed(cluster, is_compacted):
     revision = leave_n1_behind(cluster)
@@ -119,12 +121,14 @@ def test_it_starts_if_the_quorum_is_lost_during_the_read(cluster, monkeypatch):
             assert (flags["flags/a"], type(flags.error)) == (b"old", Unavailable)
 
 
+@pytest.mark.long
 def test_a_link_so_slow_that_the_cluster_is_unknown_after_the_survey(cluster, monkeypatch):
     monkeypatch.setattr(stale_copy, "_probe", AsyncMock(return_value=Unavailable("timed out")))
     with cluster.client(3) as client, Mirror(client, "flags/", stale=True) as flags:
         assert (flags["flags/a"], flags.error) == (b"old", None)
 
 
+@pytest.mark.long
 def test_it_follows_a_restore(cluster, tmp_path):
     cluster.run("zraft-cli", "backup", str(tmp_path / "backup"))
     with cluster.client(SECONDS) as client:
@@ -136,6 +140,7 @@ def test_it_follows_a_restore(cluster, tmp_path):
         wait_current(flags, {b"flags/a": b"old"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_it_loads_from_a_restarted_node_and_not_from_a_joining_one(cluster, has_snapshot):
     with cluster.client(SECONDS) as client:
@@ -178,6 +183,7 @@ def test_after_a_kill_of_all_nodes_it_starts_from_the_one_that_returns(cluster):
         assert early.wait_for(0, SECONDS) and early.snapshot() == flags.snapshot()
 
 
+@pytest.mark.long
 def test_it_does_not_load_from_a_joining_or_a_restored_node(cluster, tmp_path):
     cluster.run("zraft-cli", "backup", str(tmp_path / "backup"))
     joining = cluster.start_joining("n4")
@@ -196,6 +202,7 @@ def test_it_does_not_load_from_a_joining_or_a_restored_node(cluster, tmp_path):
         assert result.exit_code == 1 and "cannot tell which of its data is committed" in result.stderr
 
 
+@pytest.mark.long
 def test_a_leader_with_a_snapshot_and_an_uncommitted_entry_does_not_count_as_restarted(make_cluster):
     cluster = make_cluster(election_timeout_ms=[1500, 3000])
     with cluster.client(SECONDS) as client:
@@ -248,6 +255,7 @@ def test_it_loads_a_copy_in_the_background_without_a_quorum(cluster):
         assert isinstance(flags.error, Unavailable)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_credentials", [False, True])
 def test_a_rejected_handshake_is_no_outage(has_credentials):
     with Cluster(1, auth=True) as cluster:
@@ -327,6 +335,7 @@ def test_in_a_namespace_with_restricted_credentials():
                 Mirror(client, "flags/", stale=True)
 
 
+@pytest.mark.long
 def test_through_a_load_balancer(tmp_path):
     with balanced_cluster(tmp_path) as balancer:
         with balancer.client() as client:

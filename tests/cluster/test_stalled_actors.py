@@ -15,6 +15,7 @@ def troubles(cluster):
         return "\n".join(map(str, diagnose(ClusterView(client.status()))))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("actor", ["applier", "frontend", "transport", "log_writer", "election_timer", "consensus"])
 def test_a_stalled_leader_is_reported_and_replaced(cluster, actor):
     with RecordedLoad(cluster.endpoints) as load:

@@ -52,16 +52,19 @@ def test_mine(namespace, async_namespace):
 """
 
 
+@pytest.mark.long
 def test_locks_and_timeouts_work_with_the_advice_on_freezegun(tmp_path):
     files = ("conftest.py", CONFTEST), ("test_mine.py", FREEZEGUN + FROZEN_TESTS)
     done = run_pytest(tmp_path, *files, options=["--timeout", "60"])
     assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout
 
 
+@pytest.mark.long
 def test_the_example_without_pytest():
     subprocess.run([sys.executable, "-c", WITHOUT_PYTEST], check=True, timeout=60)
 
 
+@pytest.mark.long
 def test_an_unexpected_node_exit_fails_the_users_test(tmp_path):
     test = "import os, signal\ndef test_mine(cluster):\n    os.kill(cluster.nodes['n2'].pid, signal.SIGKILL)\n"
     test += "    cluster.nodes['n2'].wait()\n"
@@ -92,6 +95,7 @@ def test_mine(namespace, async_namespace, number):
 """
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("workers", [0, 2])
 def test_namespaces_are_empty_and_share_one_node_per_process(tmp_path, workers):
     files = ("conftest.py", "from zraft.testing import async_namespace, namespace"), ("test_mine.py", NAMESPACE_TESTS)
@@ -144,6 +148,7 @@ def test_ruff_keeps_the_imports_of_the_documented_conftest():
     assert subprocess.run(command, input=CONFTEST, capture_output=True, text=True, timeout=60).stdout == CONFTEST
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("imports", ["", "from zraft.testing import Cluster, cluster\n"])
 def test_the_package_is_a_pytest_plugin(tmp_path, imports):
     files = ("conftest.py", imports + 'pytest_plugins = ["zraft.testing"]'), ("test_mine.py", TESTS[0])

@@ -96,6 +96,7 @@ def test_a_trace_shows_an_election_and_resumes_after_a_restart(cluster):
         wait_for_lines(trace, rf"{former} consensus -> applier Apply .*\b{index + 1}/{term} CLOSE_SESSION")
 
 
+@pytest.mark.long
 def test_a_node_that_is_down_at_the_start_is_traced_once_it_runs(cluster):
     down = cluster.followers()[0].name
     cluster.kill_node(down)
@@ -106,6 +107,7 @@ def test_a_node_that_is_down_at_the_start_is_traced_once_it_runs(cluster):
         assert "missing" not in trace.printed
 
 
+@pytest.mark.long
 def test_a_node_without_a_quorum_does_not_flood_the_trace(make_cluster):
     cluster = make_cluster()
     cluster.kill_node("n2")
@@ -131,6 +133,7 @@ def test_ctrl_c_ends_a_trace(cluster):
         assert trace.process.returncode == 130 and "Traceback" not in trace.printed
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("command", ["{} --all | head -1", "{} | true"], ids=["busy", "idle"])
 def test_a_trace_ends_with_its_reader(cluster, command):
     script = command.format(f"timeout {PATIENT_SECONDS} {shlex.join(TRACE)}") + "; exit ${PIPESTATUS[0]}"
@@ -138,6 +141,7 @@ def test_a_trace_ends_with_its_reader(cluster, command):
     assert done.returncode in (0, 141) and not re.search("Traceback|Error|Exception", done.stderr), done
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hangs_up", [True, False], ids=["with SIGHUP", "disowned"])
 def test_a_trace_ends_with_its_terminal(cluster, hangs_up):
     screen, terminal = pty.openpty()

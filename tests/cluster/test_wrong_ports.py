@@ -188,6 +188,7 @@ KINDS = [
 ]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("has_auth", [False, pytest.param(True, marks=pytest.mark.repetition)], ids=["plain", "curve"])
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 def test_another_server_gets_a_clear_error(tmp_path, kind, has_auth):

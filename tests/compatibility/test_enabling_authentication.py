@@ -58,6 +58,7 @@ def wait_for_every_node(cluster: Cluster) -> None:
         eventually("every node responds", lambda: all("error" not in report for report in client.status()))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at_once", [False, True])
 def test_authentication_is_enabled_and_credentials_are_rotated(releases: dict[str, Path], at_once: bool) -> None:
     with Cluster(releases["0.1.0"], insecure=True, threads=THREADS) as cluster:

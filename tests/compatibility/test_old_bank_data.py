@@ -36,6 +36,7 @@ def test_keys_and_leases_are_unchanged(opened, expected):
     assert opened.found == expected["contents"]
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("name", QUEUES)
 def test_queue_items_keep_their_states_and_attempts(opened, expected, name):
     cluster, client, _ = opened
@@ -85,6 +86,7 @@ def test_a_recovered_object_continues(opened):
         assert account.call.deposit(100) == "198 EUR"
 
 
+@pytest.mark.sample(2)
 def test_a_safety_stop_keeps_the_only_copy_until_the_member_is_replaced(folder, tmp_path):
     with Cluster(CURRENT_CODE, 3, shutil.copytree(folder / "safety-stop", tmp_path / "cluster")) as cluster:
         cluster.start()
@@ -99,6 +101,7 @@ def test_a_safety_stop_keeps_the_only_copy_until_the_member_is_replaced(folder, 
         assert value_on_n3(cluster) == b"after the rollback"
 
 
+@pytest.mark.sample(2)
 def test_a_node_that_was_set_aside_can_be_added_and_keeps_its_old_data(folder, tmp_path):
     with Cluster(CURRENT_CODE, 3, shutil.copytree(folder / "set-aside", tmp_path / "cluster")) as cluster:
         cluster.start()

@@ -38,6 +38,7 @@ def fail_over(cluster, leader, meanwhile=lambda: None):
     cluster.wait_following(leader, TIMEOUT_SECONDS)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("order", [1, -1], ids=["old holds", "new holds"])
 def test_holders_keep_their_places_and_hand_over_to_waiters_of_the_other_version(cluster, programs, order):
     holder, waiter = programs[::order]
@@ -85,6 +86,7 @@ def test_holders_keep_their_places_and_hand_over_to_waiters_of_the_other_version
     assert [program("replica.call.read(), replica.error") for program in programs] == [[[repr(added), []], None]] * 2
 
 
+@pytest.mark.long
 def test_under_contention_each_job_is_acknowledged_once_and_the_lock_has_one_holder(cluster, programs, tmp_path):
     def everywhere(expression):
         return [program(f"contenders.{expression}") for program in programs]

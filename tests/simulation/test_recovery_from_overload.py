@@ -85,6 +85,7 @@ def write_burst(scene):
     scene.offer(WRITE, 5 * WRITES_PER_SECOND, 1_000)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("trigger", "is_forwarded"), [(hang_disks, False), (hang_disks, True), (restart_nodes, False), (write_burst, False)]
 )

@@ -5,7 +5,9 @@ from contextlib import closing, contextmanager
 
 from playwright.sync_api import expect, sync_playwright
 
-EXECUTABLE = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
+PROGRAMS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
+"""The headless shell opens a page with a tenth of the CPU time, because it has no window."""
+EXECUTABLE = next(filter(None, map(shutil.which, PROGRAMS)), None)
 FLAGS = [
     "--disable-gpu",
     "--disable-quic",

@@ -216,6 +216,7 @@ def test_the_second_half_of_a_double_click_confirms_nothing(scene, page):
     assert scene.posts == []
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("prepare", [create, save, restore_version, delete_key, delete_folder])
 def test_a_write_that_the_user_has_not_seen_is_kept(scene, page, prepare):
     control = prepare(scene)
@@ -325,6 +326,7 @@ def test_a_kill_is_reported_after_the_restart(scene, page, cluster):
     assert cluster.statuses()["n2"]["actors"]["snapshot_writer"]["incarnation"] == before + 1
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("item", ["Kill", "Stall"])
 def test_a_stalled_actor_is_neither_killed_nor_stalled(scene, page, cluster, item):
     control = actor_fault(item)(scene)
@@ -333,6 +335,7 @@ def test_a_stalled_actor_is_neither_killed_nor_stalled(scene, page, cluster, ite
     expect(page.locator("#toasts .bad")).to_contain_text("snapshot_writer on n2 is stalled, so nothing was changed")
 
 
+@pytest.mark.long
 def test_a_dead_node_is_not_healed(page, make_cluster, make_console):
     cluster = make_cluster(3)
     view = ClusterPage(page, make_console(cluster))
@@ -387,6 +390,7 @@ def test_a_change_of_a_live_key_warns_first(scene, page, live_key, clicks):
     assert scene.posts == []
 
 
+@pytest.mark.sample(2)
 def test_overwriting_a_live_key_with_a_new_one_warns_first(scene, page, live_key):
     key, warning = live_key
     browse(page, scene.console, key)
@@ -397,6 +401,7 @@ def test_overwriting_a_live_key_with_a_new_one_warns_first(scene, page, live_key
     expect(page.locator(WARNING)).to_contain_text(warning)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("folder", "warnings"),
     [
@@ -431,6 +436,7 @@ def test_a_job_that_starts_after_the_confirmation_survives_its_folder(scene, pag
         expect(page.locator("#toasts")).to_contain_text("Deleted 0 keys. Kept 2 keys")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("prepare", [requeue, requeue_all])
 def test_a_requeue_leaves_a_dead_letter_that_a_worker_holds(scene, page, prepare):
     control = prepare(scene)
@@ -441,6 +447,7 @@ def test_a_requeue_leaves_a_dead_letter_that_a_worker_holds(scene, page, prepare
         assert scene.client.get(f"{scene.name}/dead/items/{scene.letters[0]}") == b"a"
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("prepare", "question"),
     [
@@ -462,6 +469,7 @@ def test_a_fault_that_may_cost_the_quorum_asks_first(scene, page, console, prepa
     assert scene.posts == []
 
 
+@pytest.mark.long
 def test_stalling_a_leader_asks_first_and_needs_no_quorum(page, make_cluster, make_console):
     view = ClusterPage(page, make_console(make_cluster(1)))
     for actor, outcome in (("applier", "Stalled applier on n1"), ("log_writer", "log_writer on n1")):

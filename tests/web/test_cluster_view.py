@@ -113,6 +113,7 @@ def test_updates_keep_the_selection_a_click_and_the_menu(cluster, console, page)
     expect(view.actor("n1", "applier").get_by_role("button")).to_be_focused()
 
 
+@pytest.mark.long
 def test_five_nodes_fit_a_desktop_with_the_tour_and_a_phone(make_cluster, make_console, make_page):
     page = make_page(viewport={"width": 1440, "height": 900})
     ClusterPage(page, make_console(make_cluster(5)))
@@ -138,6 +139,7 @@ def show_sample(page, console, change):
     page.route("**/api/cluster", lambda route: route.fulfill(json=sample))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("width", [360, 1280])
 def test_the_long_numbers_of_a_restored_cluster_fit(console, make_page, width):
     page = make_page(viewport={"width": width, "height": 800})
@@ -183,6 +185,7 @@ def test_a_remedy_offers_heal_all_and_commands_for_this_cluster(cluster, console
     expect(problems.locator("code").first).to_contain_text(f"zraft-chaos --endpoint {cluster.endpoints[0]}")
 
 
+@pytest.mark.long
 def test_a_dead_node_is_to_be_started_whatever_faults_it_had(make_cluster, make_console, page):
     cluster = make_cluster(3)
     view = ClusterPage(page, make_console(cluster))
@@ -195,6 +198,7 @@ def test_a_dead_node_is_to_be_started_whatever_faults_it_had(make_cluster, make_
     expect(page.get_by_label("Problems")).not_to_contain_text("Heal all")
 
 
+@pytest.mark.long
 def test_the_summary_says_when_one_more_failure_stops_the_cluster(make_cluster, make_console, page):
     cluster = make_cluster(5)
     view = ClusterPage(page, make_console(cluster))
@@ -206,6 +210,7 @@ def test_the_summary_says_when_one_more_failure_stops_the_cluster(make_cluster, 
     expect(page.locator(".health p")).to_contain_text("One more failure stops the cluster")
 
 
+@pytest.mark.long
 def test_an_outage_of_all_nodes_is_one_line_with_a_remedy(make_cluster, make_console, page):
     cluster = make_cluster(1)
     view = ClusterPage(page, make_console(cluster))
@@ -231,6 +236,7 @@ def test_controls_have_the_target_size_of_wcag(console, page):
     assert len(boxes) > 20 and min(min(box["width"], box["height"]) for box in boxes) >= 24
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("name", ["zraft-{}.eu-west.internal", "production-zraft-{}", "production-zraft-{}-eu-west-b"])
 def test_long_node_names_stay_distinct(console, make_page, name):
     def rename(sample):

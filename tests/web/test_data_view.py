@@ -139,6 +139,7 @@ def test_values_are_previewed_and_each_version_is_read_once(page, console, clien
     assert [len(response.json()["previews"]) for response in read] == [4, 1, 1]
 
 
+@pytest.mark.long
 def test_a_search_is_paged_and_repeated_only_after_an_edit(page, console, client):
     client.set_many({f"find/{number:02}/{name}": "v" for number in range(60) for name in ("Host", "port")})
     browse(page, console, "find/")
@@ -239,6 +240,7 @@ def test_a_restore_undoes_a_ttl(page, console, client):
     assert (entry.value, entry.lease or None) == (b"permanent", None)
 
 
+@pytest.mark.long
 def test_a_link_to_a_deleted_key_restores_it(page, make_cluster, make_console):
     cluster = make_cluster(1)  # other tests need the history of the shared one
     with cluster.client(15) as client:
@@ -322,6 +324,7 @@ def test_a_folder_is_deleted_after_its_count_is_confirmed(page, console, client)
     assert client.range("folder/") == [(b"folder/new", b"")]
 
 
+@pytest.mark.long
 def test_an_interrupted_deletion_says_how_far_it_got(page, console, client):
     client.set_many({f"partial/{number}": "" for number in range(1200)})
     page.route(
@@ -399,6 +402,7 @@ def test_the_largest_value_is_uploaded_and_downloaded(page, console, client, tmp
     assert client.get("large/k") == value
 
 
+@pytest.mark.long
 def test_the_largest_value_is_edited_inline(page, console, client):
     value = b"x" * (1536 * 1024 - 1)
     client.set("inline/k", value)
@@ -411,6 +415,7 @@ def test_the_largest_value_is_edited_inline(page, console, client):
     assert client.get("inline/k") == b"!" + value
 
 
+@pytest.mark.long
 def test_a_draft_survives_a_restart_of_the_console(page, make_console, cluster, client):
     with Console(cluster.endpoints, f"--credentials={cluster.credentials or ''}") as first:
         browse(page, first, "restart/k")
@@ -459,6 +464,7 @@ def test_a_lock_shows_the_process_of_its_holder(page, console, client, monkeypat
         expect(page.get_by_role("cell", name=f"<b>web</b>:{os.getpid()}")).to_be_visible()
 
 
+@pytest.mark.long
 def test_a_long_process_name_does_not_wrap_the_value_on_a_phone(make_page, console, client, monkeypatch):
     monkeypatch.setattr(socket, "gethostname", lambda: "worker-7f9c6d5b8-x2k4q.production.example")
     page = make_page(viewport={"width": 360, "height": 640})

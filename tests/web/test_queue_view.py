@@ -63,6 +63,7 @@ def test_inspect_and_requeue(page, console, client):
     assert [entry.value for entry in client.range(f"view/{MARKUP}/items/")] == [b"b", b"a", b"c"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("width", [1280, 360])
 def test_a_failure_is_shown_as_text(page, console, client, width):
     def fail(item):
@@ -84,6 +85,7 @@ def test_a_failure_is_shown_as_text(page, console, client, width):
         assert box["x"] + box["width"] <= width
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("width", [1280, 360])
 def test_the_first_page_leads_to_failing_and_dead_jobs(page, make_cluster, make_console, width):
     cluster = make_cluster(1)
@@ -282,6 +284,7 @@ def test_failing_and_finished_jobs_come_in_pages(console, client):
         assert {row["id"] for page in pages for row in page["rows"]} == {encode(each.encode()) for each in expected}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("width", [1280, 360])
 def test_finished_jobs_are_shown_with_their_results(page, console, client, width):
     queue, long = Queue(client, f"finished-{width}"), MARKUP + "x" * 300

@@ -35,6 +35,7 @@ def run(cluster, *steps):
     asyncio.run(main())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.thorough
 @pytest.mark.parametrize("size", [3, 5])
 def test_the_tour_runs_twice(make_cluster, size):
@@ -57,6 +58,7 @@ def test_the_snapshot_step_compacts_the_log_each_time_and_spares_the_history(mak
         assert after["revision"] - before["revision"] == 2
 
 
+@pytest.mark.long
 def test_the_snapshot_step_adapts_to_the_retention_or_says_why_it_cannot(make_cluster, monkeypatch):
     monkeypatch.setattr(tour_steps, "FILL_COMMANDS", 500)
     run(make_cluster(1, snapshot={"keep": 800}), BY_ID["snapshot"])
@@ -72,6 +74,7 @@ def test_existing_keys_are_never_overwritten(cluster, monkeypatch):
         assert client.get_many(["zraft-tour/taken", "zraft-tour/free"]) == [b"mine", b"Written by the guided tour."]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("step", ["kill", "election", "minority", "repair"])
 def test_a_step_fails_if_its_fault_has_no_effect(cluster, monkeypatch, step):
     monkeypatch.setattr(AsyncClient, "inject_fault", lambda *args, **options: asyncio.sleep(0))

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from zraft.local.cluster import eventually
@@ -36,6 +37,7 @@ def test_every_step_by_keyboard(page, console, cluster):
     expect(page.locator("#tour-toggle")).to_be_focused()
 
 
+@pytest.mark.long
 def test_an_abandoned_step_heals_its_fault(page, make_console, cluster):
     console = make_console(cluster)
     panel = open_tour(page, console)
@@ -55,6 +57,7 @@ def start_election(page, console):
     return panel, re.match(r"Isolated (\w+)", panel.get_by_text("the leader of term").inner_text())[1]
 
 
+@pytest.mark.long
 def test_a_step_does_not_heal_an_isolation_that_the_user_has_added(page, make_console, cluster):
     console = make_console(cluster)
     _, node = start_election(page, console)
@@ -65,6 +68,7 @@ def test_a_step_does_not_heal_an_isolation_that_the_user_has_added(page, make_co
     assert cluster.statuses()[node]["faults"] == {"links": isolate()}
 
 
+@pytest.mark.long
 def test_the_advice_of_a_step_names_this_cluster(page, make_console, make_cluster):
     cluster = make_cluster(3)
     panel, node = start_election(page, make_console(cluster))

@@ -12,7 +12,7 @@ from tests.cluster.runbooks.three_machines import Site
 from tests.compatibility.released import PREVIOUS, unpack_released_code
 
 
-@pytest.fixture(params=["repeats", pytest.param("interrupts", marks=pytest.mark.long)])
+@pytest.fixture(params=["once", *(pytest.param(habit, marks=pytest.mark.long) for habit in ("repeats", "interrupts"))])
 def operator(request):
     if sys.platform != "linux":
         pytest.skip("requires Linux")

@@ -42,6 +42,8 @@ class Operator:
 
         A repetition must succeed too, unless its output matches `again`. `answer` is typed at a prompt.
         """
+        if self.habit == "once":
+            return self.once(host, step, answer=answer, **replacements)
         if self.habit == "repeats":
             output = self.once(host, step, answer=answer, **replacements)
             result = self.run(host, step, answer=answer, **replacements)

@@ -84,6 +84,7 @@ def own(tmp_path, operator, cleanup):
     return Deployment(tmp_path, operator, cleanup)
 
 
+@pytest.mark.long
 def test_the_manifest_of_a_running_cluster_can_start_another(own, tmp_path, operator, cleanup):
     used = own.manifest.read_text()
     assert "\n    join: true\n" in used
@@ -91,6 +92,7 @@ def test_the_manifest_of_a_running_cluster_can_start_another(own, tmp_path, oper
     Deployment(tmp_path / "second", operator, cleanup, used).expect_voters(3)
 
 
+@pytest.mark.long
 def test_scale(own, operator):
     grow, shrink = operator.steps("Scale on Kubernetes")
     operator.follow(own, grow, again="is already a")
@@ -144,6 +146,7 @@ def test_upgrade_and_roll_back(tmp_path, operator, cleanup, previous_release):
     own.writer.verify()
 
 
+@pytest.mark.long
 def test_rotate_the_key_of_an_application(own, operator):
     [connect] = operator.steps("Connect an application on Kubernetes")
     rotate, retire = operator.steps("Rotate an application's key on Kubernetes")

@@ -4,6 +4,8 @@ import json
 import re
 import signal
 
+import pytest
+
 from tests.cluster.runbooks.host import wait_for
 from tests.cluster.runbooks.manual import ROOT, blocks
 from tests.compatibility.released import PREVIOUS
@@ -33,6 +35,7 @@ def test_add_move_and_remove(site, operator):
     site.writer.verify()
 
 
+@pytest.mark.long
 def test_replace(site, operator):
     replace, rename = operator.steps("Replace a dead node")
     m1, m2, m3 = site.start()
@@ -206,6 +209,7 @@ def test_restore(site, operator):
     operator.follow(site.own, check)
 
 
+@pytest.mark.long
 def test_quorum_loss(site, operator):
     status, recover, reset, start, add = operator.steps("Recover from quorum loss")
     m1, m2, m3 = site.start()

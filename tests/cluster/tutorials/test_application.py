@@ -7,6 +7,7 @@ import signal
 import pytest
 
 from tests.cluster.tutorials.page import ROOT, Command, File, Reader, steps
+from tests.sampling import repetitions
 
 pytestmark = pytest.mark.unforked  # zraft-chaos finds a node by its command line
 
@@ -71,9 +72,10 @@ def check_numbers(shown, printed):
     assert printed.split() == shown.split()
 
 
-def test_the_tutorial_runs_twice_on_one_cluster(cluster, tmp_path):
+@pytest.mark.parametrize("times", [1, *repetitions([2])])
+def test_the_tutorial_runs_on_one_cluster(cluster, tmp_path, times):
     shutil.copy(ROOT / "setup.cfg", tmp_path)  # the reader's pytest finds these settings too
-    for _ in range(2):
+    for _ in range(times):
         term = cluster.leader().status()["term"]
         with Reader(tmp_path, cluster) as reader:
             learner = Learner(reader)

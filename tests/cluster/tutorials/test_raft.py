@@ -12,6 +12,7 @@ import pytest
 from tests.cluster.cluster import eventually
 from tests.cluster.tracing import has_excerpt, lines_in, wait_until_traced
 from tests.cluster.tutorials.page import ROOT, SECONDS, Command, File, Output, Reader, matches, steps
+from tests.sampling import repetitions
 
 pytestmark = pytest.mark.unforked  # zraft-chaos finds a node by its command line
 
@@ -19,7 +20,9 @@ PAGE = (ROOT / "docs/tutorials/raft.md").read_text("utf-8")
 # With the page's 150 to 300 ms, a busy machine would cause elections. Longer timeouts only lengthen the reader's waits.
 ELECTION_TIMEOUT_MS = [400, 800]
 # `status` abbreviates its table on a terminal, which is what the page shows. The import may replace sys.stdout.
-CLI_ON_A_TERMINAL = "import sys; from zraft.cli.main import main; sys.stdout.isatty = lambda: True; main()"
+CLI_ON_A_TERMINAL = (
+    "import sys, zraft.cli.shared.program; from zraft.cli.main import main; sys.stdout.isatty = lambda: True; main()"
+)
 
 
 def split_status(output):
@@ -146,14 +149,15 @@ def keys_and_members(cluster):
     return keys, {name: report["faults"] or {} for name, report in reports.items()}
 
 
-def test_the_tutorial_can_be_followed_twice(make_cluster, tmp_path):
+@pytest.mark.parametrize("times", [1, *repetitions([2])])
+def test_the_tutorial_can_be_followed(make_cluster, tmp_path, times):
     cluster = make_cluster(election_timeout_ms=ELECTION_TIMEOUT_MS)
     (tmp_path / "var").symlink_to(cluster.folder)
     before = keys_and_members(cluster)
     with Reader(tmp_path, cluster) as reader:
         reader.add_program("bin/zraft-cli", shlex.join(["env", "COLUMNS=80", sys.executable, "-c", CLI_ON_A_TERMINAL]))
         student = Student(reader)
-        for _ in range(2):
+        for _ in range(times):
             student.either_may_lead = False
             for step in steps("raft.md"):
                 student.follow(step)
