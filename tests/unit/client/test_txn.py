@@ -160,14 +160,13 @@ def put_something():
     return transaction(txn.txn(then=[put("a", "1")]))
 
 
-def test_new_commands_are_not_batched_with_basic_writes(script):
-    """An older node would reject the whole batch."""
+def test_puts_and_transactions_share_a_batch_that_may_use_leases(script):
     script.set()
     script.submit(put_something())
     script.submit(put_something())
     script.set()
     kinds = [(attempt.kind, attempt.command[3]) for attempt in script.sent()]
-    assert kinds == [(RequestKind.WRITE, Op.SET), (RequestKind.COMMAND, Op.BATCH), (RequestKind.WRITE, Op.SET)]
+    assert kinds == [(RequestKind.COMMAND, Op.BATCH)]
 
 
 def test_a_rejection_does_not_settle_an_earlier_attempt(script):

@@ -118,6 +118,7 @@ class PipelinedClient(SimClient):
 
     def _on_written(self, number: int, value: Any, error: Exception | None) -> None:
         called_us = self.open_operations.pop(number).called_us
+        self.unrecorded += 1
         self._shared.trace.event(self._scheduler.now_us, f"{self.name} write {number} -> {error or 'ok'}")
         if isinstance(error, InvalidRequest):
             raise Violation("a valid call is not rejected", f"{self.name}'s write {number}: {error}")
