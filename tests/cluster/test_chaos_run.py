@@ -166,6 +166,7 @@ def test_a_terminated_run_cleans_up():
     assert not processes_with(folder) and not Path(folder).exists()
 
 
+@pytest.mark.long
 @pytest.mark.unforked  # zraft-chaos finds a node by its command line
 def test_runs_against_an_existing_cluster(cluster):
     options = [option for endpoint in cluster.endpoints for option in ("-e", endpoint)]

@@ -99,6 +99,7 @@ def test_a_member_counts_towards_the_quorum_even_if_it_rejects_the_key(make_clus
         assert result.exit_code == 1 and mentions(result.stderr, "quorum ... running now: n2)")
 
 
+@pytest.mark.long
 def test_the_option_in_a_shared_command_line_does_not_split_the_cluster(make_cluster):
     """All pods restart at once, so none of them finds a running member."""
     cluster = make_cluster(3)

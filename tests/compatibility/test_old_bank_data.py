@@ -32,6 +32,7 @@ def succeed(*arguments: object) -> str:
     return result.stdout
 
 
+@pytest.mark.sample
 def test_keys_and_leases_are_unchanged(opened, expected):
     assert opened.found == expected["contents"]
 

@@ -131,6 +131,7 @@ def test_what_works_without_a_quorum():
     run(scenario)
 
 
+@pytest.mark.long
 def test_a_long_outage_fails_a_renewal_but_not_a_new_watch():
     async def scenario(cluster, client, api):
         await client.grant_lease(60, 7, timeout=20)

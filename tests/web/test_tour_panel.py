@@ -77,6 +77,7 @@ def test_the_advice_of_a_step_names_this_cluster(page, make_console, make_cluste
     expect(panel.get_by_role("log")).to_contain_text(f"zraft-chaos --endpoint {cluster.endpoints[0]}")
 
 
+@pytest.mark.long
 def test_a_phone_shows_the_logs_above_the_panel(make_page, make_console, cluster):
     page = make_page(viewport={"width": 390, "height": 800})
     panel = open_tour(page, make_console(cluster))

@@ -62,6 +62,7 @@ def test_replace(site, operator):
     site.writer.verify()
 
 
+@pytest.mark.long
 def test_rolling_upgrade_and_restart(site, operator, previous_release, next_release):
     code, version = next_release
     backup, compare, finalize = operator.steps("Rolling upgrade")

@@ -19,6 +19,7 @@ def build(source, site):
     return subprocess.run([sys.executable, "-m", "sphinx", *options, source, site], capture_output=True, text=True)
 
 
+@pytest.mark.long
 def test_the_site_builds_with_navigation_and_search(tmp_path, tmp_path_factory):
     source = tmp_path_factory.mktemp("source")  # a user's notes in docs/ would be pages that nothing links to
     copy_shipped(source, "*", *(f"{directory}/**/*" for directory in DIRECTORIES))

@@ -19,3 +19,7 @@ if "zraft.cli.node" in sys.orig_argv:
         open_session(self, session_id, index, now_ms, owner, False)
 
     Batcher.add, Sessions.open = add_in_front, open_unordered
+else:
+    from zraft.client.core import outbox
+
+    outbox._end_of_batch = lambda calls, begin: begin + 1  # a batch would keep its order
