@@ -1,4 +1,4 @@
-"""Runs the asynchronous tests twice: on asyncio's own event loop and, with `bin/test --all`, on uvloop.
+"""Runs the asynchronous tests on asyncio's own event loop and on uvloop: some with `bin/test --all`, all with `--long`.
 
 That covers the `async def` tests, and the unit tests that start a loop themselves. Tests in virtual time have no real
 loop. Cluster tests that start one mostly use it to generate load, and take too long to repeat.
