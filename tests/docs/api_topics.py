@@ -64,7 +64,7 @@ TOPICS = (
         "Queues and counters API",
         "job queues and shared counters",
         "[queues guide](../../guides/queues.md)",
-        "Queue Item JobStatus QueueCounts Counter",
+        "Queue QueueGroup Item JobId JobStatus QueueCounts Counter",
     ),
     Topic(
         "replicated-objects.md",

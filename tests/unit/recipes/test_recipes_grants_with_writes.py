@@ -6,9 +6,9 @@ import os
 import pytest
 
 from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.client import recipe_lease
 from zraft.errors import OutcomeUnknown, QuotaExceeded
 from zraft.recipes import AsyncLock, AsyncParty, Lock
-from zraft.recipes.locks import acquisition
 
 
 async def drop_responses(node):
@@ -27,11 +27,11 @@ def test_a_lock_keeps_its_key_layout_and_records_its_process(client):
 
 @in_virtual_time
 async def test_a_lock_neither_uses_nor_revokes_another_lease_with_its_id(node):
-    taken = await node.client.grant_lease(60, acquisition.MIN_LEASE_ID)
+    taken = await node.client.grant_lease(60, recipe_lease.MIN_LEASE_ID)
     lock = AsyncLock(node.client, "a")
     with pytest.MonkeyPatch.context() as patch:
         draws = iter([0, 0, 7919])
-        patch.setattr(acquisition, "randbelow", lambda limit: next(draws))
+        patch.setattr(recipe_lease, "randbelow", lambda limit: next(draws))
         assert await lock.acquire(blocking=False)
     await lock.release()
     assert (await node.client.show_lease(taken.id)).keys == []

@@ -3,6 +3,8 @@
 from collections import Counter, defaultdict
 
 from zraft.protocol.key_layout import name_of
+from zraft.protocol.levels import LEVEL_6
+from zraft.statemachine.deposits import balance_change
 from zraft.statemachine.leases import LEASE_BYTES, Holding
 from zraft.statemachine.record import fields_of, lease_of, usage_of
 
@@ -11,11 +13,17 @@ def assert_counters_match(machine):
     store = machine._store
     usage = {key: usage_of(key, record) for key, record in store.records.items()}
     assert list(store.order) == sorted(usage)
-    assert store.used_bytes == sum(usage.values()) + LEASE_BYTES * len(store.leases)
+    assert store.balance == sum(balance_change(key, 0, size) for key, size in usage.items())
+    assert store.used_bytes == _charged(usage, store.level) + LEASE_BYTES * len(store.leases)
     assert store.digest_sum == sum(fields_of(record)[0] for record in store.records.values()) % 2**64
     _check_leases(store.leases, store.records, usage)
-    _check_quotas(store.prefix_quotas, usage)
+    _check_quotas(store.prefix_quotas, usage, store.level)
     _check_sessions(machine._sessions)
+
+
+def _charged(usage, level):
+    balance = sum(balance_change(key, 0, size) for key, size in usage.items())
+    return sum(usage.values()) + (max(0, balance) if level >= LEVEL_6 else 0)
 
 
 def _check_leases(leases, records, usage):
@@ -36,12 +44,14 @@ def _check_leases(leases, records, usage):
     assert leases.next_due_ms == min((lease.expires_ms for lease in leases.by_id.values()), default=None)
 
 
-def _check_quotas(quotas, usage):
+def _check_quotas(quotas, usage, level):
     assert quotas.prefixes == sorted(quotas._by_prefix)
     assert quotas.counting == {quota.prefix for quota in quotas if quota.uncounted is not None}
     for quota in quotas:
         keys = [key for key in usage if key.startswith(quota.prefix)]
-        assert quota.used_bytes == sum(usage[key] for key in keys if quota.uncounted is None or key < quota.uncounted)
+        counted = {key: usage[key] for key in keys if quota.uncounted is None or key < quota.uncounted}
+        assert quota.balance == sum(balance_change(key, 0, size) for key, size in counted.items())
+        assert quota.used_bytes == _charged(counted, level)
         assert 0 <= quota.excess_bytes <= max(0, quota.used_bytes - quota.limit_bytes)
 
 

@@ -21,7 +21,7 @@ from zraft.protocol.codec import (
 )
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import QUOTA_HEADER, encode_quota_entry
-from zraft.protocol.txn_schema import Delete, Grant, Increment, Put, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Claim, Delete, Grant, Increment, Put, Transaction, fields_of_transaction
 from zraft.raft import Address, Membership
 from zraft.sim.checks.reference import Reference
 from zraft.statemachine import prefix_quotas, quota
@@ -386,10 +386,28 @@ def test_a_restricted_client_learns_nothing_about_other_applications():
     assert admin.query(Query.LEASES, None, 9, "secret")[4] == ("secret",)
 
 
+def random_job_operation(rng, queue, item, lease):
+    record, shared = queue + b"/.errors/0123abcd-" + item[:16], Grant(0, rng.choice([9_000, 20_000]), True, "shared")
+    return rng.choice(
+        [
+            Put(queue + b"/items/" + item + rng.choice([b"", b"+001"]), b""),
+            Put(queue + b"/claims/" + item, b"delayed", shared),
+            Put(queue + b"/.results/" + item, b"", shared),
+            Put(record, bytes(rng.choice([50, 80, 300]))),
+            Claim(queue, rng.choice([lease, Grant(lease, 20_000, True)])),
+            Delete(queue + b"/items/", queue + b"/items0"),
+        ]
+    )
+
+
 def random_command(rng, name, level=4):
     prefix, other = [name.encode() + b"/"] * 2 if name else rng.choices([b"a/", b"b/", b"c/"], k=2)
     lease = rng.randint(1, 9) + 9 * "_ab".index(name or "_")
     item, value = b"%d" % rng.randrange(5), bytes(rng.choice([0, 0, 900, 2500]))
+    if level >= 6:
+        item = b"%016x-0123abcd" % int(item)
+        if rng.random() < 0.3:
+            return transaction(random_job_operation(rng, prefix + rng.choice([b"q", b"q/dead"]), item, lease))
     put = Put(prefix + rng.choice([b"k" + item, b"l%s/%x" % (item, lease), b"q/claims/" + item]), value, lease)
     if level >= 5 and rng.random() < 0.5:
         put = put._replace(lease=Grant(rng.choice([0, lease]), 20_000, rng.random() < 0.5))
@@ -411,23 +429,23 @@ def random_command(rng, name, level=4):
 def test_counters_stay_exact_while_quotas_change_before_their_keys_are_counted(seed, monkeypatch):
     monkeypatch.setattr(prefix_quotas, "COUNTED_BY_QUOTA_ENTRY", 1)
     monkeypatch.setattr(prefix_quotas, "COUNTED_BY_WRITE", 1)
-    rng, admin, incomplete = Random(seed), Admin(), 0
+    rng, admin, incomplete = Random(seed), Admin(level := 6 - seed), 0
     for step in range(300):
         admin.time_ms += 200
         if rng.random() < 0.3:
             incomplete += not all(is_complete for *_, is_complete in admin.query(Query.QUOTAS)[1])
             admin.limit(rng.choice([b"a/", b"a/q/", b"b/", b"c/"]), rng.choice([None, 4_000, 15_000]))
         else:
-            admin.do(*random_command(rng, ""))
+            admin.do(*random_command(rng, "", level))
         if step % 50 == 49:
             admin.reload()
         assert_counters_match(admin.machine)
     assert incomplete > 10
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(3)
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "level"), sampled(enumerate([4, 4, 4, 4, 5, 5, 5]), every=4))
+@pytest.mark.parametrize(("seed", "level"), sampled(enumerate([4, 4, 4, 4, 5, 5, 5, *[6] * 8]), every=4))
 def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed, level, monkeypatch):
     monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 12_000)
     rng, admin, reference = Random(seed), Admin(level=3), Reference()
@@ -443,7 +461,9 @@ def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed
         admin.time_ms += 200
         kind, name = EntryKind.COMMAND, rng.choice(["", "a", "a", "b"])
         if step % 100 == 0:
-            members = members._replace(quotas={"n1": rng.randint(15_000, 50_000)}, level=level if step else 3)
+            members = members._replace(
+                quotas={"n1": rng.randint(15_000, 50_000)}, level=min(level, 5 + (step > 100)) if step else 3
+            )
             kind, data = EntryKind.CONFIG, members.encode()
             admin.skip(members.level)
             admin.machine.set_quota(members.quota_bytes)

@@ -8,14 +8,12 @@ These are mixins. They call through `super()`, because a user's subclass may hav
 # mypy cannot know the class that follows a mixin.
 # mypy: disable-error-code="misc, no-any-return"
 
-from typing import overload
-
 from zraft.client.durations import Duration
 from zraft.client.requests import Data
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.recipes.queue.admin import JobStatus, QueueCounts
-from zraft.recipes.queue.item import AsyncItem, Item
+from zraft.recipes.queue.producer import JobId
 
 
 class QueueMethods:
@@ -27,8 +25,9 @@ class QueueMethods:
         priority: int = 0,
         once: Data | None = None,
         within: Duration | None = None,
+        unique: Data | None = None,
         fence: Fence | None = None,
-    ) -> str:
+    ) -> JobId:
         """Add a job behind those of the same or a higher priority.
 
         Args:
@@ -38,19 +37,38 @@ class QueueMethods:
             once: A key. If a job was added to this queue with the same one, and its `within` has not ended, add
                 nothing and return that job's id, even if it is done or was removed.
             within: How long `once` lasts from this call; required with it. At least one second, and it can last a
-                second or a sixteenth longer. A duplicate does not extend it.
+                sixteenth longer. A duplicate does not extend it.
+            unique: A key, instead of `once`. If a job with the same one is waiting, delayed or running in this queue,
+                add nothing and return that job's id. The key is free again when the job is done, dead or removed.
             fence: A lock, election or job that must still be held when the write is applied.
 
         Returns:
-            The job's id, for `find`, `result` and `cancel`.
+            The job's id, for `find`, `result` and `cancel`. Its `is_new` says whether this call added the job.
 
         Raises:
             InvalidRequest: An argument is invalid; nothing was added.
+            QuotaExceeded: A quota has no room for the job and all that it needs to finish; nothing was added.
             LockLost: `fence` is no longer held; nothing was added.
             Unavailable: The request timed out; nothing was added.
             OutcomeUnknown: The request timed out, and the job may have been added. With `once`, a retry is safe.
         """
-        return finish(super()._put(value, delay=delay, priority=priority, once=once, within=within, fence=fence))
+        return finish(
+            super()._put(value, delay=delay, priority=priority, once=once, within=within, unique=unique, fence=fence)
+        )
+
+    def forget(self, once: Data) -> bool:
+        """Free a key of `put(once=)` before its `within` has ended. Its job is not affected.
+
+        Args:
+            once: The key.
+
+        Returns:
+            Whether the key was in use.
+
+        Raises:
+            Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
+        """
+        return finish(super()._forget(once))
 
     def cancel(self, id: str) -> bool:
         """Remove a job that is waiting or delayed. That includes one that waits for a retry.
@@ -93,7 +111,7 @@ class QueueMethods:
             id: The job's id, from `put` or `job.id`.
 
         Returns:
-            Its state, attempts and last error. None if it is unknown, was canceled, or is done and has no kept result.
+            Its status. None if it is unknown, was canceled, or is done and has no kept result.
 
         Raises:
             Unavailable: The request timed out.
@@ -113,7 +131,6 @@ class QueueMethods:
         Raises:
             JobFailed: The job is a dead letter.
             JobNotFound: The job is unknown, was canceled, finished without `keep_results`, or its result has expired.
-                A job that is done also leaves no trace if no lease can be granted for its result.
             ResultLost: The job is done, but its result was too large, of another type, or rejected by a quota, or its
                 handler acknowledged it without a result.
             ResultTimeout: The job has not finished within `timeout`. It may still run.
@@ -137,36 +154,6 @@ class QueueMethods:
         """
         return finish(super()._counts())
 
-    def close(self) -> None:
-        """Release all jobs taken through this object, so that other workers get them immediately.
-
-        Waiting calls of `take` raise `Closed`, and `work` stops without a grace period. Later calls work as before.
-        """
-        finish(super()._close())
-
-    @overload
-    def take(self, timeout: None = None) -> Item: ...
-
-    @overload
-    def take(self, timeout: Duration) -> Item | None: ...
-
-    def take(self, timeout: Duration | None = None) -> Item | None:
-        """Claim the next available job.
-
-        Args:
-            timeout: The longest time to wait for one. None waits indefinitely, through any outage. 0 or less only
-                checks for one.
-
-        Returns:
-            The job, or None on timeout.
-
-        Raises:
-            Unavailable, OutcomeUnknown: A request was still failing when `timeout` expired.
-            Closed: The client was closed, or `close` ended the wait.
-            InvalidRequest: The next key under `name/items/` is not a job, or the credentials do not cover `name/`.
-        """
-        return finish(super()._take(timeout))
-
 
 class AsyncQueueMethods:
     async def put(
@@ -177,8 +164,9 @@ class AsyncQueueMethods:
         priority: int = 0,
         once: Data | None = None,
         within: Duration | None = None,
+        unique: Data | None = None,
         fence: Fence | None = None,
-    ) -> str:
+    ) -> JobId:
         """Add a job behind those of the same or a higher priority.
 
         Args:
@@ -188,19 +176,38 @@ class AsyncQueueMethods:
             once: A key. If a job was added to this queue with the same one, and its `within` has not ended, add
                 nothing and return that job's id, even if it is done or was removed.
             within: How long `once` lasts from this call; required with it. At least one second, and it can last a
-                second or a sixteenth longer. A duplicate does not extend it.
+                sixteenth longer. A duplicate does not extend it.
+            unique: A key, instead of `once`. If a job with the same one is waiting, delayed or running in this queue,
+                add nothing and return that job's id. The key is free again when the job is done, dead or removed.
             fence: A lock, election or job that must still be held when the write is applied.
 
         Returns:
-            The job's id, for `find`, `result` and `cancel`.
+            The job's id, for `find`, `result` and `cancel`. Its `is_new` says whether this call added the job.
 
         Raises:
             InvalidRequest: An argument is invalid; nothing was added.
+            QuotaExceeded: A quota has no room for the job and all that it needs to finish; nothing was added.
             LockLost: `fence` is no longer held; nothing was added.
             Unavailable: The request timed out; nothing was added.
             OutcomeUnknown: The request timed out, and the job may have been added. With `once`, a retry is safe.
         """
-        return await super()._put(value, delay=delay, priority=priority, once=once, within=within, fence=fence)
+        return await super()._put(
+            value, delay=delay, priority=priority, once=once, within=within, unique=unique, fence=fence
+        )
+
+    async def forget(self, once: Data) -> bool:
+        """Free a key of `put(once=)` before its `within` has ended. Its job is not affected.
+
+        Args:
+            once: The key.
+
+        Returns:
+            Whether the key was in use.
+
+        Raises:
+            Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
+        """
+        return await super()._forget(once)
 
     async def cancel(self, id: str) -> bool:
         """Remove a job that is waiting or delayed. That includes one that waits for a retry.
@@ -243,7 +250,7 @@ class AsyncQueueMethods:
             id: The job's id, from `put` or `job.id`.
 
         Returns:
-            Its state, attempts and last error. None if it is unknown, was canceled, or is done and has no kept result.
+            Its status. None if it is unknown, was canceled, or is done and has no kept result.
 
         Raises:
             Unavailable: The request timed out.
@@ -263,7 +270,6 @@ class AsyncQueueMethods:
         Raises:
             JobFailed: The job is a dead letter.
             JobNotFound: The job is unknown, was canceled, finished without `keep_results`, or its result has expired.
-                A job that is done also leaves no trace if no lease can be granted for its result.
             ResultLost: The job is done, but its result was too large, of another type, or rejected by a quota, or its
                 handler acknowledged it without a result.
             ResultTimeout: The job has not finished within `timeout`. It may still run.
@@ -286,33 +292,3 @@ class AsyncQueueMethods:
             Unavailable: The request timed out.
         """
         return await super()._counts()
-
-    async def close(self) -> None:
-        """Release all jobs taken through this object, so that other workers get them immediately.
-
-        Waiting calls of `take` raise `Closed`, and `work` stops without a grace period. Later calls work as before.
-        """
-        await super()._close()
-
-    @overload
-    async def take(self, timeout: None = None) -> AsyncItem: ...
-
-    @overload
-    async def take(self, timeout: Duration) -> AsyncItem | None: ...
-
-    async def take(self, timeout: Duration | None = None) -> AsyncItem | None:
-        """Claim the next available job.
-
-        Args:
-            timeout: The longest time to wait for one. None waits indefinitely, through any outage. 0 or less only
-                checks for one.
-
-        Returns:
-            The job, or None on timeout.
-
-        Raises:
-            Unavailable, OutcomeUnknown: A request was still failing when `timeout` expired.
-            Closed: The client was closed, or `close` ended the wait.
-            InvalidRequest: The next key under `name/items/` is not a job, or the credentials do not cover `name/`.
-        """
-        return await super()._take(timeout)

@@ -41,31 +41,37 @@ class ItemMethods:
         """
         return finish(super()._give_back(delay=delay))
 
-    def reject(self, error: str | None = None) -> bool:
+    def reject(self, error: str | BaseException | None = None) -> bool:
         """Move the job to `dead_letters` now, whatever `max_attempts` is. It keeps its id and its attempts.
 
         Args:
-            error: The job's `error`. Defaults to the exception in an `except` block, and otherwise to its last one.
+            error: A text or an exception. Defaults to that of an `except` block, and otherwise to the job's last error.
 
         Returns:
             Whether this worker still held the job. If not, nothing changes.
 
         Raises:
-            TypeError: `error` is not a str.
+            TypeError: `error` is neither a str nor an exception.
+            InvalidRequest: The job is already a dead letter.
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
         return finish(super()._reject(error))
 
-    def release(self) -> bool:
-        """Return the job to its position in the queue, without using up an attempt. Any worker can take it at once.
+    def release(self, *, delay: Duration = 0.0) -> bool:
+        """Return the job to the queue, without using up an attempt or counting as a failure.
+
+        Args:
+            delay: Put the job off for this time, at least one second. Otherwise it keeps its position, and any worker
+                can take it at once.
 
         Returns:
             Whether this worker still held the job. If not, nothing changes.
 
         Raises:
+            InvalidRequest: `delay` is not a valid duration.
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
-        return finish(super()._release())
+        return finish(super()._release(delay=delay))
 
 
 class AsyncItemMethods:
@@ -97,28 +103,34 @@ class AsyncItemMethods:
         """
         return await super()._give_back(delay=delay)
 
-    async def reject(self, error: str | None = None) -> bool:
+    async def reject(self, error: str | BaseException | None = None) -> bool:
         """Move the job to `dead_letters` now, whatever `max_attempts` is. It keeps its id and its attempts.
 
         Args:
-            error: The job's `error`. Defaults to the exception in an `except` block, and otherwise to its last one.
+            error: A text or an exception. Defaults to that of an `except` block, and otherwise to the job's last error.
 
         Returns:
             Whether this worker still held the job. If not, nothing changes.
 
         Raises:
-            TypeError: `error` is not a str.
+            TypeError: `error` is neither a str nor an exception.
+            InvalidRequest: The job is already a dead letter.
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
         return await super()._reject(error)
 
-    async def release(self) -> bool:
-        """Return the job to its position in the queue, without using up an attempt. Any worker can take it at once.
+    async def release(self, *, delay: Duration = 0.0) -> bool:
+        """Return the job to the queue, without using up an attempt or counting as a failure.
+
+        Args:
+            delay: Put the job off for this time, at least one second. Otherwise it keeps its position, and any worker
+                can take it at once.
 
         Returns:
             Whether this worker still held the job. If not, nothing changes.
 
         Raises:
+            InvalidRequest: `delay` is not a valid duration.
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
-        return await super()._release()
+        return await super()._release(delay=delay)

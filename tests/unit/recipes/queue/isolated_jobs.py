@@ -67,6 +67,9 @@ class Jobs:
         tenant.set("somebody")
         return [isinstance(job, Item), job.id, len(job.value), job.attempts, job.error, job.token, job.lost, inherited]
 
+    def puts_off(self, job):
+        return job.queue, job.priority, str(job.due_at), job.release(delay=600)
+
     def releases_and_rejects(self, job):
         ended = job.reject("hopeless") if self.notes("releases_and_rejects") else job.release()
         return [job.attempts, ended, job.release()]

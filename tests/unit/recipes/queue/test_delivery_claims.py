@@ -190,7 +190,7 @@ async def test_a_take_that_is_canceled_while_it_puts_a_job_back_ends_the_claim(n
     queue = await filled(node, 1, ttl=3600)
     monkeypatch.setattr(Intake, "_owes_delay", lambda *_: True)
     monkeypatch.setattr("zraft.recipes.queue.intake.seconds_until_due", lambda _: 5)
-    monkeypatch.setattr("zraft.recipes.queue.moves.Moves.in_place", never)
+    monkeypatch.setattr("zraft.recipes.queue.delivery.Delivery._move", never)
     taking = asyncio.create_task(queue.take())
     await asyncio.sleep(1)
     assert taking.cancelled() and await claims(node) == []

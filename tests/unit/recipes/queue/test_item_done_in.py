@@ -47,7 +47,7 @@ async def test_only_the_attempt_that_commits_acknowledges(node, caplog):
     await queue.work(handler, until_empty=True, keep_results=60)
     assert seen == [1, 1, 1, False] and await node.client.get("count") == b"11"
     assert (await queue.result(job_id), await queue.find(job_id)) == (b"paid", JobStatus("done", 2, None))
-    assert len(await node.client.range("jobs/")) == 1  # no record remains
+    assert len(await node.client.range("jobs/")) == 2  # the result and its time, but no record
     assert [each.levelname for each in caplog.records if each.levelno > 20] == ["ERROR"]
 
 

@@ -39,10 +39,10 @@ def test_the_error_is_the_given_text_or_else_the_handled_exception(client):
     ids = [queue.put("job") for _ in range(3)]
     try:
         raise KeyError("customer")
-    except KeyError as error:
+    except KeyError:
         with queue.take(0) as job:
-            with pytest.raises(TypeError, match="KeyError"):
-                job.reject(error)
+            with pytest.raises(TypeError, match="not bytes"):
+                job.reject(b"reason")
             assert job.reject()
         assert queue.take(0).reject("\ud800" + "x" * 1000)
     assert queue.take(0).reject()

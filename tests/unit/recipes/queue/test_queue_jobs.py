@@ -7,6 +7,8 @@ import pytest
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.errors import InvalidRequest, LockLost
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
+from zraft.recipes.adapters import awaited
+from zraft.recipes.queue.admin.listing import list_items
 from zraft.txn import key, put, txn
 
 pytestmark = pytest.mark.slow
@@ -15,7 +17,8 @@ with_and_without_delay = pytest.mark.parametrize("delay", [0, 60])
 
 
 async def stored_ids(client, name="jobs"):
-    return [entry.key.decode().rpartition("/")[2] for entry in await client.range(f"{name}/items/")]
+    items, _ = await list_items(awaited(client), name.encode(), None, b"", 100)
+    return [item.id.decode() for item in items]
 
 
 async def assert_holds(node, queue, ids, delay):

@@ -5,14 +5,12 @@ from collections import Counter
 
 import pytest
 
-import zraft
 from tests.unit.recipes.queue.fleet import record_requests
-from tests.unit.recipes.queue.working import Failing, run_for
+from tests.unit.recipes.queue.working import Failing, owing_name, run_for
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue
-from zraft.recipes.queue import delays
-from zraft.statemachine import quota
+from zraft.statemachine import grants, quota
 
 pytestmark = pytest.mark.slow
 
@@ -32,17 +30,19 @@ async def test_retries_share_leases_and_never_run_early(node):
     queue = await filled(node, 131, retry_delay=3.7, max_attempts=2)
     handler = Failing(node)
     await run_for(node, queue, 2.9, handler)
-    assert 2 <= len(await delays_by_lease(node)) <= 5
+    assert 2 <= len(await delays_by_lease(node)) <= 2 * 2000 // 128  # two for each slot
     await run_for(node, queue, 6, handler, concurrency=17)
-    assert len(handler.gaps) == 131 and min(handler.gaps) >= 3.7 and max(handler.gaps) < 3.7 + 1.5
+    assert len(handler.gaps) == 131 and min(handler.gaps) >= 3.7 and max(handler.gaps) < 3.7 + 0.6
 
 
 @in_virtual_time
-async def test_concurrent_workers_fill_one_lease_at_a_time(node, monkeypatch):
-    monkeypatch.setattr(delays, "MAX_SHARED", 41)
+async def test_a_full_shared_lease_gets_two_successors(node, monkeypatch):
+    monkeypatch.setattr(grants, "MAX_SHARED_KEYS", 20)
     queue = await filled(node, 101, retry_delay=3600)
-    await run_for(node, queue, 1, Failing(node), concurrency=23)
-    assert sorted((await delays_by_lease(node)).values()) == [1, 18, 41, 41]
+    await run_for(node, queue, 1, Failing(node), concurrency=1)
+    await run_for(node, queue, 1, Failing(node), concurrency=1)
+    sizes = sorted((await delays_by_lease(node)).values())
+    assert sum(sizes) == 101 and sizes[-3:] == [20] * 3 and len(sizes) <= 2 + 2 * sizes.count(20)
 
 
 @in_virtual_time
@@ -69,19 +69,8 @@ async def test_a_shared_lease_that_has_vanished_is_replaced(node):
 
 
 @in_virtual_time
-async def test_a_lease_is_not_shared_after_a_suspend(node, monkeypatch):
-    queue = await filled(node, 3, retry_delay=3600)
-    items = [await queue.take() for _ in range(3)]
-    for item in items[:2]:
-        await item.give_back()
-    monkeypatch.setattr(delays, "suspended_seconds", lambda: 1000.0)
-    await items[2].give_back()
-    assert len(await delays_by_lease(node)) == 3
-
-
-@in_virtual_time
-async def test_a_queue_drains_in_order_if_a_quota_rejects_both_records_and_delays(node, monkeypatch):
-    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 500)  # one claim, and no delay
+async def test_a_full_queue_drains_in_order_without_a_reserve(node, monkeypatch):
+    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 0)
     queue = await filled(node, 2, "a/jobs", retry_delay=5.3, max_attempts=3)
     await queue.put("good")
     limit_to_usage(node)
@@ -92,11 +81,11 @@ async def test_a_queue_drains_in_order_if_a_quota_rejects_both_records_and_delay
 
 
 @in_virtual_time
-async def test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay(node, monkeypatch):
+async def test_a_job_keeps_its_backoff_and_attempts_without_a_free_lease(node, monkeypatch):
     queue = await filled(node, 7, "a/jobs", retry_delay=5.3, max_attempts=3)
     await queue.put("good")
     monkeypatch.setattr(quota, "MAX_LEASES", 0)
-    monkeypatch.setattr(quota, "RESERVE_LEASES", 2)
+    monkeypatch.setattr(quota, "RESERVE_LEASES", 0)
     node.store.machine.set_quota(10**6)
     handler = Failing(node)
     await run_for(node, queue, 9, handler)
@@ -107,29 +96,20 @@ async def test_a_job_keeps_its_backoff_and_attempts_if_a_quota_rejects_its_delay
 
 
 @in_virtual_time
-async def test_a_poll_leaves_a_job_that_owes_a_delay_and_delays_it_once_it_can(node, monkeypatch):
-    async def reject(*_):
-        raise zraft.QuotaExceeded("injected")
-
-    queue = await filled(node, 1, retry_delay=601)
-    with monkeypatch.context() as patch:
-        patch.setattr(delays.Delays, "write", reject)
-        item = await queue.take()
-        await item.give_back()
-        assert await queue.take(0) is None
-        requests = record_requests(node)
-        assert await queue.take(9) is None
-        assert len(requests) < 50 and (await queue.counts()).waiting == 1
+async def test_a_stored_job_that_owes_a_delay_gets_it(node):
+    queue = AsyncQueue(node.client, "jobs")
+    name = owing_name(queue, 601)
+    await node.client.set(b"jobs/items/" + name, "job")
     assert await queue.take(0) is None
     (lease,) = await delays_by_lease(node)
-    assert (await node.client.show_lease(lease)).ttl == pytest.approx(592, abs=0.2)
+    assert (await node.client.show_lease(lease)).ttl == pytest.approx(601, abs=0.2)
     await node.client.delete_prefix("jobs/claims/")
     again = await queue.take(0)
-    assert (again.id, again.attempts) == (item.id, 2)
+    assert (again.id, again.attempts) == (name[:25].decode(), 2)
 
 
 @in_virtual_time
-async def test_a_full_quota_costs_a_delayed_job_its_error_but_not_its_id(node):
+async def test_a_full_quota_costs_a_delayed_job_only_the_end_of_its_error(node):
     queue = await filled(node, 1, "a/jobs", retry_delay=601)
     item = await queue.take()
     limit_to_usage(node)
@@ -139,7 +119,7 @@ async def test_a_full_quota_costs_a_delayed_job_its_error_but_not_its_id(node):
     assert (await queue.counts()).delayed == 1
     await node.client.delete_prefix("a/jobs/claims/")
     again = await queue.take(0)
-    assert (again.id, again.attempts, again.error) == (item.id, 2, None)
+    assert (again.id, again.attempts, again.error) == (item.id, 2, "ValueError: " + "x" * 18 + "...")
 
 
 @pytest.mark.parametrize("lengths", [(3, 250), (250, 3)])
@@ -165,7 +145,7 @@ async def test_errors_that_change_their_length_do_not_use_up_the_reserve(node, l
 @pytest.mark.parametrize("delay", [0, 3])
 @pytest.mark.parametrize("reserve", [500, 3000])
 @in_virtual_time
-async def test_jobs_keep_their_ids_if_a_quota_rejects_their_records(node, monkeypatch, reserve, delay):
+async def test_jobs_keep_their_ids_at_a_full_quota(node, monkeypatch, reserve, delay):
     monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: reserve)
     queue = AsyncQueue(node.client, "a/jobs", retry_delay=delay)
     jobs = [await queue.put(str(number)) for number in range(7)]
@@ -174,16 +154,3 @@ async def test_jobs_keep_their_ids_if_a_quota_rejects_their_records(node, monkey
     await run_for(node, queue, 7 if delay else 0.5, handler)
     assert None not in [await queue.find(job) for job in jobs]
     assert min(handler.gaps) >= delay
-
-
-@in_virtual_time
-async def test_a_job_without_a_record_or_a_delay_is_not_early_for_any_worker(node, monkeypatch):
-    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 500)
-    queue = await filled(node, 1, "a/jobs", retry_delay=5)
-    limit_to_usage(node)
-    item = await queue.take()
-    await item.give_back(delay=30)
-    assert await queue.take(20) is None
-    other, began = AsyncQueue(node.client, "a/jobs", retry_delay=5), node.now
-    again = await other.take(9)
-    assert (again.id, again.attempts) == (item.id, 2) and node.now - began >= 5

@@ -6,11 +6,10 @@ from math import inf
 import pytest
 
 import zraft
-from tests.unit.recipes.queue.working import Handler, filled, remaining
+from tests.unit.recipes.queue.working import Handler, filled, owing_name, remaining
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.client.leases import REVOKE_SECONDS
 from zraft.recipes import AsyncQueue
-from zraft.recipes.queue.layout import Mark, name_at
 
 PAYLOAD = b"a large payload"
 TRANSFER_SECONDS = 7  # the client's timeout is 2 s
@@ -129,7 +128,7 @@ async def test_work_sends_a_job_back_only_once(node, reason, monkeypatch):
     if reason == "crashed":
         await node.client.delete(f"jobs/claims/{(await queue.take()).id}")
     elif reason == "not due":
-        await node.client.set(b"jobs/items/" + name_at(queue._layout.new_name(1000), 1, Mark.OWES_DELAY), PAYLOAD)
+        await node.client.set(b"jobs/items/" + owing_name(queue, 1000), PAYLOAD)
     elif reason == "lost":
         delay_first_claim(node, 61)
     moves = slow_down_moves(monkeypatch, node)

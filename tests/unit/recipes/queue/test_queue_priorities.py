@@ -108,25 +108,6 @@ async def test_an_urgent_retry_whose_delay_a_quota_rejects_holds_up_nothing_and_
     assert (await queue.find(job_id)).state == "dead"
 
 
-@in_virtual_time
-async def test_a_job_that_a_quota_has_moved_to_priority_0_gets_its_own_back_with_the_next_retry(node, monkeypatch):
-    queue = new_queue(node, retry_delay=0)
-    await queue.put("urgent", priority=9)
-    job = await queue.take(0)
-    with monkeypatch.context() as patch:
-        patch.setattr(quota, "MAX_LEASES", 0)
-        patch.setattr(quota, "RESERVE_LEASES", 2)
-        node.store.machine.set_quota(10**6)
-        await job.give_back(delay=1)
-    (item,) = await node.client.range("jobs/items/")
-    assert priority_of(item.key.removeprefix(b"jobs/items/")) == 0
-    await asyncio.sleep(1.1)
-    job = await queue.take(0)
-    await queue.put("lower", priority=8)
-    await job.give_back()
-    assert await values(queue) == ["urgent", "lower"]
-
-
 @pytest.mark.parametrize("oldest", [0, 3, 9])
 @in_virtual_time
 async def test_the_age_of_a_queue_is_that_of_its_oldest_job(node, oldest):
@@ -147,5 +128,6 @@ def test_a_job_from_a_reset_or_wrong_clock_has_no_priority(year):
 
 def test_the_stored_form_of_a_priority_never_changes_and_fits_any_delay():
     assert [stamp(UNIX_NS, each) for each in (9, 1)] == [b"0b064713bf517000", b"0b864713bf517000"]
-    name = layout.Layout(b"jobs").new_name(layout.MAX_DELAY, 1)
+    jobs = layout.Layout(b"jobs")
+    name = jobs.later_position(jobs.new_name(1), layout.MAX_DELAY)
     assert layout.is_id(name) and priority_of(name) == 1

@@ -90,7 +90,7 @@ async def test_find_does_not_miss_a_job_that_moves_between_its_requests(node):
 
 
 @in_virtual_time
-async def test_find_is_one_small_read_in_a_long_queue(node):
+async def test_find_reads_only_its_job_in_a_long_queue(node):
     queue = AsyncQueue(node.client, "jobs")
     await add(node, "\0", 100)
     job = await queue.put(b"x" * 100_000)
@@ -98,7 +98,7 @@ async def test_find_is_one_small_read_in_a_long_queue(node):
     node.store.read = lambda *arguments: sizes.append(len(response := read(*arguments))) or response
     kinds = record_requests(node)
     assert (await queue.find(job)).state == "waiting"
-    assert kinds == [RequestKind.READ] and sizes[0] < 300
+    assert kinds == [RequestKind.READ] and sizes[0] < 100_000 + 300
 
 
 @in_virtual_time
@@ -128,8 +128,9 @@ async def test_a_result_is_written_with_the_acknowledgment(node, value, expected
         await asyncio.sleep(1)
         await finish_with(queue, value)
         assert await waiting == expected
-        (stored,) = await node.client.range("jobs/")
-        assert stored.create_revision == (await watch.next(1)).revision
+        finished, stored = await node.client.range("jobs/")
+        assert finished.lease == stored.lease
+        assert finished.create_revision == stored.create_revision == (await watch.next(1)).revision
 
 
 @pytest.mark.parametrize(
@@ -174,21 +175,6 @@ async def test_a_purge_of_results_keeps_jobs_newer_results_and_foreign_keys(node
         pass
     assert (purge.removed, purge.foreign, await queue.size(), await queue.result(newer)) == (5, 1, 1, b"answer")
     assert len(await node.client.range("a/jobs/.results/")) == 2
-
-
-@in_virtual_time
-async def test_a_job_is_acknowledged_if_not_even_the_reason_can_be_stored(node, monkeypatch):
-    queue = AsyncQueue(node.client, "jobs")
-    job = await queue.put("payload")
-
-    async def reject(*_):
-        raise zraft.QuotaExceeded("quota exceeded: no more leases")
-
-    monkeypatch.setattr("zraft.recipes.queue.delays.Delays.write", reject)
-    assert await finish_with(queue, "answer") == 1
-    assert await queue.find(job) is None
-    with pytest.raises(JobNotFound, match="a full quota"):
-        await queue.result(job)
 
 
 @in_virtual_time

@@ -1,6 +1,7 @@
 """Inspects queues, and handles jobs that no worker holds."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime
 
 from zraft.errors import JobFailed, JobNotFound  # noqa: F401 - pickles from before 0.16.0 name this module
 
@@ -28,11 +29,21 @@ class JobStatus:
 
     Attributes:
         state: "waiting", "delayed", "claimed" or "dead", as in `QueueCounts`, or "done" while its result is kept.
-        attempts: The attempts that it has used, including a running one. None for a dead letter whose count a full
-            quota has rejected.
+        attempts: The attempts that it has used, including a running one. None for a dead letter whose count was not
+            stored.
         error: Its last error, or None. For a job that is done, the reason why its result was not kept.
+        value: The payload. None once the job is done.
+        priority: The priority that `put` has given it.
+        added_at: When it was added, by its producer's clock.
+        due_at: When its last delay ends, or else when it joined the end of the queue. None once it is done or dead.
+        finished_at: When it was done or became a dead letter, by its worker's clock. Otherwise None.
     """
 
     state: str
     attempts: int | None
     error: str | None
+    value: bytes | None = field(default=None, compare=False, repr=False)
+    priority: int = field(default=0, compare=False)
+    added_at: datetime | None = field(default=None, compare=False)
+    due_at: datetime | None = field(default=None, compare=False)
+    finished_at: datetime | None = field(default=None, compare=False)

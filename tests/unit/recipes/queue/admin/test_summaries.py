@@ -31,7 +31,7 @@ def unix_time(monkeypatch):
 
 def jobs(queue, count, due_in=-1.0, claim=None):
     layout = Layout(queue)
-    names = [layout.new_name(due_in + number / 1000) for number in range(count)]
+    names = [layout.later_position(layout.new_name(), due_in + number / 1000) for number in range(count)]
     claims = {} if claim is None else {layout.claims + name: claim for name in names}
     return {layout.items + name: b"" for name in names} | claims
 

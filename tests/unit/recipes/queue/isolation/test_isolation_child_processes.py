@@ -59,6 +59,18 @@ def test_a_child_releases_and_rejects_its_job(client, jobs):
     assert dead_letters(queue) == {"releases_and_rejects": "hopeless"}
 
 
+def test_a_child_serves_several_queues_sees_the_details_of_its_job_and_puts_it_off(client, jobs):
+    queues = [zraft.recipes.Queue(client, name) for name in ("first", "second")]
+    ids = [queue.put("puts_off", priority=3, unique="key") for queue in queues]
+    group = zraft.recipes.QueueGroup(queues)
+    with working(group, jobs):
+        eventually(lambda: len(jobs.notes("puts_off")) == 2)
+    for queue, name, job_id, note in zip(queues, ("first", "second"), ids, jobs.notes("puts_off"), strict=True):
+        status = queue.find(job_id)
+        assert note == [name, 3, str(status.added_at), True]
+        assert (status.state, status.attempts, queue.put("again", unique="key")) == ("delayed", 0, job_id)
+
+
 def test_a_crashed_job_runs_its_last_attempt_alone(client, jobs, caplog):
     queue = filled(client, "healthy", max_attempts=2)
     assert queue.take(0)
