@@ -165,8 +165,8 @@ def test_shared_leases_are_few_never_early_and_at_most_a_sixteenth_late(ttl_ms):
         assert admin.do(*transaction(Put(key, b"", shared(ttl_ms))))[0] == OK
     ends = ends_of(admin)
     assert ends[b"k0"] == due[b"k0"]
-    assert all(0 <= ends[key] - due[key] <= ttl_ms / 16 for key in due)
-    assert admin.machine.lease_count <= 40 or ttl_ms == grants.MAX_TTL_MS
+    assert all(0 <= ends[key] - due[key] <= max(512, ttl_ms / 16) for key in due)
+    assert admin.machine.lease_count <= 6 or ttl_ms == grants.MAX_TTL_MS
     admin.reload()
 
 

@@ -37,7 +37,7 @@ class QueueMethods:
             once: A key. If a job was added to this queue with the same one, and its `within` has not ended, add
                 nothing and return that job's id, even if it is done or was removed.
             within: How long `once` lasts from this call; required with it. At least one second, and it can last a
-                sixteenth longer. A duplicate does not extend it.
+                second or a sixteenth longer. A duplicate does not extend it.
             unique: A key, instead of `once`. If a job with the same one is waiting, delayed or running in this queue,
                 add nothing and return that job's id. The key is free again when the job is done, dead or removed.
             fence: A lock, election or job that must still be held when the write is applied.
@@ -176,7 +176,7 @@ class AsyncQueueMethods:
             once: A key. If a job was added to this queue with the same one, and its `within` has not ended, add
                 nothing and return that job's id, even if it is done or was removed.
             within: How long `once` lasts from this call; required with it. At least one second, and it can last a
-                sixteenth longer. A duplicate does not extend it.
+                second or a sixteenth longer. A duplicate does not extend it.
             unique: A key, instead of `once`. If a job with the same one is waiting, delayed or running in this queue,
                 add nothing and return that job's id. The key is free again when the job is done, dead or removed.
             fence: A lock, election or job that must still be held when the write is applied.

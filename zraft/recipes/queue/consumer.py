@@ -178,8 +178,8 @@ class Consumer(ConsumerMethods, _Consumer[Item]):
                 the end of `grace` then kills it, and a crash or `sys.exit` fails only its job. The children import
                 the handler, as with the "spawn" method of `multiprocessing`. Only for `Queue`, and not on Windows.
             keep_results: Store what the handler returns, atomically with the acknowledgment, for `result`. It must be
-                bytes, `str` or None. It is kept for this time, at least one second, and up to a sixteenth longer.
-                A result that cannot be stored is logged, and its job is still acknowledged.
+                bytes, `str` or None. It is kept for this time, at least one second, and up to a second or a sixteenth
+                longer. A result that cannot be stored is logged, and its job is still acknowledged.
 
         Raises:
             TypeError: `handler` does not take a job, is a generator, or is `async def` for `Queue`. With `isolate`,

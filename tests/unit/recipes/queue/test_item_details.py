@@ -14,7 +14,7 @@ from zraft.recipes.queue.admin.summaries import summarize_one
 
 def times(job):
     moments = job.added_at, job.due_at, getattr(job, "finished_at", None)
-    return [each and round(each.timestamp()) for each in moments]
+    return [each and int(each.timestamp() + 0.3) for each in moments]
 
 
 @pytest.mark.parametrize("priority", [0, 7])
@@ -55,7 +55,7 @@ async def test_a_job_that_is_put_off_neither_fails_nor_holds_up_others(node, cap
     throttled, _ = await queue.put("throttled"), await queue.put("other")
 
     async def handle(job):
-        seen.append((job.value, job.attempts, job.error, round(node.now)))
+        seen.append((job.value, job.attempts, job.error, int(node.now)))
         if job.id == throttled and len(seen) < 4:
             assert await job.release(delay=2)
             summary = await summarize_one(awaited(node.client), b"jobs")

@@ -58,13 +58,13 @@ async def test_markers_share_leases_across_queue_objects_and_end_neither_early_n
         await asyncio.sleep(0.05)
         expire_leases(node)
         markers = await node.client.range("jobs/.once/")
-        assert len({each.lease for each in markers}) <= 2 * 3000 // 128 + 2  # two for each slot
+        assert len({each.lease for each in markers}) <= 2 * (3500 // 512 + 2)  # two for each slot
         ended |= {each.value.decode(): node.now for each in markers}
     await asyncio.sleep(2)
     expire_leases(node)
     assert not await node.client.range("jobs/.once/") and node.store.machine.lease_count == 0
     lives = [ended[job] - began[job] for job in began if ended[job] < max(ended.values())]
-    assert len(lives) > 20 and min(lives) > 4 - 0.07 and max(lives) < 4 + 4 / 16
+    assert len(lives) > 20 and min(lives) > 4 - 0.07 and max(lives) < 4.6
     assert await add(node.client, AsyncQueue(node.client, "jobs"), once="0", within=4) not in began
 
 

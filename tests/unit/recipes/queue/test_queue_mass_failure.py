@@ -30,9 +30,9 @@ async def test_retries_share_leases_and_never_run_early(node):
     queue = await filled(node, 131, retry_delay=3.7, max_attempts=2)
     handler = Failing(node)
     await run_for(node, queue, 2.9, handler)
-    assert 2 <= len(await delays_by_lease(node)) <= 2 * 2000 // 128  # two for each slot
+    assert 2 <= len(await delays_by_lease(node)) <= 2 * (2000 // 512 + 2)  # two for each slot
     await run_for(node, queue, 6, handler, concurrency=17)
-    assert len(handler.gaps) == 131 and min(handler.gaps) >= 3.7 and max(handler.gaps) < 3.7 + 0.6
+    assert len(handler.gaps) == 131 and min(handler.gaps) >= 3.7 and max(handler.gaps) < 3.7 + 1
 
 
 @in_virtual_time

@@ -38,7 +38,7 @@ async def finish_with(queue, value, keep_results=60):
 
 async def expire(node, milliseconds):
     node.store.time_ms += milliseconds
-    await node.client.set("tick", "")  # leases expire with a write
+    node.store.machine.skip(node.store.machine.last_applied + 1, node.store.time_ms)  # as the leader does
 
 
 async def fail(queue, message="boom"):

@@ -125,13 +125,13 @@ def test_a_child_that_has_run_out_of_memory_says_so_and_is_replaced(client, jobs
 def survivors(jobs, monkeypatch):
     """The children that still ran when a job returned to the queue."""
     found = []
-    original = Delivery._moves
+    original = Delivery._move
 
-    def moves(self, timeout):
+    def move(self, *arguments):
         found.append(list(filter(is_running, jobs.notes("started"))))
-        return original(self, timeout)
+        return original(self, *arguments)
 
-    monkeypatch.setattr(Delivery, "_moves", moves)
+    monkeypatch.setattr(Delivery, "_move", move)
     return found
 
 

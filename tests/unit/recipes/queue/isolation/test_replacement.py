@@ -52,12 +52,12 @@ def test_restarts_take_a_tenth_of_the_time_and_forced_ones_leave_no_debt(monkeyp
 
 @pytest.mark.parametrize("job", ["fails_with_an_orphan", "runs_out_of_memory"])
 def test_some_failures_end_the_child_before_the_retry_whatever_that_costs(client, jobs, monkeypatch, job):
-    def moves(self, timeout):
+    def move(self, *arguments):
         eventually(lambda: not any(map(is_running, jobs.notes("subprocess") + jobs.notes("started"))))
-        return original(self, timeout)
+        return original(self, *arguments)
 
-    original = Delivery._moves
-    monkeypatch.setattr(Delivery, "_moves", moves)
+    original = Delivery._move
+    monkeypatch.setattr(Delivery, "_move", move)
     assert child_numbers(client, jobs, "raises", job, "healthy") == [0, 1, 2]
 
 
