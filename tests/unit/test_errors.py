@@ -6,14 +6,29 @@ import pytest
 
 import zraft
 from tests.unit.recipes.virtual_node import in_virtual_time
-from zraft import errors, recipes, testing
+from zraft import errors, recipes, testing, txn
 from zraft.cli.shared.program import ExitStatus, status_for
+
+NODE_ERRORS = (errors.StorageError, errors.ImpossibleState, errors.NodeMustStop)
+"""The bases of the errors that stop a node, and are not part of the API."""
+
+
+def exceptions_among(values):
+    return {each for each in values if isinstance(each, type) and issubclass(each, BaseException)}
+
+
+def exported_by(*packages):
+    return exceptions_among(getattr(package, name) for package in packages for name in package.__all__)
 
 
 def test_every_public_exception_is_a_zraft_error_from_one_module():
-    public = [getattr(package, name) for package in (zraft, recipes, testing) for name in package.__all__]
-    kinds = [each for each in public if isinstance(each, type) and issubclass(each, BaseException)]
+    kinds = exported_by(zraft, txn, recipes, testing)
     assert {(kind.__module__, issubclass(kind, zraft.ZraftError)) for kind in kinds} == {("zraft.errors", True)}
+
+
+def test_every_public_exception_is_importable_from_zraft():
+    defined = {kind for kind in exceptions_among(vars(errors).values()) if not issubclass(kind, NODE_ERRORS)}
+    assert exported_by(zraft) == defined | exported_by(txn, recipes, testing)
 
 
 @pytest.mark.parametrize(
