@@ -117,6 +117,15 @@ def test_a_slow_export_does_not_postpone_the_expiry(store, wait, monkeypatch):
     assert times == pytest.approx([end, end], abs=5)
 
 
+@pytest.mark.parametrize(("options", "is_reported"), [((), True), (("--skip-leased",), False)])
+def test_expired_keys_are_reported_unless_they_are_unwanted(store, options, is_reported):
+    expired = {"value": "1", "lease": 7, "ttl": 60, "left": 30, "expires_at": time.time() - 5}
+    records = [{"key": key, **expired} for key in ("lock/7", "a", "b")]
+    result = run_cli("import", *options, stdin=lines(*records, {"key": "c", "value": "1"}))
+    assert (result.exit_code, result.stdout) == (0, "imported 1 keys\n")
+    assert "2 keys ('a', ...)" in result.stderr if is_reported else not result.stderr
+
+
 def test_an_importer_whose_clock_is_behind_does_not_extend_a_ttl(store):
     record = {"key": "a", "value": "1", "lease": 7, "ttl": 60, "left": 30, "expires_at": time.time() + 3600 + 30}
     run_cli("import", stdin=lines(record))

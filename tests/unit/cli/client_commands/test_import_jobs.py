@@ -73,6 +73,61 @@ def test_a_job_that_the_queue_still_has_is_not_added_again(store, queue, before,
     assert_changes_nothing(store, text, has_moved=after is not keep)
 
 
+def retry_twice(queue):
+    retry(queue), retry(queue)
+
+
+def retry_and_reject(queue):
+    retry_twice(queue), reject(queue)
+
+
+@pytest.mark.parametrize("priority", [0, 3])
+@pytest.mark.parametrize("after", [release, retry, reject, reject_and_requeue])
+@pytest.mark.parametrize("before", [retry_twice, reject_and_requeue])
+def test_a_job_that_was_exported_without_its_record_is_not_added_again(store, queue, before, after, priority):
+    queue.put("charge", priority=priority)
+    before(queue)
+    text = run_cli("export", "app/jobs/items/").stdout
+    after(queue)
+    assert_changes_nothing(store, text)
+
+
+@pytest.mark.parametrize("priority", [0, 3])
+def test_a_dead_letter_that_was_exported_without_its_record_does_not_return(store, queue, priority):
+    queue.put("charge", priority=priority)
+    retry_and_reject(queue)
+    text = run_cli("export", "app/jobs/dead/items/").stdout
+    requeue(queue)
+    assert_changes_nothing(store, text)
+
+
+def test_a_job_whose_record_the_queue_has_lost_is_not_added_again(store, queue):
+    queue.put("charge")
+    text = run_cli("export").stdout
+    retry_twice(queue)
+    store.delete_prefix("app/jobs/.errors/")
+    assert_changes_nothing(store, text)
+
+
+@pytest.mark.parametrize(("exported", "payload"), [("app/jobs/items/", "other"), ("app/", "lost")])
+def test_a_job_that_differs_in_its_id_or_its_payload_returns(store, queue, monkeypatch, exported, payload):
+    monkeypatch.setattr("secrets.token_hex", lambda size: "ab" * size)
+    queue.put("lost")
+    retry_twice(queue)
+    text = run_cli("export", exported).stdout
+    store.delete_prefix("app/")
+    queue.put(payload)
+    assert (run_cli("import", stdin=text).stderr, queue.size()) == ("", 2)
+
+
+def test_short_queues_share_their_requests(store, monkeypatch):
+    store.set_many({b"q%d/items/%s" % (number, Layout(b"").new_name()): "job" for number in range(100)})
+    text, requests = run_cli("export").stdout, []
+    monkeypatch.setattr(store, "_run", lambda *given, run=store._run: requests.append(1) or run(*given))
+    assert_changes_nothing(store, text, has_moved=False)
+    assert 0 < len(requests) < 25
+
+
 def test_a_dead_letter_that_was_requeued_does_not_return(store, queue):
     queue.put("charge")
     reject(queue)
@@ -129,6 +184,8 @@ def during_the_check(store, monkeypatch):
     """Return a function that schedules a change for the time between the reads of the jobs and of their records."""
 
     def schedule(change):
+        monkeypatch.setattr("zraft.cli.client_commands.import_jobs.PAGE_BYTES", 0)  # as if the queue were long
+
         def scan(keys, read=store.scan, **options):
             if keys == Layout(b"app/jobs").records:
                 change()
@@ -153,7 +210,7 @@ def test_a_job_that_moves_during_the_check_is_found(store, queue, during_the_che
 def test_a_compaction_during_the_check_imports_nothing(store, queue, during_the_check):
     queue.put("charge"), store.set("app/other", "1")
     text = run_cli("export").stdout
-    retry(queue), store.delete("app/other")
+    retry_twice(queue), store.delete("app/other")
     during_the_check(lambda: store.compact_history(store.set("app/busy", "")))
     assert_error(run_cli("import", stdin=text), 1, "zraft-cli: nothing was imported ... again")
     assert (queue.size(), store.get("app/other")) == (1, None)
