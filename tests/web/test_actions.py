@@ -372,7 +372,7 @@ def live_key(request, scene, client):
         scene.queue.put("job", delay=600)
         holding, warning = nullcontext(), f"the delay of a job in {scene.name}."
     with holding:
-        (entry,) = [each for each in client.range(f"{scene.name}/") if each.lease]
+        *_, entry = [each for each in client.range(f"{scene.name}/") if each.lease]
         client.set(entry.key, entry.value, lease=entry.lease)
         yield entry.key.decode(), warning
 

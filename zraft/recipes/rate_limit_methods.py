@@ -13,34 +13,72 @@ from zraft.client.waiting import finish
 
 
 class RateLimitMethods:
-    def acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+    def acquire(self, timeout: Duration | None = None, *, blocking: bool = True, cost: int = 1) -> bool:
         """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
 
         Args:
             timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.
             blocking: If false, do not wait for room.
+            cost: How many calls this one counts as, from 1 to `limit`.
 
         Returns:
             Whether the caller was admitted.
 
         Raises:
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or 0.25 s if that is shorter. The
+                caller was not admitted.
         """
-        return finish(super()._acquire(timeout, blocking=blocking))
+        return finish(super()._acquire(timeout, blocking=blocking, cost=cost))
+
+    def remaining(self, *, timeout: Duration | None = None) -> int:
+        """Return how many more calls the window admits now, apart from those that wait. This counts as no call.
+
+        Args:
+            timeout: The time limit for the read. None uses the client's.
+        """
+        return finish(super()._remaining(timeout=timeout))
+
+    def retry_after(self, *, cost: int = 1, timeout: Duration | None = None) -> float:
+        """Return the seconds until a call is worth trying again, or 0 if there is room now. This counts as no call.
+
+        Args:
+            cost: See `acquire`.
+            timeout: The time limit for each of two reads. None uses the client's.
+        """
+        return finish(super()._retry_after(cost=cost, timeout=timeout))
 
 
 class AsyncRateLimitMethods:
-    async def acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+    async def acquire(self, timeout: Duration | None = None, *, blocking: bool = True, cost: int = 1) -> bool:
         """Wait for an admission. Waiters are served in order of arrival, but only roughly above five per second.
 
         Args:
             timeout: The longest wait. None or True waits through any outage, and 0 or False not at all. -1 is rejected.
             blocking: If false, do not wait for room.
+            cost: How many calls this one counts as, from 1 to `limit`.
 
         Returns:
             Whether the caller was admitted.
 
         Raises:
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or 0.25 s if that is shorter. The
+                caller was not admitted.
         """
-        return await super()._acquire(timeout, blocking=blocking)
+        return await super()._acquire(timeout, blocking=blocking, cost=cost)
+
+    async def remaining(self, *, timeout: Duration | None = None) -> int:
+        """Return how many more calls the window admits now, apart from those that wait. This counts as no call.
+
+        Args:
+            timeout: The time limit for the read. None uses the client's.
+        """
+        return await super()._remaining(timeout=timeout)
+
+    async def retry_after(self, *, cost: int = 1, timeout: Duration | None = None) -> float:
+        """Return the seconds until a call is worth trying again, or 0 if there is room now. This counts as no call.
+
+        Args:
+            cost: See `acquire`.
+            timeout: The time limit for each of two reads. None uses the client's.
+        """
+        return await super()._retry_after(cost=cost, timeout=timeout)

@@ -14,7 +14,7 @@ from zraft import OutcomeUnknown, Unavailable
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import unpack_requests
 from zraft.recipes import AsyncRateLimit
-from zraft.recipes.rate_limit import WAITER_TTL
+from zraft.recipes.rate_limit import WAITER_TTL, ZERO
 from zraft.sim.checks.availability import leader_of
 from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options
@@ -25,7 +25,6 @@ from zraft.sim.workloads.programs import Program
 pytestmark = pytest.mark.slow
 
 STEP = 0.005
-WINDOW = b"a/.window"
 
 
 class Scene:
@@ -33,6 +32,7 @@ class Scene:
 
     def __init__(self, limit, per, seed=1):
         self.limit, self.per = limit, per
+        self.window = b"a/.window/%d" % (per * 1000)
         options = Options(clients=0, spares=0, faults=("kill-actor",), fault_interval_ms=1_000_000_000)
         self.cluster = SimCluster(seed, options, Trace())
         self.cluster.begin()
@@ -40,7 +40,7 @@ class Scene:
         self.reference = self.cluster.invariants.reference
         self.admissions, self.order, self.windows = [], [], []
         self.cost = Counter()
-        self.holds_responses, self._held = set(), []
+        self.holds_responses, self.holds_after_a_write, self._held = set(), set(), []
         self._checked = self._started = 0
         self._send, self.network.send_client = self.network.send_client, self._count
         self._transact, self.reference._transact = self.reference._transact, self._count_transaction
@@ -54,6 +54,9 @@ class Scene:
         if not is_response:
             kinds = [kind for _, kind, _ in singles(unpack_requests(frame))]
             self.cost.update(requests=len(kinds), reads=kinds.count(RequestKind.READ))
+            if sender in self.holds_after_a_write and {RequestKind.WRITE, RequestKind.COMMAND} & set(kinds):
+                self.holds_after_a_write.remove(sender)
+                self.holds_responses.add(sender)
         elif receiver in self.holds_responses:
             self._held.append((sender, receiver, frame, True))
             return True
@@ -103,8 +106,8 @@ class Scene:
             self.cluster.advance(int(STEP * 1e6))
             self.cost["entries"] += len(self.reference.revision_at) - entries
             for change in self.reference.changes[self._checked :]:
-                if change.key == WINDOW and change.value is not None:
-                    assert int(change.value) <= self.limit
+                if change.key == self.window and change.value is not None:
+                    assert 0 < int(change.value) - ZERO <= self.limit
                     if change.previous is None:
                         self.windows.append(before)
             self._checked = len(self.reference.changes)
@@ -146,7 +149,7 @@ def test_two_hundred_waiters_cause_no_herd_and_leave_nothing(new_scene):
         scene.call(times=20)
     scene.advance(11)
     assert scene.per_window() == [20] * 10
-    assert scene.cost <= Counter(requests=12 * 200, reads=3 * 200, transactions=5 * 200, entries=2 * 200)
+    assert scene.cost <= Counter(requests=12 * 200, reads=4 * 200, transactions=3 * 200, entries=2 * 200)
     scene.advance(WAITER_TTL)
     assert scene.keys == set() and not scene.reference.leases
 
@@ -228,16 +231,16 @@ def test_a_waiter_that_ends_passes_its_place_on(new_scene, end):
 
     async def canceled(limit):
         with suppress(TimeoutError):
-            async with asyncio.timeout(1):
+            async with asyncio.timeout(3):
                 await scene.acquire(limit)
 
-    scene.call()
-    first = scene.start(canceled) if end == "cancel" else scene.call(timeout=1)
+    scene.call(times=2)
+    first = scene.start(canceled) if end == "cancel" else scene.call(timeout=3)
     scene.call(label="next")
     if end == "kill":
         scene.programs.pop(first.name).kill()
-    scene.advance(WAITER_TTL + 0.2 if end == "kill" else 2)
-    assert scene.order == [None, "next"] and scene.keys == {WINDOW}
+    scene.advance(WAITER_TTL + 0.2 if end == "kill" else 4)
+    assert scene.order == [None, None, "next"] and scene.keys == {b"a/.window", scene.window}
     assert end != "timeout" or first.task.result() == [False]
 
 
@@ -247,7 +250,7 @@ def test_a_caller_whose_response_misses_its_window_is_counted_again(new_scene, o
     scene = new_scene(2, 1.2)
 
     async def main(limit):
-        scene.holds_responses.add(f"p{2 - opens}")
+        scene.holds_after_a_write.add(f"p{2 - opens}")
         await scene.acquire(limit, "late")
 
     if not opens:
@@ -261,23 +264,67 @@ def test_a_caller_whose_response_misses_its_window_is_counted_again(new_scene, o
 
 
 def test_a_window_that_was_reset_does_not_vouch_for_a_late_response_from_another(new_scene):
-    scene = new_scene(2, 1)
+    scene = new_scene(2, 3600)
 
     async def main(limit):
         client = limit._client.root
-        hourly = AsyncRateLimit(client, "a", 2, 3600)
-        await hourly.acquire()
-        await client.delete(WINDOW)
         await limit.acquire()
-        scene.holds_responses.add("p1")
-        await scene.acquire(hourly, "late")
+        await client.delete_prefix("a/.window")
+        await client.set(scene.window, str(ZERO + 1), ttl=1)  # as `import` writes it
+        scene.holds_after_a_write.add("p1")
+        await scene.acquire(limit, "late")
 
     scene.start(main)
     scene.advance(1.2)
     scene.call(times=2)
     scene.deliver_responses()
     scene.advance(2)
-    assert scene.order[-1] == "late" and scene.per_window()[-2:] == [2, 1]
+    assert scene.order == [None, None]
+
+
+@pytest.mark.parametrize("options", [{"blocking": False}, {"timeout": 0.3}])
+def test_refused_calls_write_nothing(new_scene, options):
+    scene = new_scene(5, 60)
+    scene.call(times=5)
+
+    async def main(limit):
+        await asyncio.sleep(0.2)
+        return [await AsyncRateLimit(limit._client.root, "a", 5, 60).acquire(**options) for _ in range(3)]
+
+    program = scene.start(main)
+    assert scene.cost_until(scene.now + 1.5)["transactions"] == 0
+    assert program.task.result() == [False] * 3
+
+
+def test_a_call_succeeds_after_the_time_that_retry_after_names(new_scene):
+    scene = new_scene(5, 1.3)
+
+    async def main(limit):
+        for _ in range(4):
+            assert await limit.acquire(0, cost=3)
+            await asyncio.sleep(0.3)
+            assert (await limit.remaining(), await limit.retry_after(cost=2)) == (2, 0)
+            assert (seconds := await limit.retry_after(cost=3)) == pytest.approx(1, abs=0.1)
+            await asyncio.sleep(seconds)
+
+    program = scene.start(main)
+    scene.advance(6)
+    program.task.result()
+
+
+def test_a_short_period_and_a_long_one_both_hold_under_one_name(new_scene):
+    scene = new_scene(2, 1)
+
+    async def main(limit):
+        hourly = AsyncRateLimit(limit._client.root, "a", 7, 3600)
+        while await hourly.acquire(0):
+            await scene.acquire(limit)
+        await asyncio.sleep(1.5)
+        return await limit.remaining(), await hourly.remaining()
+
+    program = scene.start(main)
+    scene.advance(5.5)
+    assert scene.per_window() == [2, 2, 2, 1] and program.task.result() == (2, 0)
 
 
 def test_a_call_without_a_wait_does_not_fail_at_the_end_of_a_window(new_scene):
