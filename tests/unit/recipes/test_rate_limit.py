@@ -184,8 +184,21 @@ async def test_a_timeout_holds_in_an_outage(node, options, seconds):
 async def test_a_stalled_program_is_not_taken_for_an_outage(node):
     limit = AsyncRateLimit(node.client, "a", 5, per=3600)
     await limit.acquire()
-    asyncio.get_running_loop().call_soon(node.block, 1)
-    assert await limit.acquire(blocking=False)
+    node.is_down = True  # the read does not leave the program in time
+    call = asyncio.create_task(limit.acquire(blocking=False))
+    await asyncio.sleep(0.01)
+    node.block(0.3)
+    node.is_down = False
+    assert await call
+
+
+@in_virtual_time
+async def test_a_full_window_whose_time_is_up_refuses_nobody(node):
+    limit = AsyncRateLimit(node.client, "a", 1, per=1)
+    await limit.acquire()
+    await asyncio.sleep(1)
+    node.store.time_ms += 1000  # reads still show the window, because no log entry has removed it
+    assert await limit.retry_after() == 0 and await limit.acquire(blocking=False)
 
 
 @in_virtual_time
