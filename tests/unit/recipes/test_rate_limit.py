@@ -187,7 +187,7 @@ async def test_a_stalled_program_is_not_taken_for_an_outage(node):
     node.is_down = True  # the read does not leave the program in time
     call = asyncio.create_task(limit.acquire(blocking=False))
     await asyncio.sleep(0.01)
-    node.block(0.3)
+    node.pause(0.3)
     node.is_down = False
     assert await call
 
