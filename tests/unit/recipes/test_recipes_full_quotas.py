@@ -58,4 +58,5 @@ async def test_waiting_leaves_the_last_lease_for_a_claim(node, monkeypatch):
     assert (await taking).value == b"first"
     await queue.put("second")
     with pytest.raises(QuotaExceeded, match="leases"):
-        await queue.take()
+        await node.client.lease(60)
+    assert (await queue.take()).value == b"second"  # its claim grants a lease

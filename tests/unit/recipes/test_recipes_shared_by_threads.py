@@ -64,7 +64,8 @@ def test_a_queue_closes_while_another_thread_gets_a_lease(client):
     queue = Queue(client, "jobs")
     queue.put("a")
     job = queue.take()
-    with growing(queue._intake._claimer._uses):
+    (claimer,) = queue._intake._claimers.values()
+    with growing(claimer._uses):
         queue.close()
     assert job.lost
 

@@ -64,6 +64,7 @@ def test_no_class_of_the_queue_uses_the_private_members_of_another():
         and node.attr.startswith("_")
         and not node.attr.startswith("__")
         and node.attr != "_replace"  # of named tuples
+        and (path.name, node.attr) != ("group.py", "_sources")  # of the base class that a group shares with its queues
         and ast.unparse(node.value) not in ("self", "cls", "os", "sys", "super()")
     ]
     assert found == []

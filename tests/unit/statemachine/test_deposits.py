@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.statemachine.driver import one
 from tests.unit.statemachine.recount import assert_counters_match
-from tests.unit.statemachine.test_prefix_quotas import Admin, Application, transaction
+from tests.unit.statemachine.tenants import Admin, Application, transaction
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batch
 from zraft.protocol.txn_schema import INVALID_CLAIM, SHARED, Claim, Delete, Grant, Put
 from zraft.statemachine import grants, quota

@@ -5,8 +5,9 @@ from random import Random
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.statemachine.driver import User, chunks_of, drain, one, restored
+from tests.unit.statemachine.driver import chunks_of, drain, one, restored
 from tests.unit.statemachine.recount import assert_counters_match
+from tests.unit.statemachine.tenants import Admin, Application, transaction
 from zraft.messages import Entry, EntryKind
 from zraft.protocol.codec import (
     Op,
@@ -19,9 +20,8 @@ from zraft.protocol.codec import (
     encode_query,
     pack_batch,
 )
-from zraft.protocol.permissions import Permissions
 from zraft.protocol.quotas import QUOTA_HEADER, encode_quota_entry
-from zraft.protocol.txn_schema import Claim, Delete, Grant, Increment, Put, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Claim, Delete, Grant, Increment, Put
 from zraft.raft import Address, Membership
 from zraft.sim.checks.reference import Reference
 from zraft.statemachine import prefix_quotas, quota
@@ -38,57 +38,6 @@ ONE_LOCK = 768 + 264 + len(b"a/lock/1234")
 def small_reserves(monkeypatch):
     monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", RESERVE)
     monkeypatch.setattr(quota, "MIN_PREFIX_RESERVE_BYTES", PREFIX_RESERVE)
-
-
-class Admin(User):
-    def __init__(self, level=4, quota_bytes=0):
-        super().__init__(level)
-        self.machine.set_quota(quota_bytes)
-
-    def limit(self, prefix, limit_bytes):
-        return self.raw(encode_quota_entry(prefix, limit_bytes))
-
-    def used(self):
-        return {prefix: used for prefix, _, used, _ in self.query(Query.QUOTAS)[1]}
-
-    def fill(self):
-        assert self.do(Op.SET, b"z", bytes(self.machine.quota_bytes - self.machine.store_bytes - 257))[0] == 0
-
-    def reload(self):
-        before, self.machine = self.machine, restored(chunks_of(self.machine))
-        assert (self.machine.state_hash, self.machine.usage) == (before.state_hash, before.usage)
-        assert self.machine._store.leases.by_owner == before._store.leases.by_owner
-
-
-class Application:
-    """A client that is restricted to the prefix `NAME/`."""
-
-    def __init__(self, admin, name):
-        self.admin, self.prefix = admin, name.encode() + b"/"
-        self.header, self.number = Permissions(name, (self.prefix,), ()).header, 0
-        _, self.session = admin.raw(self.header + encode_command(0, 0, 0, Op.OPEN_SESSION))
-
-    def do(self, op, *arguments):
-        self.number += 1
-        return self.admin.raw(self.header + encode_command(self.session, self.number, self.number - 1, op, *arguments))
-
-    def write(self, *operations):
-        return self.do(*transaction(*operations))
-
-    def query(self, query, *arguments):
-        return decode_result(self.admin.machine.query(self.header + encode_query(query, *arguments)))
-
-    def grant(self, auto_revoke=False, ttl_ms=60_000):
-        code, lease, *_ = self.do(Op.GRANT, 0, ttl_ms, auto_revoke)
-        return code == 0 and lease
-
-    def lock(self, ttl_ms=60_000):
-        lease = self.grant(ttl_ms=ttl_ms)
-        return lease and self.write(Put(self.prefix + b"lock/%x" % lease, b"", lease))[0] == 0 and lease
-
-
-def transaction(*operations):
-    return Op.TRANSACTION, *fields_of_transaction(Transaction((), operations, ()))
 
 
 def count_until_rejected(act):

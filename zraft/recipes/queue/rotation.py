@@ -22,10 +22,11 @@ from math import inf
 from zraft.client.long_poll import submit
 from zraft.client.waiting import Signal
 from zraft.errors import ZraftError
+from zraft.recipes import waiting
 from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.queue import hints
 from zraft.recipes.queue.claimer import Claim, Claimer
-from zraft.recipes.waiting import MIN_REQUEST_SECONDS, Deadline
+from zraft.recipes.waiting import Deadline
 
 TURN_SECONDS = 0.1
 """How long a worker may go on with the jobs of one queue. That takes one request for each, and a change takes two."""
@@ -91,7 +92,7 @@ class Rotation:
                         raise self._errors.pop()
                     self._poll()
                     with deadline.interruptible(signal.set):
-                        await signal.wait(min(deadline.remaining, hints.WAIT_SECONDS + MIN_REQUEST_SECONDS))
+                        await signal.wait(min(deadline.remaining, hints.WAIT_SECONDS + waiting.MIN_REQUEST_SECONDS))
                 finally:
                     with suppress(ValueError):
                         self._waiters.remove(signal)
@@ -110,7 +111,7 @@ class Rotation:
         for queue in self._queues:
             if not self._is_polled(queue):
                 ends_at = self._now() + hints.WAIT_SECONDS
-                deadline = self._polled_until[queue] = ends_at + MIN_REQUEST_SECONDS
+                deadline = self._polled_until[queue] = ends_at + waiting.MIN_REQUEST_SECONDS
                 submit(self._client.root, hints.poll_request(queue, ends_at), deadline, partial(self._on_hint, queue))
 
     def _on_hint(self, queue: bytes, count: int, error: ZraftError | None) -> None:

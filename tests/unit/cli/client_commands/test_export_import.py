@@ -59,8 +59,9 @@ def export_and_delete(store):
 
 
 def put_job(store, delay=0, layout=QUEUE):
-    name = layout.new_name(delay)
-    store.txn([], [txn.put(key, value, ttl=ttl) for key, value, ttl in layout.insertion(name, b"job", delay)])
+    name = layout.later_position(layout.new_name(), delay)
+    delays = [txn.put(layout.claims + name, "delayed", ttl=delay)] if delay else []
+    store.txn([], [txn.put(layout.items + name, "job"), *delays])
     return name
 
 
@@ -210,7 +211,7 @@ def test_delays_return_but_locks_and_claims_do_not(store, fields):
 
 
 def test_a_job_that_became_due_after_the_export_is_not_postponed(store):
-    key = (QUEUE.claims + QUEUE.new_name(-60)).decode()
+    key = (QUEUE.claims + QUEUE.later_position(QUEUE.new_name(), -60)).decode()
     text = lines({"key": key, "value": "delayed", "lease": 7, "ttl": DAY, "left": DAY})
     assert run_cli("import", stdin=text).stdout == "imported 0 keys\n"
 

@@ -5,31 +5,13 @@ from collections import Counter
 
 import pytest
 
+from tests.unit.recipes.queue.adding import WAYS, each_way
 from tests.unit.recipes.queue.working import follow_the_clock
 from tests.unit.recipes.virtual_node import LATENCY_US, in_virtual_time, limit_to_usage
 from zraft import InvalidRequest, LockLost, OutcomeUnknown, QuotaExceeded
 from zraft.protocol.key_layout import MAX_NAME_BYTES
 from zraft.protocol.limits import MAX_KEY_BYTES
 from zraft.recipes import AsyncQueue, Queue, QueueCounts
-
-
-async def by_put(client, queue, **options):
-    return await queue.put("job", **options)
-
-
-async def by_operation(client, queue, **options):
-    return (await client.txn([], [queue.put_operation("job", **options)])).results[0]
-
-
-async def by_transact(client, queue, **options):
-    async def add(t):
-        return queue.put_in(t, "job", **options)
-
-    return await client.transact(add)
-
-
-WAYS = [by_put, by_operation, by_transact]
-each_way = pytest.mark.parametrize("add", WAYS)
 
 
 def expire_leases(node):

@@ -5,7 +5,7 @@ import pickle
 
 import pytest
 
-from tests.unit.recipes.queue.test_producer import by_operation, by_put, by_transact, each_way
+from tests.unit.recipes.queue.adding import by_operation, by_put, by_transact, each_way
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import InvalidRequest
 from zraft.protocol.key_layout import MAX_NAME_BYTES
