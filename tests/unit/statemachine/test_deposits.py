@@ -1,8 +1,10 @@
 """From feature level 6 on, a job pays at its admission for its claim, its delay and its record."""
 
+from itertools import product
+
 import pytest
 
-from tests.unit.statemachine.driver import one
+from tests.unit.statemachine.driver import chunks_of, one, restored
 from tests.unit.statemachine.recount import assert_counters_match
 from tests.unit.statemachine.tenants import Admin, Application, transaction
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batch
@@ -139,6 +141,28 @@ def test_the_deposits_of_stored_jobs_are_an_excess_that_leaves_the_reserve_to_lo
     assert is_rejected(admin.do(Op.SET, item(300), b""))
     assert admin.do(*transaction(Put(b"a/lock/7", b"", Grant(7, 9000))))[0] == OK
     assert_counters_match(admin.machine)
+
+
+def test_deposits_add_to_an_earlier_excess():
+    admin = Admin(5)
+    admin.do(Op.SET, item(1), bytes(100_000))
+    admin.limit(b"a/", 1000)
+    admin.machine.set_quota(1000)
+    admin.skip(6)
+    assert admin.do(*transaction(Put(b"a/lock/7", b"", Grant(7, 9000))))[0] == OK
+    assert admin.machine.contents.reserve_used == 768 + 272
+
+
+@pytest.mark.parametrize("level", [5, 6])
+def test_balances_survive_a_snapshot_that_has_the_keys_of_a_job_in_different_chunks(level):
+    admin = Admin(level)
+    for prefix in (b"a/", b"b/q/.errors/", b"b/q/items/"):
+        admin.limit(prefix, 10**6)
+    for queue, number in product((b"a/q", b"b/q"), range(20)):
+        admin.do(*transaction(Put(item(number, queue=queue), b""), Put(record(number, queue), bytes(80))))
+    loaded = restored(chunks_of(admin.machine, max_bytes=500))
+    assert (loaded.store_bytes, loaded.usage) == (admin.machine.store_bytes, admin.machine.usage)
+    assert_counters_match(loaded)
 
 
 def test_a_claim_grants_a_lease_only_with_a_job_and_only_one_that_ends_with_it():

@@ -42,8 +42,8 @@ async def test_a_backlog_does_not_starve_a_queue_that_gets_a_job_later(node, job
 @pytest.mark.parametrize("timeout", [0, 0.0001, 5, None])
 @in_virtual_time
 async def test_take_serves_the_queues_in_turn(node, timeout):
-    queues = queues_of(node)
-    for queue, count in zip(queues, (3, 1, 2), strict=True):
+    queues = queues_of(node, "xyzabc")
+    for queue, count in zip(queues, (0, 0, 0, 3, 1, 2), strict=True):
         for _ in range(count):
             await queue.put("job")
     group = AsyncQueueGroup(queues)

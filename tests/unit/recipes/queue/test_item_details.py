@@ -71,9 +71,9 @@ async def test_a_job_that_is_put_off_neither_fails_nor_holds_up_others(node, cap
     assert await node.client.range("jobs/") == [] and not [each for each in caplog.records if each.levelno > 20]
 
 
-@pytest.mark.parametrize("has_crashed", [False, True])
+@pytest.mark.parametrize(("has_crashed", "delay"), [(False, 0.1), (True, 5)])
 @in_virtual_time
-async def test_putting_a_job_off_keeps_its_attempts_and_error_and_lines_it_up_when_due(node, has_crashed):
+async def test_putting_a_job_off_keeps_its_attempts_and_error_and_lines_it_up_when_due(node, has_crashed, delay):
     queue = AsyncQueue(node.client, "jobs")
     await queue.put("job")
     job = await queue.take(0)
@@ -82,7 +82,8 @@ async def test_putting_a_job_off_keeps_its_attempts_and_error_and_lines_it_up_wh
     for invalid in (-1, "soon", float("nan")):
         with pytest.raises((InvalidRequest, TypeError)):
             await job.release(delay=invalid)
-    assert await job.release(delay=5)
+    assert await job.release(delay=delay)
+    assert (await queue.counts()).delayed == 1
     await queue.put("due earlier")
     await node.client.delete_prefix("jobs/claims/")
     assert (await queue.take(0)).value == b"due earlier"
