@@ -25,8 +25,8 @@ class RateLimitMethods:
             Whether the caller was admitted.
 
         Raises:
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or 0.25 s if that is shorter. The
-                caller was not admitted.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted. A
+                call allows two seconds for a slow link or an election, but only 0.2 s while an outage is known.
         """
         return finish(super()._acquire(timeout, blocking=blocking, cost=cost))
 
@@ -61,8 +61,8 @@ class AsyncRateLimitMethods:
             Whether the caller was admitted.
 
         Raises:
-            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or 0.25 s if that is shorter. The
-                caller was not admitted.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`. The caller was not admitted. A
+                call allows two seconds for a slow link or an election, but only 0.2 s while an outage is known.
         """
         return await super()._acquire(timeout, blocking=blocking, cost=cost)
 

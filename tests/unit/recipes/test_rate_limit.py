@@ -4,12 +4,13 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from math import inf, nan
+from unittest.mock import patch
 
 import pytest
 
 from tests.patience import PATIENT_SECONDS
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
-from zraft import Closed, InvalidRequest, LockTimeout, QuotaExceeded, Unavailable
+from zraft import Closed, InvalidRequest, LockTimeout, OutcomeUnknown, QuotaExceeded, Unavailable
 from zraft.local.cluster import eventually
 from zraft.recipes import AsyncRateLimit, Lock, RateLimit
 from zraft.recipes.locks.base import MAX_NAME_BYTES
@@ -169,27 +170,73 @@ async def test_a_timeout_before_the_end_of_the_window_still_notices_a_reset(node
     assert await waiter and node.now < 2
 
 
-@pytest.mark.parametrize(("options", "seconds"), [({"blocking": False}, 0.25), ({"timeout": 0.5}, 0.5)])
-@in_virtual_time
-async def test_a_timeout_holds_in_an_outage(node, options, seconds):
-    limit = AsyncRateLimit(node.client, "a", 5, per=3600)
-    await limit.acquire()
-    node.is_down, began = True, node.now
-    with pytest.raises(Unavailable, match="acquire on 'a'"):
-        await limit.acquire(**options)
-    assert node.now - began == pytest.approx(seconds, abs=0.02)
+def delay_requests(node, seconds):
+    send = node.send_client
+
+    def send_later(*frame, is_response):
+        asyncio.get_running_loop().call_later(seconds, send, *frame, is_response)
+        return True
+
+    node.send_client = send_later
+
+
+async def seconds_to_fail(node, **options):
+    began = node.now
+    with pytest.raises((Unavailable, OutcomeUnknown), match="acquire on 'a'"):
+        await AsyncRateLimit(node.client, "a", 5, per=3600).acquire(**options)
+    return node.now - began
 
 
 @in_virtual_time
-async def test_a_stalled_program_is_not_taken_for_an_outage(node):
-    limit = AsyncRateLimit(node.client, "a", 5, per=3600)
-    await limit.acquire()
-    node.is_down = True  # the read does not leave the program in time
-    call = asyncio.create_task(limit.acquire(blocking=False))
-    await asyncio.sleep(0.01)
-    node.pause(0.3)
-    node.is_down = False
-    assert await call
+async def test_an_admission_is_one_request_even_with_a_new_object(node):
+    await AsyncRateLimit(node.client, "a", 5, per=3600).acquire()
+    frames = node.frames
+    for _ in range(4):
+        assert await AsyncRateLimit(node.client, "a", 5, per=3600).acquire(blocking=False)
+    assert node.frames - frames == 4
+
+
+@in_virtual_time
+async def test_a_reset_takes_effect_in_a_window_that_is_known_to_be_full(node):
+    limit = AsyncRateLimit(node.client, "a", 1, per=3600)
+    assert [await limit.acquire(0), await limit.acquire(0)] == [True, False]
+    await node.client.delete_prefix("a/.window")
+    assert [await limit.acquire(0), await limit.acquire(0)] == [True, False]
+
+
+@in_virtual_time
+async def test_a_client_remembers_a_bounded_number_of_windows(node):
+    with patch("zraft.recipes.rate_limit.MAX_REMEMBERED", 3):
+        for name in "abcde":
+            await (limit := AsyncRateLimit(node.client, name, 1, per=3600)).acquire()
+    assert limit._shared.known.cache_info().currsize == 3
+
+
+@pytest.mark.parametrize(
+    ("options", "seconds"), [({"blocking": False}, 0.2), ({"timeout": 0.2}, 0.2), ({"timeout": 0.5}, 0.5)]
+)
+@in_virtual_time
+async def test_a_timeout_holds_in_a_known_outage(node, options, seconds):
+    await node.client.set("other", "v")
+    node.is_down = True
+    assert await seconds_to_fail(node, **options) < 2
+    for pause in (0, 0, 30):
+        await asyncio.sleep(pause)
+        assert await seconds_to_fail(node, **options) == pytest.approx(seconds, abs=0.02)
+
+
+@pytest.mark.parametrize("after_outage", [False, True])
+@in_virtual_time
+async def test_an_idle_client_on_a_slow_link_gets_its_answers(node, after_outage):
+    delay_requests(node, 0.3)
+    await node.client.set("other", "v")
+    if after_outage:
+        node.is_down = True
+        await seconds_to_fail(node, blocking=False)
+        node.is_down = False
+    for is_admitted in (True, True, False, False):
+        await asyncio.sleep(15)
+        assert await AsyncRateLimit(node.client, "a", 2, per=3600).acquire(blocking=False) == is_admitted
 
 
 @in_virtual_time

@@ -149,7 +149,7 @@ def test_two_hundred_waiters_cause_no_herd_and_leave_nothing(new_scene):
         scene.call(times=20)
     scene.advance(11)
     assert scene.per_window() == [20] * 10
-    assert scene.cost <= Counter(requests=12 * 200, reads=4 * 200, transactions=3 * 200, entries=2 * 200)
+    assert scene.cost <= Counter(requests=12 * 200, reads=3 * 200, transactions=3 * 200, entries=2 * 200)
     scene.advance(WAITER_TTL)
     assert scene.keys == set() and not scene.reference.leases
 
@@ -288,6 +288,7 @@ def test_refused_calls_write_nothing(new_scene, options):
     scene.call(times=5)
 
     async def main(limit):
+        assert not await limit.acquire(blocking=False)  # from here on, the client knows that the window is full
         await asyncio.sleep(0.2)
         return [await AsyncRateLimit(limit._client.root, "a", 5, 60).acquire(**options) for _ in range(3)]
 
@@ -338,6 +339,20 @@ def test_a_call_without_a_wait_does_not_fail_at_the_end_of_a_window(new_scene):
     program = scene.start(main)
     scene.advance(6)
     assert program.task.done()
+
+
+@pytest.mark.parametrize("options", [{"blocking": False}, {"timeout": 0.2}])
+def test_a_call_without_a_wait_outlasts_an_election(new_scene, options):
+    scene = new_scene(1000, 60)
+
+    async def main(limit):
+        for _ in range(20):
+            assert await limit.acquire(**options)
+            await asyncio.sleep(0.05)
+
+    program = scene.start(main)
+    scene.crash(0, 3)
+    program.task.result()
 
 
 def test_a_wait_outlasts_an_outage_unless_it_has_a_timeout(new_scene):
