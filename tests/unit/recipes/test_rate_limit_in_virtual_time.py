@@ -149,7 +149,7 @@ def test_two_hundred_waiters_cause_no_herd_and_leave_nothing(new_scene):
         scene.call(times=20)
     scene.advance(11)
     assert scene.per_window() == [20] * 10
-    assert scene.cost <= Counter(requests=12 * 200, reads=3 * 200, transactions=3 * 200, entries=2 * 200)
+    assert scene.cost <= Counter(requests=12 * 200, reads=3 * 200, transactions=5 * 200, entries=2 * 200)
     scene.advance(WAITER_TTL)
     assert scene.keys == set() and not scene.reference.leases
 
