@@ -53,7 +53,10 @@ def balance_change(key: bytes, old_bytes: int, new_bytes: int) -> int:
     if covered_bytes:
         covered_bytes += len(key)
         return min(old_bytes, covered_bytes) - min(new_bytes, covered_bytes)
-    deposit = DEPOSIT_BYTES + 3 * len(queue.removesuffix(DEAD)) - len(key)
+    end = len(queue)
+    while queue.endswith(DEAD, 0, end):  # a queue of dead letters can have its own
+        end -= len(DEAD)
+    deposit = DEPOSIT_BYTES + 3 * end - len(key)
     return deposit * (bool(new_bytes) - bool(old_bytes))
 
 

@@ -32,5 +32,5 @@ def test_importing_a_recipe_loads_no_other(name):
 
 
 def test_every_recipe_is_listed():
-    modules = {getattr(recipes, name).__module__ for name in recipes.__all__} - {"zraft.errors"}
+    modules = {getattr(recipes, name).__module__ for name in recipes.__all__} - {"zraft.errors", "zraft.recipes.job_id"}
     assert {module.split(".")[2] for module in modules} == set(MODULES.values())

@@ -12,8 +12,8 @@ from zraft.client.durations import Duration
 from zraft.client.requests import Data
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
+from zraft.recipes.job_id import JobId
 from zraft.recipes.queue.admin import JobStatus, QueueCounts
-from zraft.recipes.queue.producer import JobId
 
 
 class QueueMethods:

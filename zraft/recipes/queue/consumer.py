@@ -35,9 +35,9 @@ class _Consumer[ItemT: Item | AsyncItem]:
     def __init__(self, sources: Sequence[Source], search: Search | Rotation) -> None:
         self._unpicklable = Unpicklable(self)
         self._client = sources[0].client
-        self._name = b", ".join(source.layout.name for source in sources)
         self._sources, self._search = sources, search
         self._intake = Intake(sources, search)
+        self._name = self._intake.title
         self._takes: list[Deadline] = []
         self._works: list[Work] = []
         self._is_stopped = False

@@ -22,6 +22,9 @@ def _parts(queues: Iterable[Queue | AsyncQueue], kind: type[Queue | AsyncQueue])
     names = [source.full_name for source in sources]
     if not 1 <= len(set(names)) == len(names) <= MAX_QUEUES:
         raise InvalidRequest(f"{kind.__name__}Group: pass from 1 to {MAX_QUEUES} queues, and each only once")
+    if len({source.layout.name for source in sources}) < len(sources):
+        advice = "open them on the parent of their namespaces, with the prefixes in their names"
+        raise InvalidRequest(f"{kind.__name__}Group: `job.queue` could not tell queues of one name apart: {advice}")
     root = sources[0].client.root
     if any(source.client.root is not root for source in sources):
         raise InvalidRequest(f"{kind.__name__}Group: the queues must belong to one client, or to its namespaces")
@@ -39,7 +42,7 @@ class QueueGroup(Consumer):
 
     Raises:
         TypeError: An element of `queues` is not a `Queue`.
-        InvalidRequest: There are no queues or too many, one is repeated, or they belong to different clients.
+        InvalidRequest: There are no queues or too many, two have one name, or they belong to different clients.
     """
 
     def __init__(self, queues: Iterable[Queue]) -> None:

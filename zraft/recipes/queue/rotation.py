@@ -1,8 +1,8 @@
 """Decides which of several queues a worker claims from: the `Search` of a `QueueGroup`.
 
 The queues that have jobs take turns, so none starves. A worker that comes for a job first counts those of the queues
-that are believed to be empty. If all are, it waits, and each queue gets a long poll for a hint. The polls belong to the
-group and outlive the wait, or every job would make a worker send them all again.
+that are believed to be empty. If all are, it waits, and each queue gets a long poll for a hint. The waiters share the
+polls, and the last one cancels them: a hint for a busy worker would delay that job for the idle ones.
 
 Invariants:
 
@@ -12,8 +12,9 @@ Invariants:
 - Every call counts all queues before it returns None.
 """
 
+import os
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -41,15 +42,18 @@ class Rotation:
         self._queues = queues
         self._turn = 0
         self._expected = dict.fromkeys(queues, 0)
-        self._polled_until = dict.fromkeys(queues, -inf)  # a time, because a forked child has none of the polls
+        self._polls: dict[bytes, list[Callable[[], None]]] = {}  # each with what cancels it, once it is sent
+        self._pid = os.getpid()
         self._counted_at = -inf
         self._waiters: deque[Signal] = deque()
         self._errors: list[ZraftError] = []
 
     async def take(self, claimers: Mapping[bytes, Claimer], deadline: Deadline) -> Claim | None:
         """Claim the first job of the next queue that has one. Return None if there is none in time."""
+        if self._pid != os.getpid():  # a forked child has neither the polls nor the other waiters
+            self._pid, self._polls, self._waiters = os.getpid(), {}, deque()
         if not deadline.expired and self._now() >= self._counted_at + TURN_SECONDS:
-            await self._count([each for each in self._queues if not self._expected[each] and not self._is_polled(each)])
+            await self._count([each for each in self._queues if not self._expected[each] and each not in self._polls])
         while queue := await self._wait(deadline):
             if claim := await self._claim(claimers, queue, deadline):
                 return claim
@@ -92,32 +96,38 @@ class Rotation:
                         raise self._errors.pop()
                     self._poll()
                     with deadline.interruptible(signal.set):
-                        await signal.wait(min(deadline.remaining, hints.WAIT_SECONDS + waiting.MIN_REQUEST_SECONDS))
+                        await signal.wait(min(deadline.remaining, waiting.SILENCE_SECONDS))
                 finally:
                     with suppress(ValueError):
                         self._waiters.remove(signal)
             return None
         finally:
-            self._wake()
+            if not self._waiters:
+                self._cancel_polls()
+            self._wake()  # also one that has joined in the meantime
 
     def _wake(self) -> None:
         with suppress(IndexError):
             self._waiters.popleft().set()
 
-    def _is_polled(self, queue: bytes) -> bool:
-        return self._now() < self._polled_until[queue]
-
     def _poll(self) -> None:
         for queue in self._queues:
-            if not self._is_polled(queue):
+            cancels: list[Callable[[], None]] = []
+            if self._polls.setdefault(queue, cancels) is cancels:  # first, because the response removes it
                 ends_at = self._now() + hints.WAIT_SECONDS
-                deadline = self._polled_until[queue] = ends_at + waiting.MIN_REQUEST_SECONDS
-                submit(self._client.root, hints.poll_request(queue, ends_at), deadline, partial(self._on_hint, queue))
+                request, deadline = hints.poll_request(queue, ends_at), ends_at + waiting.MIN_REQUEST_SECONDS
+                cancels.append(submit(self._client.root, request, deadline, partial(self._on_hint, queue)))
+
+    def _cancel_polls(self) -> None:
+        with suppress(KeyError):
+            while True:
+                for cancel in self._polls.popitem()[1]:
+                    cancel()
 
     def _on_hint(self, queue: bytes, count: int, error: ZraftError | None) -> None:
         if error is None:
             self._expected[queue] = max(count, self._expected[queue])
         elif self._waiters:
             self._errors[:] = [copy(error)]
-        self._polled_until[queue] = -inf
+        self._polls.pop(queue, None)
         self._wake()

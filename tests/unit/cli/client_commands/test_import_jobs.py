@@ -120,6 +120,17 @@ def test_a_job_that_differs_in_its_id_or_its_payload_returns(store, queue, monke
     assert (run_cli("import", stdin=text).stderr, queue.size()) == ("", 2)
 
 
+def test_an_imported_job_does_not_take_its_unique_key_from_another(store, queue):
+    queue.put("exported", unique="k")
+    text = run_cli("export").stdout
+    queue.take(timeout=0).done()
+    live = queue.put("live", unique="k", delay=DAY)
+    run_cli("import", stdin=text)
+    with queue.take(timeout=0) as imported:
+        assert imported.value == b"exported"
+    assert queue.put("third", unique="k") == live
+
+
 def test_short_queues_share_their_requests(store, monkeypatch):
     store.set_many({b"q%d/items/%s" % (number, Layout(b"").new_name()): "job" for number in range(100)})
     text, requests = run_cli("export").stdout, []

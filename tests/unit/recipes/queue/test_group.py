@@ -1,7 +1,9 @@
 """One worker for several queues."""
 
 import asyncio
+import os
 import threading
+import time
 from collections import Counter
 
 import pytest
@@ -163,11 +165,27 @@ def test_threads_wait_for_any_queue(client, other):
     assert seen == ["b", "a", "b", "a"]
 
 
+@pytest.mark.slow
+def test_a_forked_child_does_not_wait_for_the_polls_of_its_parent(client, other):
+    group = QueueGroup(Queue(client, name) for name in "ab")
+    parent = threading.Thread(target=group.take, args=[0.5])
+    parent.start()
+    time.sleep(0.2)
+    if not (pid := os.fork()):
+        threading.Timer(0.7, Queue(other, "b").put, ["job"]).start()
+        began = time.monotonic()
+        os._exit(int(group.take(30) is None or time.monotonic() - began > 20))
+    parent.join()
+    assert os.waitpid(pid, 0)[1] == 0
+
+
 def test_invalid_groups(client, other):
     queue = Queue(client, "a/b")
     for queues in ([], [queue, Queue(client.namespace("a/"), "b")], [queue, Queue(other, "c")]):
         with pytest.raises(zraft.InvalidRequest):
             QueueGroup(queues)
+    with pytest.raises(zraft.InvalidRequest, match="job.queue"):
+        QueueGroup(Queue(client.namespace(prefix), "jobs") for prefix in ("a/", "b/"))
     with pytest.raises(zraft.InvalidRequest, match="256"):
         QueueGroup(Queue(client, str(number)) for number in range(257))
     for make, queues in ((QueueGroup, ["a"]), (QueueGroup, queue), (AsyncQueueGroup, [queue])):

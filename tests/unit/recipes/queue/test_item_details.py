@@ -101,7 +101,7 @@ async def test_reject_takes_an_exception_and_refuses_a_dead_letter(node):
         await letter.reject("again")
     assert await letter.release(delay=60)
     status = await queue.find(job_id)
-    assert (status.state, status.error) == ("dead", "KeyError: 'customer'")
+    assert (status.state, status.attempts, status.error) == ("dead", 1, "KeyError: 'customer'")
 
 
 @in_virtual_time

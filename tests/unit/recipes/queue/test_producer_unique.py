@@ -9,9 +9,10 @@ from tests.unit.recipes.queue.adding import by_operation, by_put, by_transact, e
 from tests.unit.recipes.virtual_node import in_virtual_time, limit_to_usage
 from zraft import InvalidRequest
 from zraft.protocol.key_layout import MAX_NAME_BYTES
-from zraft.recipes import AsyncQueue
+from zraft.recipes import AsyncQueue, JobId
 from zraft.recipes.adapters import awaited
 from zraft.recipes.queue.admin.requeue import requeue
+from zraft.recipes.replicated.machine.values import Codec
 
 unique_ways = pytest.mark.parametrize("add", [by_put, by_transact])
 
@@ -79,6 +80,23 @@ async def test_a_key_is_free_and_leaves_nothing_behind_when_its_job_ends(node, a
         assert await node.client.range("jobs/") == []
 
 
+@in_virtual_time
+async def test_cancel_frees_the_key_of_a_job_whose_item_was_deleted_by_hand(node):
+    queue = AsyncQueue(node.client, "jobs")
+    await queue.put("job", unique="k")
+    await node.client.delete_prefix("jobs/items/")
+    assert not await queue.cancel(await queue.put("job", unique="k"))
+    assert await node.client.range("jobs/") == []
+
+
+@pytest.mark.parametrize("wrap", [lambda id: id, lambda id: {id: [(id, {id})]}, lambda id: [id, bytearray()]])
+def test_a_replicated_object_stores_an_id_as_text(wrap):
+    codec, job_id = Codec({}), JobId("id", is_new=False)
+    assert codec.pack(wrap(job_id), "") == codec.pack(wrap("id"), "")
+    pack = codec.referring_packer(lambda _: None)
+    assert pack([wrap(job_id)]) == pack([wrap("id")])
+
+
 @unique_ways
 @in_virtual_time
 async def test_a_key_is_free_after_a_worker_that_does_not_know_it_has_ended_its_job(node, add):
@@ -101,15 +119,20 @@ async def test_concurrent_callers_add_one_job_for_each_key(node):
     assert ids == [ids[0]] * 6 + [ids[6]] * 6 and sum(each.is_new for each in ids) == await queue.size() == 2
 
 
+@pytest.mark.parametrize("is_done_first", [True, False])
 @in_virtual_time
-async def test_a_job_can_add_its_successor_under_its_own_key(node):
+async def test_a_job_can_add_its_successor_under_its_own_key(node, is_done_first):
     queue = AsyncQueue(node.client, "jobs")
     await queue.put("first", unique="k")
     job = await queue.take(0)
 
     async def commit(transaction):
-        job.done_in(transaction)
-        return [queue.put_in(transaction, "next", unique="k") for _ in range(2)]
+        if is_done_first:
+            job.done_in(transaction)
+        ids = [queue.put_in(transaction, "next", unique="k") for _ in range(2)]
+        if not is_done_first:
+            job.done_in(transaction)
+        return ids
 
     successor, duplicate = await node.client.transact(commit)
     assert (successor.is_new, duplicate.is_new) == (True, False)
@@ -155,7 +178,7 @@ async def test_one_key_of_once_can_be_freed(node, add):
     ids += [await add(node.client, queue, once=key, within=600) for key in "ab"]
     assert [each.is_new for each in ids] == [True, True, False, True, False]
     copied = pickle.loads(pickle.dumps(ids[2]))
-    assert isinstance(copied, str) and (copied, copied.is_new) == (ids[0], False)
+    assert (copied, type(copied)) == (ids[0], str)  # so that any program can load it
 
 
 @pytest.mark.parametrize(

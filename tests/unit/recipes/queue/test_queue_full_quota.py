@@ -157,6 +157,36 @@ async def test_the_other_writes_of_done_in_can_still_be_rejected(node):
         await queue.result(job_id)
 
 
+@pytest.mark.parametrize("name", ["a/jobs", "a/dead"])
+@in_virtual_time
+async def test_jobs_become_dead_letters_beside_records_whose_items_were_deleted(node, name):
+    queue = AsyncQueue(node.client, name, retry_delay=1, max_attempts=2)
+    for _ in range(20):
+        await queue.put("deleted", unique=str(node.now))
+    await node.client.delete_prefix(f"{name}/items/")
+    ids = [await queue.put(value) for value in ("bad", "worse", "good")]
+    limit_to_usage(node)
+    await run_for(node, queue, 3, Failing(node))
+    assert [status and status.state for status in [await queue.find(job) for job in ids]] == ["dead", "dead", None]
+
+
+@in_virtual_time
+async def test_a_job_keeps_its_attempts_while_level_5_has_no_lease_for_its_delay(node, monkeypatch):
+    machine = node.store.machine = StateMachine()
+    machine.skip(1, 0, 5)
+    machine.set_quota(10**6)
+    queue = AsyncQueue(node.client, "jobs", retry_delay=60, max_attempts=2)
+    job_id = await queue.put("bad")
+    monkeypatch.setattr(quota, "MAX_LEASES", 0)
+    monkeypatch.setattr(quota, "RESERVE_LEASES", 1)
+    handler = Failing(node)
+    await run_for(node, queue, 6, handler)
+    assert (await queue.find(job_id)).attempts == 0 and min(handler.gaps) >= 1
+    with pytest.raises(KeyError):
+        async with await queue.take():
+            raise KeyError
+
+
 @pytest.mark.parametrize("max_attempts", [None, 1])
 @pytest.mark.parametrize("has_leases", [False, True])
 @in_virtual_time
@@ -171,7 +201,7 @@ async def test_a_full_queue_loses_no_job_at_level_5_and_drains_at_level_6(node, 
     fill(node)
     handler, frames = Failing(node), node.frames
     await run_for(node, queue, 6, handler, keep_results=60)
-    assert (b"good" in handler.times) == (has_leases and max_attempts is None) or max_attempts == 1
+    assert (b"good" in handler.times) == has_leases
     assert None not in [await queue.find(job) for job in bad] and node.frames - frames < 300
     machine.skip(machine.last_applied + 1, int(1000 * node.now), 6)
     await run_for(node, queue, 6, handler, keep_results=60)
