@@ -13,11 +13,13 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.snapshot_taker import MAX_REQUESTS
 from zraft.actors.applier.state_transfer import PIECE_BYTES, WINDOW_BYTES
 from zraft.errors import ImpossibleState
-from zraft.messages import Apply, Entry, EntryKind, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot
-from zraft.protocol.codec import Op, pack_batch
+from zraft.messages import Apply, Entry, EntryKind, ReadAt, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot
+from zraft.protocol.codec import Op, Query, pack_batch, encode_query
 from zraft.protocol.wire.peers import pack_entries
 
 pytestmark = pytest.mark.slow
+
+GET = encode_query(Query.GET, b"key")
 
 # --- scheduling
 
@@ -295,9 +297,28 @@ def test_the_window_limits_unacknowledged_data(scene):
     assert len(scene.context.taken_for("snapshot_writer")) == 1, "each acknowledgment allows one more chunk"
 
 
-def test_slices_leave_time_for_the_hot_path(scene):
+def next_pause_ms(scene):
+    scene.wake()
+    assert scene.applier.taker.taking.has_room
+    return scene.applier.wakeup_ms - scene.clock.now_ms
+
+
+@pytest.mark.parametrize("work", [entries(3_001, 3_001), ReadAt(1, ((7, GET),))], ids=["a write", "a read"])
+def test_a_requested_snapshot_pauses_only_for_a_while_after_other_work(scene, work):
     scene.say(entries(1, 3_000))
     scene.say(TakeSnapshot(9, 0), sender="frontend")
+    assert next_pause_ms(scene) == 0
+    scene.say(work)
+    assert next_pause_ms(scene) == snapshot_taker.SLICE_PAUSE_MS
+    scene.clock.now_ms += snapshot_taker.BUSY_MS - 10
+    assert next_pause_ms(scene) == snapshot_taker.SLICE_PAUSE_MS
+    scene.clock.now_ms += 10
+    assert next_pause_ms(scene) == 0
+
+
+def test_slices_leave_time_for_the_hot_path():
+    scene = ApplierHarness(SnapshotPolicy(entries=3_000)).begin()
+    scene.say(entries(1, 3_000))
     scene.wake()
     assert scene.applier.wakeup_ms == scene.clock.now_ms + snapshot_taker.SLICE_PAUSE_MS
     before = scene.applier.taker.taking
