@@ -118,7 +118,7 @@ def test_kill_the_timer_at_its_rare_kill_points(role, method, kind, monkeypatch)
     scene = Scene(f"{method} {role}").begin()
     machine = scene.pick(role)
     victim = actor(machine, "election_timer")
-    actor(machine, "consensus").phase.tick_ms = 0  # so it sends Arm after the next tick
+    actor(machine, "consensus").phase.ticks.interval_ms = 0  # so it sends Arm after the next tick
     scene.run_until(lambda: is_back(machine, "election_timer"))
     check_recovery(scene, machine, "election_timer")
 

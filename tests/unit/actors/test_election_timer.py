@@ -40,6 +40,15 @@ def test_missed_ticks_are_coalesced():
     assert scene.actor.wakeup_ms == scene.clock.now_ms + 12
 
 
+def test_a_timer_without_ticks_still_takes_samples():
+    scene = Scene()
+    deliver(scene.actor, "consensus", Arm(12))
+    deliver(scene.actor, "consensus", Arm(None))
+    began_ms = scene.clock.now_ms
+    assert {type(message) for _ in range(20) for _, message in scene.wake()} == {CpuSample}
+    assert scene.clock.now_ms - began_ms > 1_500
+
+
 def test_a_consensus_restart_disarms_the_timer():
     scene = Scene()
     deliver(scene.actor, "consensus", Arm(12))

@@ -125,9 +125,9 @@ def test_a_candidate_with_too_short_a_log_does_not_disturb_an_election_in_progre
 
 def test_a_follower_ticks_more_often_as_soon_as_it_has_no_leader(cluster):
     raft = cluster["n2"].raft
-    assert raft.tick_ms == raft.settings.heartbeat_ms
+    assert raft.latest_tick_ms > raft.now_ms + raft.tick_ms
     raft.become_follower(raft.current_term + 1, None, "a later term")
-    assert raft.tick_ms <= raft.settings.heartbeat_ms // 2
+    assert raft.latest_tick_ms is None and raft.tick_ms <= raft.settings.heartbeat_ms // 2
 
 
 def test_a_restored_node_applies_for_its_vacant_seat_with_a_pre_vote():

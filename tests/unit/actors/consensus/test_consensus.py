@@ -207,21 +207,16 @@ def test_a_restarted_transport_or_timer_is_configured_again(scene):
     assert scene.taken() == [("election_timer", Arm(50))]
 
 
-def test_the_tick_rate_doubles_without_a_leader():
+def test_the_timer_ticks_twice_as_often_without_a_leader_and_stops_on_a_follower():
     scene = ConsensusHarness()
     assert scene.context.taken_for("election_timer") == [Arm(25)]
     for _ in range(2):  # no peer has sent anything yet
         scene.tick()
         assert scene.context.taken_for("election_timer") == []
     scene.lead()
-    assert scene.actor.phase.tick_ms == 50
+    assert scene.actor.phase.ticks.interval_ms == 50
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
-    assert scene.actor.phase.tick_ms == 50
-    scene.taken()
-    scene.tick(50)
-    assert scene.context.taken_for("election_timer") == []
-    scene.tick(50)
-    assert scene.context.taken_for("election_timer") == [Arm(25)], "it has missed a heartbeat"
+    assert scene.actor.phase.ticks.interval_ms is None
 
 
 def test_nothing_is_announced_before_recovery():

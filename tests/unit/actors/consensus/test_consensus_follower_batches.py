@@ -49,7 +49,7 @@ def test_entries_are_collected_until_the_interval_has_passed(scene):
     scene.tick(APPLY_INTERVAL_MS - 1)
     assert applied(scene) == [] and scene.actor.wakeup_ms == due_ms
     scene.wake()
-    assert applied(scene) == [5] and scene.actor.wakeup_ms is None
+    assert applied(scene) == [5] and scene.actor.wakeup_ms == scene.raft.latest_tick_ms
 
 
 def test_a_backlog_is_applied_without_pauses(scene):
