@@ -44,7 +44,7 @@ class Ticks:
         if self.wakeup_ms is None:
             interval_ms, self.due_ms = raft.tick_ms, inf
         else:
-            interval_ms, self.due_ms = None, min(self.wakeup_ms, raft.now_ms + raft.settings.longest_tick_ms // 2)
+            interval_ms, self.due_ms = None, self.wakeup_ms - raft.settings.longest_tick_ms // 2
         if interval_ms != self.interval_ms:
             self.interval_ms = interval_ms
             self.arm()

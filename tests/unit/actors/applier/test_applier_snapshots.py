@@ -14,7 +14,7 @@ from zraft.actors.applier.snapshot_taker import MAX_REQUESTS
 from zraft.actors.applier.state_transfer import PIECE_BYTES, WINDOW_BYTES
 from zraft.errors import ImpossibleState
 from zraft.messages import Apply, Entry, EntryKind, ReadAt, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot
-from zraft.protocol.codec import Op, Query, pack_batch, encode_query
+from zraft.protocol.codec import Op, Query, encode_query, pack_batch
 from zraft.protocol.wire.peers import pack_entries
 
 pytestmark = pytest.mark.slow

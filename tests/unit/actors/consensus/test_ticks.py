@@ -44,6 +44,15 @@ def test_the_leaders_messages_advance_a_followers_clock_without_any_wakeup(inter
     assert scene.context.taken_for("election_timer") == []
 
 
+def test_one_wakeup_between_two_heartbeats_does_not_cause_another():
+    scene = following()
+    hear_after(scene, 30)
+    next_heartbeat_ms = scene.clock.now_ms + 50
+    scene.wake()
+    hear_after(scene, next_heartbeat_ms - scene.clock.now_ms)
+    assert scene.actor.wakeup_ms > scene.clock.now_ms + 50
+
+
 @pytest.mark.parametrize("timeout_ms", [100, 200])
 @pytest.mark.parametrize("passed_ms", [0, 10, 36, 50, 74, 400], ids="the last heartbeat after {} ms".format)
 def test_the_election_timeout_runs_exactly_from_the_last_heartbeat(timeout_ms, passed_ms):
