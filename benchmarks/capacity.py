@@ -3,6 +3,8 @@
 The loads are linearizable gets; a mix with one put in ten calls, which its client reads back; ranges of 20 keys; puts;
 and watches, in which an operation is one event at one client. etcd's client is aetcd. Each round has new nodes, and
 only one store runs at a time. A rate is the capacity only if the busiest node has used its quota, or a whole core.
+
+--pace holds the events of the watch load at one rate for all stores. The table then leads with their CPU time.
 """
 
 import json
@@ -42,25 +44,25 @@ from zraft.cli.shared.program import Number
 
 PROCESSES = 2
 WATCH_WARM_UPS = 4  # a watch can move to another node only when its request ends, which takes up to 5 s
-COLUMNS = (
-    RATE,
-    *LATENCY,
+BUSIEST = (
     Column("busiest node, cores", "busiest_cores", decimals=2),
     Column("busiest node, µs/op", "busiest_cpu_s_per_1000", 1000),
-    *CPU,
 )
+COLUMNS = (RATE, *LATENCY, *BUSIEST, *CPU)
+PACED_COLUMNS = (CPU[0], *BUSIEST, CPU[1], RATE, *LATENCY)
 
 Fleet = list[subprocess.Popen[str]]
 
 
 @contextmanager
-def loaded(store: Zraft | Etcd, load: str, clients: int) -> Iterator[Fleet]:
+def loaded(store: Zraft | Etcd, load: str, clients: int, pace: float = 0) -> Iterator[Fleet]:
     """Run the clients during the block, which begins once all are at work."""
     python = store.python if isinstance(store, Zraft) else sys.executable
     with ExitStack() as cleanup:
         fleet = []
         for first in range(min(PROCESSES, clients)):
-            arguments = json.dumps([store.name, store.endpoints, load, list(range(first, clients, PROCESSES))])
+            numbers = list(range(first, clients, PROCESSES))
+            arguments = json.dumps([store.name, store.endpoints, load, numbers, pace * len(numbers) / clients])
             command = [python, str(HERE / "capacity_load.py"), arguments]
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             fleet.append(cleanup.enter_context(process))
@@ -117,6 +119,7 @@ def measure(store: Zraft | Etcd, fleet: Fleet, seconds: float) -> Sample:
 @subset_option("--loads", "get", "mix", "range", "put", "watch")
 @list_option("--clients", click.IntRange(1), (64, 256))
 @list_option("--watchers", click.IntRange(1), (1000,))
+@click.option("--pace", type=Number(0), default=0, help="Events per second for --loads watch, or 0 for the most.")
 @list_option("--nodes", click.IntRange(1), (3,))
 @list_option("--quota", Number(0), (0,))
 @subset_option("--stores", "zraft", "etcd")
@@ -128,6 +131,7 @@ def main(
     loads: list[str],
     clients: list[int],
     watchers: list[int],
+    pace: float,
     nodes: list[int],
     quota: list[float],
     stores: list[str],
@@ -135,14 +139,17 @@ def main(
 ) -> None:
     if any(0 < cores < MIN_CORES for cores in quota):
         raise click.BadParameter(f"give each node at least {MIN_CORES} cores, or 0 for no limit", param_hint="--quota")
+    if pace and loads != ["watch"]:
+        raise click.BadParameter("it applies only to events, so add --loads watch", param_hint="--pace")
     if "etcd" in stores:
         need_module("aetcd")
     subjects = [Etcd(has_generator=False) if name == "etcd" else Zraft() for name in stores]
     cells = [(load, count) for load in loads for count in (watchers if load == "watch" else clients)]
-    results = Results(("load", "clients", "nodes", "quota", "store"), COLUMNS, baselines(against))
+    columns = PACED_COLUMNS if pace else COLUMNS
+    results = Results(("load", "clients", "nodes", "quota", "store"), columns, baselines(against))
 
     def measure_cell(store: Zraft | Etcd, load: str, count: int) -> None:
-        with loaded(store, load, count) as fleet:
+        with loaded(store, load, count, pace) as fleet:
             for cores in quota:
                 with confined(store.pids(), cores):
                     time.sleep(warm_up * (WATCH_WARM_UPS if load == "watch" else 1))

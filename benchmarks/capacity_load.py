@@ -134,12 +134,16 @@ CALLS: dict[str, Callable[[Client], Coroutine[Any, Any, None]]] = {
 
 
 class Broadcast:
-    """Changes a key whenever all watchers have received its previous value. An event's latency begins with its put."""
+    """Changes a key whenever all watchers have received its previous value. An event's latency begins with its put.
+
+    With a `pace` in events per second, it also waits for the time of the next change.
+    """
 
     KEY = OWN_PREFIX + b"config"
 
-    def __init__(self, watchers: int) -> None:
+    def __init__(self, watchers: int, pace: float) -> None:
         self._watchers = watchers
+        self._interval = watchers / pace if pace else 0.0
         self._number = self._missing = 0
         self._put_at = 0.0
         self._all_received = asyncio.Event()
@@ -149,7 +153,11 @@ class Broadcast:
         return b"%0*d" % (len(VALUE), number)
 
     async def write(self, client: Client) -> None:
+        due = time.perf_counter()
         while True:
+            if self._interval:
+                due = max(due + self._interval, time.perf_counter())  # catching up would exceed the pace
+                await asyncio.sleep(due - time.perf_counter())
             self._number += 1
             self._missing, self._put_at = self._watchers, time.perf_counter()
             self._all_received.clear()
@@ -186,7 +194,7 @@ async def fill(client: Client) -> None:
         await asyncio.gather(*(client.put(key_of(number), VALUE) for number in range(first, first + 100)))
 
 
-async def run(store: str, endpoints: list[str], load: str, numbers: list[int]) -> None:
+async def run(store: str, endpoints: list[str], load: str, numbers: list[int], pace: float) -> None:
     connect = partial(EtcdClient if store == "etcd" else ZraftClient, endpoints)
     if load == "fill":
         await fill(connect(0))
@@ -197,7 +205,7 @@ async def run(store: str, endpoints: list[str], load: str, numbers: list[int]) -
         await asyncio.gather(*map(get, group))
         clients += group
     if load == "watch":
-        broadcast = Broadcast(len(clients))
+        broadcast = Broadcast(len(clients), pace)
         watches = await asyncio.gather(*(client.watch(Broadcast.KEY) for client in clients))
         work = [*map(broadcast.follow, watches), broadcast.write(connect(numbers[0]))]
     else:

@@ -1,8 +1,12 @@
 """Puts and linearizable gets from many connections to the leader, each with one request in flight.
 
 The load generators are compiled (C for zraft, Go for etcd), so that they leave most of the CPU to the servers.
+
+With --own-core, the table leads with the leader's CPU time per operation, which limits a cluster on separate machines.
+The puts to etcd then go to all of its members, because that relieves its leader.
 """
 
+from contextlib import nullcontext
 from itertools import product
 from pathlib import Path
 
@@ -12,6 +16,7 @@ from machine import data_directory
 from peers import HERE, build, need, need_module
 from peers.etcd import Etcd
 from peers.zraft import Zraft
+from quotas import own_core
 from rounds import (
     CPU,
     LATENCY,
@@ -19,6 +24,7 @@ from rounds import (
     RATE,
     Benchmark,
     Results,
+    Sample,
     age_option,
     aged,
     interleaved,
@@ -54,8 +60,11 @@ class OtherConnections(OtherZraft, ZraftConnections):
 
 
 class EtcdConnections(Etcd):
+    spreads_puts = False
+
     def load(self, cell: Cell) -> Loaded:
-        return self.run(cell.operation, cell, connections=cell.in_flight)
+        is_spread = self.spreads_puts and cell.operation == "put"
+        return self.run(cell.operation, cell, connections=cell.in_flight, is_spread=is_spread)
 
 
 STORES = {"zraft": ZraftConnections, "etcd": EtcdConnections}
@@ -68,6 +77,7 @@ STORES = {"zraft": ZraftConnections, "etcd": EtcdConnections}
 @list_option("--connections", click.IntRange(1), (1, 64, 256, 1000))
 @subset_option("--operations", "put", "get")
 @subset_option("--stores", *STORES)
+@click.option("--own-core", "has_own_core", is_flag=True, help="Run the leader alone on a core, as on its own machine.")
 @click.option("--chart", type=click.Path(dir_okay=False, path_type=Path), help="Also draw the throughput as an SVG.")
 @against_option
 def main(
@@ -77,6 +87,7 @@ def main(
     connections: list[int],
     operations: list[str],
     stores: list[str],
+    has_own_core: bool,
     chart: Path | None,
     against: Path | None,
 ) -> None:
@@ -84,12 +95,20 @@ def main(
         if chart.suffix != ".svg" or not chart.parent.is_dir():
             raise click.BadParameter("expected an .svg file in an existing directory", param_hint="--chart")
         need_module("matplotlib")
-    results = Results(("operation", "connections", "store"), (RATE, *LATENCY, LEADER_CPU, *CPU), baselines(against))
+    columns = (LEADER_CPU, *CPU, RATE, *LATENCY) if has_own_core else (RATE, *LATENCY, LEADER_CPU, *CPU)
+    results = Results(("operation", "connections", "store"), columns, baselines(against))
+    EtcdConnections.spreads_puts = has_own_core
     subjects = [STORES[name]() for name in stores] + ([OtherConnections(against)] if against else [])
+
+    def measure(store: ZraftConnections | EtcdConnections, cell: Cell) -> Sample:
+        nodes = [pid for each in subjects for pid in each.pids()]
+        with own_core(store.leader_pid(), nodes) if has_own_core else nullcontext():
+            return measure_with_leader(store, cell)
+
     with aged(subjects, age):
         for store in interleaved(subjects, rounds):
             for operation, count in product(operations, connections):
-                sample = undisturbed(measure_with_leader, store, Cell(operation, count, seconds / 5, seconds))
+                sample = undisturbed(measure, store, Cell(operation, count, seconds / 5, seconds))
                 results.add((operation, f"{count:,}", store.name), sample)
     click.echo(results.table())
     if chart:

@@ -1,8 +1,15 @@
 """What idle clients cost: each registers a key with a lease of 10 s, and watches a key that does not change.
 
+\b
+shared-key   All watch the same key.
+own-keys     Each watches a key of its own.
+credentials  Like shared-key, with encryption and credentials that are restricted to prefixes.
+gateway      Like shared-key, with etcd's clients and one zraft-etcd.
+
 The clients are AsyncClients or etcd's Go clients, each with its own connections. They start at random times, because
 clients that start together also renew together, which is cheaper. Each measurement has new nodes, and only one store
-runs at a time. Server CPU and log syncs are sums over the three nodes.
+runs at a time. Server CPU is the sum over the three nodes and the gateway. etcd's clients are divided among its members
+and have no credentials, so one measurement of etcd serves all fleets that share a key.
 """
 
 import json
@@ -10,27 +17,34 @@ import math
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 from checkouts import against_option, baselines, others
 from machine import cpu_seconds
-from peers import HERE
+from peers import HERE, eventually
 from peers.etcd import Etcd
 from peers.zraft import Zraft
 from rounds import Benchmark, Column, Results, interleaved, list_option, rounds_option, running, subset_option
+lazy from gateway import OtherGateway  # the gateways need trustme
+lazy from peers.gateway import Gateway
 
+from zraft import Client, ZraftError
+from zraft.auth import directory
 from zraft.bench import cpu
 from zraft.cli.shared.program import Number
+from zraft.protocol.kinds import Role
 
 TTL = 10
 CLIENTS_PER_PROCESS = 250  # a saturated process would send its requests late and in bursts
 CHECK_SECONDS = 60
-STORES = {"zraft": Zraft, "etcd": Etcd}
+SETTLE_SECONDS = 2  # after the default ramp-up, renewals and watch requests of 5 s then recur at their steady rates
 COLUMNS = (
     Column("server CPU, cores", "server_cores", decimals=3),
-    Column("leader", "leader_cores", decimals=3),
+    Column("busiest process", "busiest_cores", decimals=3),
     Column("client CPU, cores", "client_cores", decimals=3),
     Column("log syncs/s", "syncs_per_s"),
     Column("lost leases", "lost", summary=sum),
@@ -39,21 +53,45 @@ COLUMNS = (
 Fleet = list[subprocess.Popen[str]]
 
 
-def generator(store: Zraft | Etcd, clients: int, ttl: int, ramp_up: float) -> list[str]:
+class Setup(NamedTuple):
+    store: Zraft | Etcd
+    own_keys: bool
+    fleets: list[str]  # the rows that show its figures
+
+
+def generator(store: Zraft | Etcd, credentials: str, clients: int, own_keys: bool, ramp_up: float) -> list[str]:
     if isinstance(store, Etcd):
-        return store.generator(op="idle", connections=clients, ttl=ttl, warmup=ramp_up)
-    arguments = json.dumps([store.cluster.endpoints, clients, ttl, ramp_up])
+        return store.generator(True, op="idle", connections=clients, ownkeys=own_keys, ttl=TTL, warmup=ramp_up)
+    arguments = json.dumps([store.endpoints, credentials, clients, own_keys, TTL, ramp_up])
     return [store.python, str(HERE / "idle_fleet_load.py"), arguments]
 
 
+def add_credentials(store: Zraft | Etcd) -> str:
+    """Return the path of new credentials once all nodes accept them, or "" if the store needs none."""
+    if isinstance(store, Etcd) or not store.has_auth:
+        return ""
+    path = directory.add(store.cluster.folder / "keys", "fleet", Role.WRITE, [b"services/", b"config/"])
+    for endpoint in store.endpoints:
+        with Client(endpoint, credentials=path) as client:
+            eventually("the nodes accept the credentials", partial(is_accepted, client))
+    return str(path)
+
+
+def is_accepted(client: Client) -> bool:
+    with suppress(ZraftError):
+        return client.get("config/shared") is None
+    return False
+
+
 @contextmanager
-def idling(store: Zraft | Etcd, clients: int, ttl: int, ramp_up: float) -> Iterator[Fleet]:
+def idling(store: Zraft | Etcd, clients: int, own_keys: bool, ramp_up: float) -> Iterator[Fleet]:
     """Run the clients during the block, which begins once all are registered."""
     processes = math.ceil(clients / CLIENTS_PER_PROCESS)
+    credentials = add_credentials(store)
     with ExitStack() as cleanup:
         fleet = []
         for number in range(processes):
-            command = generator(store, len(range(number, clients, processes)), ttl, ramp_up)
+            command = generator(store, credentials, len(range(number, clients, processes)), own_keys, ramp_up)
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             fleet.append(cleanup.enter_context(process))
             cleanup.callback(process.kill)
@@ -71,39 +109,64 @@ def finish(fleet: Fleet) -> int:
 
 
 def cost(store: Zraft | Etcd, fleet: Fleet, seconds: float) -> dict[str, float]:
-    groups = {
-        "server_cores": store.pids(),
-        "leader_cores": [store.leader_pid()],
-        "client_cores": [process.pid for process in fleet],
+    def read_clocks() -> list[float]:
+        clients = cpu_seconds(process.pid for process in fleet)
+        return [cpu.of_machine(), clients, *(cpu_seconds([pid]) for pid in store.pids())]
+
+    syncs = store.log_syncs()  # outside the measurement, because serving the metrics takes CPU time
+    before = read_clocks()
+    time.sleep(seconds)
+    machine, clients, *servers = ((now - then) / seconds for now, then in zip(read_clocks(), before, strict=True))
+    return {
+        "server_cores": sum(servers),
+        "busiest_cores": max(servers),
+        "client_cores": clients,
+        "others_cores": machine - sum(servers) - clients,
+        "syncs_per_s": (store.log_syncs() - syncs) / seconds,
     }
 
-    def read_cpu() -> dict[str, float]:
-        used = {name: cpu_seconds(pids) for name, pids in groups.items()}
-        return {**used, "others_cores": cpu.of_machine() - used["server_cores"] - used["client_cores"]}
 
-    # In this order, serving the metrics does not count as CPU time.
-    before = {"syncs_per_s": store.log_syncs(), **read_cpu()}
-    time.sleep(seconds)
-    after = {**read_cpu(), "syncs_per_s": store.log_syncs()}
-    return {name: (after[name] - before[name]) / seconds for name in before}
+def setups(fleets: list[str], stores: list[str], against: Path | None) -> Iterator[Setup]:
+    for name in fleets:
+        subjects: list[Zraft | Etcd] = []
+        if name == "gateway":
+            subjects += [Gateway()] if "zraft" in stores else []
+            subjects += [OtherGateway(against)] if against else []
+        else:
+            for store in ([Zraft()] if "zraft" in stores else []) + others(against):
+                store.has_auth = name == "credentials"
+                subjects.append(store)
+        yield from (Setup(store, name == "own-keys", [name]) for store in subjects)
+    for own_keys in (False, True):
+        if "etcd" in stores and (names := [name for name in fleets if (name == "own-keys") == own_keys]):
+            yield Setup(Etcd(), own_keys, names)
 
 
 @click.command(cls=Benchmark, help=__doc__, context_settings={"show_default": True})
 @rounds_option
 @click.option("--seconds", type=Number(0.1), default=5.0, help="Duration of one measurement.")
-@click.option("--ramp-up", type=Number(0), default=10.0, help="Seconds within which the clients start.")
-@list_option("--clients", click.IntRange(1), (100, 1000))
-@subset_option("--stores", *STORES)
+@click.option("--ramp-up", type=Number(0), default=round(TTL / 3, 1), help="Seconds within which the clients start.")
+@list_option("--clients", click.IntRange(1), (1000,))
+@subset_option("--fleets", "shared-key", "own-keys", "credentials", "gateway")
+@subset_option("--stores", "zraft", "etcd")
 @against_option
 def main(
-    rounds: int, seconds: float, ramp_up: float, clients: list[int], stores: list[str], against: Path | None
+    rounds: int,
+    seconds: float,
+    ramp_up: float,
+    clients: list[int],
+    fleets: list[str],
+    stores: list[str],
+    against: Path | None,
 ) -> None:
-    results = Results(("clients", "store"), COLUMNS, baselines(against))
-    for store in interleaved([STORES[name]() for name in stores] + others(against), rounds):
+    results = Results(("fleet", "clients", "store"), COLUMNS, baselines(against))
+    for store, own_keys, names in interleaved(list(setups(fleets, stores, against)), rounds):
         for count in clients:
-            with running(store), idling(store, count, TTL, ramp_up) as fleet:
-                time.sleep(TTL / 3)  # until the last client has begun to renew
-                results.add((f"{count:,}", store.name), {**cost(store, fleet, seconds), "lost": finish(fleet)})
+            with running(store), idling(store, count, own_keys, ramp_up) as fleet:
+                time.sleep(max(SETTLE_SECONDS, TTL / 3 - ramp_up))
+                sample = {**cost(store, fleet, seconds), "lost": finish(fleet)}
+            for name in names:
+                results.add((name, f"{count:,}", Zraft.name if store.name == "gateway" else store.name), sample)
     click.echo(results.table())
 
 

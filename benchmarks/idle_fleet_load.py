@@ -9,13 +9,14 @@ import json
 import os
 import random
 import sys
+from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from zraft import AsyncClient, AsyncLease
 
 TIMEOUT_SECONDS = 30  # starting a thousand clients saturates two cores
 SERVICES = f"services/{os.getpid()}/"
-CONFIG = f"config/{os.getpid()}"
 
 
 class Service(NamedTuple):
@@ -25,12 +26,12 @@ class Service(NamedTuple):
     change: asyncio.Future[object]
 
 
-async def start(endpoints: list[str], key: str, ttl: int, delay: float) -> Service:
+async def start(connect: Callable[[], AsyncClient], key: str, config: str, ttl: int, delay: float) -> Service:
     await asyncio.sleep(delay)
-    client = AsyncClient(endpoints, TIMEOUT_SECONDS)
+    client = connect()
     lease = await client.lease(ttl)
     await client.set(key, "address", lease=lease)
-    watch = await client.watch(CONFIG)
+    watch = await client.watch(config)
     return Service(client, key, lease, asyncio.ensure_future(anext(watch)))
 
 
@@ -38,15 +39,20 @@ async def is_lost(service: Service) -> bool:
     return service.lease.lost or await service.client.get(service.key) is None
 
 
-async def run(endpoints: list[str], clients: int, ttl: int, ramp_up: float) -> None:
+async def run(endpoints: list[str], credentials: str, clients: int, own_keys: bool, ttl: int, ramp_up: float) -> None:
+    connect = partial(AsyncClient, endpoints, TIMEOUT_SECONDS, credentials)
+    configs = {
+        f"{SERVICES}{number}": f"config/{os.getpid()}/{number}" if own_keys else "config/shared"
+        for number in range(clients)
+    }
     services = await asyncio.gather(
-        *(start(endpoints, f"{SERVICES}{number}", ttl, random.uniform(0, ramp_up)) for number in range(clients))
+        *(start(connect, key, config, ttl, random.uniform(0, ramp_up)) for key, config in configs.items())
     )
     print("ready", flush=True)
     await asyncio.to_thread(sys.stdin.read)
 
     lost = sum(await asyncio.gather(*map(is_lost, services)))
-    await services[0].client.set(CONFIG, "changed")
+    await services[0].client.set_many(dict.fromkeys(configs.values(), "changed"))
     await asyncio.gather(*(service.change for service in services))
     print(lost, flush=True)
     os._exit(0)  # the cluster is discarded, so closing each client would only take time

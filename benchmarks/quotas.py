@@ -1,5 +1,6 @@
-"""Limits the CPU time of processes, with one cgroup for each. Requires Linux, with cgroups of version 1 or 2."""
+"""Divides the cores among processes, by affinity or by quota. Requires Linux, with cgroups of version 1 or 2."""
 
+import os
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -7,6 +8,28 @@ from pathlib import Path
 CGROUPS = Path("/sys/fs/cgroup")
 PERIOD_US = 10_000  # the default of 100 ms would pause a node for longer than a heartbeat
 MIN_CORES = 0.1  # the kernel accepts no quota below 1 ms
+
+
+@contextmanager
+def own_core(pid: int, others: Iterable[int]) -> Iterator[None]:
+    """Reserve a core for `pid` during the block. `others`, this process and its new children get the rest."""
+    cores = os.sched_getaffinity(0)
+    if len(cores) < 2:
+        raise RuntimeError("--own-core needs at least two cores")
+    reserved, everyone = {min(cores)}, {pid, *others, os.getpid()}
+    try:
+        for each in everyone:
+            _pin(each, reserved if each == pid else cores - reserved)
+        yield
+    finally:
+        for each in everyone:
+            _pin(each, cores)
+
+
+def _pin(pid: int, cores: set[int]) -> None:
+    for thread in Path(f"/proc/{pid}/task").glob("*"):
+        with suppress(ProcessLookupError):
+            os.sched_setaffinity(int(thread.name), cores)
 
 
 @contextmanager

@@ -157,8 +157,10 @@ class Results:
 
     def add(self, row: Row, sample: Sample) -> None:
         name, first = ", ".join(row), self._columns[0]
-        if sample.get("errors") or not sample[first.field]:
-            raise click.ClickException(f"{name}: requests failed or timed out; retry on an idle machine")
+        if sample.get("errors") or not sample.get(first.field):
+            raise click.ClickException(
+                f"{name}: requests failed or timed out, or the leader changed; retry on an idle machine"
+            )
         self._samples.setdefault(row, []).append(sample)
         warning = f" (other processes used {sample['others_cores']:.2f} cores)" if is_disturbed(sample) else ""
         log(f"{name}: {first.heading} = {first.format(sample[first.field])}{warning}")

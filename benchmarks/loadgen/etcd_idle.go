@@ -29,7 +29,13 @@ func register(ctx context.Context, client *clientv3.Client, key string, ttl int6
 
 func idle(o options) {
 	ctx := context.Background()
-	services, config := fmt.Sprintf("services/%d/", os.Getpid()), fmt.Sprintf("config/%d", os.Getpid())
+	services := fmt.Sprintf("services/%d/", os.Getpid())
+	configOf := func(number int) string {
+		if o.ownKeys {
+			return fmt.Sprintf("config/%d/%d", os.Getpid(), number)
+		}
+		return "config/shared"
+	}
 	rand.Seed(time.Now().UnixNano())
 	clients := make([]*clientv3.Client, o.connections)
 	watches := make([]clientv3.WatchChan, o.connections)
@@ -39,10 +45,10 @@ func idle(o options) {
 		go func(number int) {
 			defer starting.Done()
 			time.Sleep(time.Duration(rand.Float64() * float64(o.warmUp)))
-			client, err := clientv3.NewFromURL(o.endpoint)
+			client, err := clientv3.NewFromURL(o.endpointOf(number))
 			check(err)
 			register(ctx, client, fmt.Sprint(services, number), o.ttl)
-			clients[number], watches[number] = client, client.Watch(ctx, config)
+			clients[number], watches[number] = client, client.Watch(ctx, configOf(number))
 		}(number)
 	}
 	starting.Wait()
@@ -51,8 +57,14 @@ func idle(o options) {
 
 	registered, err := clients[0].Get(ctx, services, clientv3.WithPrefix())
 	check(err)
-	_, err = clients[0].Put(ctx, config, "changed")
-	check(err)
+	for number, client := range clients {
+		if o.ownKeys || number == 0 {
+			go func(client *clientv3.Client, key string) {
+				_, err := client.Put(ctx, key, "changed")
+				check(err)
+			}(client, configOf(number))
+		}
+	}
 	for _, watch := range watches {
 		if len((<-watch).Events) == 0 {
 			log.Fatal("a watch ended early")

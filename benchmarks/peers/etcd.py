@@ -113,13 +113,15 @@ class Etcd(Peer):
         """Call a method of the JSON API on the leader."""
         return _post(self.leader, method, fields, 30)
 
-    def generator(self, **options: object) -> list[str]:
-        """Return the command line of the load generator."""
-        options.update(self.client_options, endpoint=self.leader.partition("://")[2])
+    def generator(self, is_spread: bool = False, **options: object) -> list[str]:
+        """Return the load generator's command line. Its connections go to the leader, or to all members in turn."""
+        addresses = (each.partition("://")[2] for each in (self.endpoints if is_spread else [self.leader]))
+        options.update(self.client_options, endpoint=",".join(addresses))
         return [str(self._loader), *(f"-{name}={value}" for name, value in options.items())]
 
-    def run(self, operation: str, cell: Cell, **options: object) -> Loaded:
+    def run(self, operation: str, cell: Cell, is_spread: bool = False, **options: object) -> Loaded:
         command = self.generator(
+            is_spread,
             op=operation,
             inflight=cell.in_flight,
             warmup=cell.warm_up_seconds,

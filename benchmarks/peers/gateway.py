@@ -7,6 +7,7 @@ import trustme
 
 from peers import eventually, free_ports
 from peers.etcd import Etcd
+from peers.zraft import log_syncs
 from zraft.testing import Cluster
 
 
@@ -29,6 +30,13 @@ class Gateway(Etcd):
         nodes = ",".join(self._cluster.endpoints)
         self.spawn([*self.program, "-e", nodes, "--listen", self.leader, *options], "gateway")
         eventually("the gateway listens", lambda: "listening on" in (self.directory / "gateway.log").read_text())
+
+    @property
+    def endpoints(self) -> list[str]:
+        return [self.leader]
+
+    def log_syncs(self) -> float:
+        return log_syncs(self._cluster)
 
     def pids(self) -> list[int]:
         return super().pids() + [node.pid for node in self._cluster.nodes.values() if node.pid is not None]

@@ -13,12 +13,17 @@ from zraft.bench.run import LEAD_SECONDS, Clients, Workload
 from zraft.testing import Cluster
 
 
+def log_syncs(cluster: Cluster) -> float:
+    return sum(metric(node.config["http"], "zraft_fsync_duration_seconds_count") for node in cluster.running)
+
+
 class Zraft(Peer):
     """A client process of zraft-bench fills it. Each benchmark brings its own load."""
 
     name = "zraft"
     election_timeout_ms = (150, 300)
     heartbeat_ms = 50
+    has_auth = False
     cluster_class = Cluster
     python = sys.executable
     """The interpreter that has this version's client."""
@@ -29,7 +34,7 @@ class Zraft(Peer):
 
     def launch(self) -> None:
         timeouts = {"election_timeout_ms": list(self.election_timeout_ms), "heartbeat_ms": self.heartbeat_ms}
-        self.cluster = self.cluster_class(self.size, self.directory, chaos=False, **timeouts)
+        self.cluster = self.cluster_class(self.size, self.directory, auth=self.has_auth, chaos=False, **timeouts)
         self._cleanup.callback(self.cluster.close)
         self.cluster.start()
 
@@ -52,7 +57,7 @@ class Zraft(Peer):
         return pid
 
     def log_syncs(self) -> float:
-        return sum(metric(node.config["http"], "zraft_fsync_duration_seconds_count") for node in self.cluster.running)
+        return log_syncs(self.cluster)
 
     def writer(self, timeout_seconds: float) -> Callable[[], object]:
         """Return a function that writes one key through a client of the whole cluster."""

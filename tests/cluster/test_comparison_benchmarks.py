@@ -26,7 +26,7 @@ from tests.cluster.benchmark_scripts import BENCHMARKS, run_benchmark
         ),
         ("capacity.py", "--seconds 0.3 --warm-up 0 --clients 2 --watchers 2", "| watch | 2 | 3 | none | zraft |"),
         ("failover.py", "--faults freeze", "| freeze | zraft |"),
-        ("idle_fleet.py", "--clients 3 --ramp-up 0 --seconds 1", "| 3 | zraft |"),
+        ("idle_fleet.py", "--clients 3 --ramp-up 0 --seconds 0.3 --fleets own-keys,credentials", "| credentials | 3 |"),
         ("sustained_overload.py", "--seconds 3 --loads large-writes --clients 4", "| large-writes | 4 | zraft |"),
         ("footprint.py", "--keys 100", "| 100 | zraft |"),
     ],
@@ -38,6 +38,32 @@ def test_prints_a_table_and_removes_its_data(tmp_path, script, options, row):
     assert done.returncode == 0, done.stderr
     assert row in done.stdout
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
+def test_paced_events_keep_their_pace_and_the_table_leads_with_their_cost():
+    options = "--rounds 1 --stores zraft --loads watch --watchers 4 --pace 40 --seconds 1 --warm-up 0"
+    done = run_benchmark("capacity.py", options.split(), None)
+    assert done.returncode == 0, done.stderr
+    headings, _, row = (line.split(" | ") for line in done.stdout.splitlines()[:3])
+    assert headings[5] == "server CPU, µs/op" and 0 < int(row[headings.index("ops/s")]) <= 48
+
+
+OWN_CORE = """
+import os, subprocess
+from quotas import own_core
+cores = os.sched_getaffinity(0)
+with subprocess.Popen("cat", stdin=subprocess.PIPE) as leader, subprocess.Popen("cat", stdin=subprocess.PIPE) as other:
+    with own_core(leader.pid, [leader.pid, other.pid]):
+        own = os.sched_getaffinity(leader.pid)
+        assert len(own) == 1 and os.sched_getaffinity(other.pid) == os.sched_getaffinity(0) == cores - own
+    assert all(os.sched_getaffinity(pid) == cores for pid in (0, leader.pid, other.pid))
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.process_cpu_count() < 2, reason="it needs Linux and two cores")
+def test_a_leader_has_its_own_core_only_during_the_measurement():
+    subprocess.run([sys.executable, "-c", OWN_CORE], cwd=BENCHMARKS, check=True)
 
 
 TABLE = """
