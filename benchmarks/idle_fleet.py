@@ -40,6 +40,7 @@ from zraft.protocol.kinds import Role
 
 TTL = 10
 CLIENTS_PER_PROCESS = 250  # a saturated process would send its requests late and in bursts
+AUTH_RAMP_UPS = 6  # encrypted connections start more slowly, and clients that queue up for that lose their leases
 CHECK_SECONDS = 60
 SETTLE_SECONDS = 2  # after the default ramp-up, renewals and watch requests of 5 s then recur at their steady rates
 COLUMNS = (
@@ -88,6 +89,7 @@ def idling(store: Zraft | Etcd, clients: int, own_keys: bool, ramp_up: float) ->
     """Run the clients during the block, which begins once all are registered."""
     processes = math.ceil(clients / CLIENTS_PER_PROCESS)
     credentials = add_credentials(store)
+    ramp_up *= AUTH_RAMP_UPS if credentials else 1
     with ExitStack() as cleanup:
         fleet = []
         for number in range(processes):
@@ -145,7 +147,9 @@ def setups(fleets: list[str], stores: list[str], against: Path | None) -> Iterat
 @click.command(cls=Benchmark, help=__doc__, context_settings={"show_default": True})
 @rounds_option
 @click.option("--seconds", type=Number(0.1), default=5.0, help="Duration of one measurement.")
-@click.option("--ramp-up", type=Number(0), default=round(TTL / 3, 1), help="Seconds within which the clients start.")
+@click.option(
+    "--ramp-up", type=Number(0), default=round(TTL / 3, 1), help="Seconds for the start, times 6 with credentials."
+)
 @list_option("--clients", click.IntRange(1), (1000,))
 @subset_option("--fleets", "shared-key", "own-keys", "credentials", "gateway")
 @subset_option("--stores", "zraft", "etcd")
