@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from zraft.actors.applier.reads import Reads
-from zraft.actors.applier.watches import Result, Watches
+from zraft.actors.applier.watch_groups import Group, Result
 from zraft.actors.frontend import forwarder
 from zraft.actors.frontend.actor import Frontend
 from zraft.actors.frontend.pending import Request
@@ -248,12 +248,14 @@ def _long_reads(reads: Reads, *_: Any) -> Reached:
     return {"MAX_LONG_READS": bool(reads._queued) and len(reads._running) >= limits.MAX_LONG_READS}
 
 
-@_before(Watches, "_continues_after")
-def _streams(watches: Watches, token: int, result: Result) -> Reached:
-    stream = watches._streams.get(token)
-    if stream is None:
-        return {}
-    return {"STREAM_RESPONSES": stream.left_responses <= 1, "STREAM_BYTES": stream.left_bytes <= len(result.body)}
+@_before(Group, "publish")
+def _streams(group: Group, result: Result, may_continue: bool, timeout_ms: int = -1) -> Reached:
+    streams = group.members.values() if group.are_streams else ()
+    return {
+        "STREAM_RESPONSES": any(each.left_responses <= 1 for each in streams),
+        "STREAM_BYTES": any(each.left_bytes <= len(result.body) for each in streams),
+        "FEED_MS": any(0 < each.until_ms <= timeout_ms for each in streams),
+    }
 
 
 # --- the state machine
