@@ -156,6 +156,7 @@ class RawSession:
                 self.check(permitted, Kind.WATCH, *query)
                 if not permitted:  # a stream that is permitted would have several responses
                     self.check(permitted, Kind.STREAM, *query)
+                    self.check(permitted, Kind.FEED, *query)
 
     def check_isolation_from(self, owner):
         write = (Op.SET, b"app/k", b"v")

@@ -47,6 +47,8 @@ def test_every_kind_of_request_has_a_role():
             "READ_ANY",
             "WATCH_ANY",
             "STREAM_ANY",
+            "FEED",
+            "FEED_ANY",
             "PING",
             "ENDPOINTS",
             "STATUS",

@@ -57,7 +57,7 @@ class Node:
         result = b""
         if kind in COMMAND_KINDS:
             result = self.machine.apply(self.machine.last_applied + 1, 0, body)
-        elif kind in (*READ_KINDS, *SPREAD_KINDS, Kind.WATCH, Kind.STREAM):
+        elif kind in (*READ_KINDS, *SPREAD_KINDS, Kind.WATCH, Kind.STREAM, Kind.FEED):
             result = self.machine.query(body)
         return self.access.audit_response(connection, kind, ResponseStatus.OK, result, 0)
 
@@ -82,7 +82,7 @@ def node():
 
 def test_everything_has_a_row():
     # The ones named here have tests of their own. Every raw frame starts with CLUSTER.
-    named = {*SPREAD_KINDS, Kind.WATCH, Kind.STREAM, Kind.CLUSTER, Kind.FORWARD}
+    named = {*SPREAD_KINDS, Kind.WATCH, Kind.STREAM, Kind.FEED, Kind.CLUSTER, Kind.FORWARD}
     assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, *named} == set(Kind)
     assert {*COMMANDS, Op.OPEN_SESSION, Op.CLOSE_SESSION, Op.BATCH} == set(Op)
     assert set(QUERIES) == set(Query)

@@ -178,7 +178,7 @@ class SlowLink:
         self.revision, self.value = self.revision + 1, value
         for connection in self._connections.values():
             for wire_id, kind in list(connection.held.items()):
-                if kind == RequestKind.STREAM:
+                if kind == RequestKind.FEED:
                     body = pack_partial(self.revision - 1, self._changes(self.revision - 1))
                     self._respond(connection, wire_id, body, ResponseStatus.PARTIAL)
                 elif kind == RequestKind.WATCH:

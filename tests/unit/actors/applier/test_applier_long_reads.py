@@ -130,7 +130,7 @@ def test_a_watcher_does_not_wait_for_the_fan_out_of_another_connection(scene):
     scene.clock.now_ms += 100
     scene.say(entries(1_001, 1_001), entries(1_002, 1_002))
     first = answered(scene)
-    assert LIGHT in first and len(first) == watches.MAX_REQUESTS
+    assert LIGHT in first and len(first) == watches.MAX_GROUPS
     scene.deliver()
     assert [len(decode_result(body)[1]) for _, _, body in scene.responses()] == [2] * (1_001 - len(first))
 

@@ -227,7 +227,7 @@ def test_polls_count_as_watches(fleet):
 
 
 @pytest.mark.slow
-def test_an_idle_poll_takes_no_more_messages_than_a_quiet_watch(fleet):
+def test_an_idle_poll_takes_one_request_for_each_timeout_more_than_a_quiet_watch(fleet):
     scene = fleet.scene
     for name, main in (("poller", fleet.poll), ("watcher", fleet.watch)):
         fleet.start(name, main)
@@ -235,4 +235,4 @@ def test_an_idle_poll_takes_no_more_messages_than_a_quiet_watch(fleet):
     first = [program._core._outbox._last_id for program in fleet.programs]
     scene.run_for(2 * WATCH_MS)
     polled, watched = [program._core._outbox._last_id - id for program, id in zip(fleet.programs, first, strict=True)]
-    assert 2 <= polled <= watched
+    assert polled == watched + 2

@@ -170,7 +170,7 @@ def test_changes_in_an_installed_snapshot_are_delivered(scene):
 
 
 def test_many_watches_are_served_over_several_batches(scene, monkeypatch):
-    monkeypatch.setattr(watches, "MAX_REQUESTS", 10)
+    monkeypatch.setattr(watches, "MAX_GROUPS", 10)
     scene.say(Watch(tuple(watch(token, 7, *one(10)) for token in range(25))))
     assert (len(answers(scene)), scene.applier.wakeup_ms) == (10, scene.clock.now_ms + PAUSE_MS)
     scene.wake()
@@ -239,7 +239,7 @@ def test_a_changes_query_for_a_future_revision_reports_the_current_one(scene):
     scene.clock.now_ms += WATCH_MS
     scene.wake()
     [read] = scene.context.taken_for("consensus")
-    assert read == Read((changes(1, 20, True, False, True, True, None, False),))
+    assert read == Read((changes(1, 20, True, False, True, True, None, True),))
     scene.say(ReadAt(10, read.reads))
     assert answers(scene) == {1: (ResultCode.FUTURE, [], 8)}
 

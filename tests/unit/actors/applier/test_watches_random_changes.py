@@ -83,7 +83,7 @@ class Watcher:
 @pytest.mark.parametrize("seed", sampled(range(25), range(2)))
 def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
     rng = Random(seed)
-    monkeypatch.setattr(module, "MAX_REQUESTS", rng.choice([1, 3, 256]))
+    monkeypatch.setattr(module, "MAX_GROUPS", rng.choice([1, 3, 256]))
     monkeypatch.setattr(module, "PROGRESS_NOTIFY_BYTES", rng.choice([2_000, module.PROGRESS_NOTIFY_BYTES]))
     store, watches = Store(rng), Watches()
     watchers = [Watcher(token, rng) for token in range(12)]

@@ -264,7 +264,7 @@ def results(node):
 @pytest.fixture
 def suspended(node, monkeypatch):
     """A node that has begun to check the range of watch 1."""
-    monkeypatch.setattr("zraft.actors.applier.watches.MAX_REQUESTS", 1)
+    monkeypatch.setattr("zraft.actors.applier.watches.MAX_GROUPS", 1)
     node.scene.responses()
     node.scene.say(Watch((watch(1, node.since),)))
     node.scene.wake()  # its first step has only shown that it is slow
@@ -290,7 +290,7 @@ def test_a_check_starts_again_if_a_snapshot_replaces_the_state(suspended):
 @pytest.mark.parametrize("message", [CancelReads((1,)), Watch((), leader="")], ids=["canceled", "dismissed"])
 def test_a_check_ends_with_its_request(suspended, message):
     suspended.scene.say(message)
-    assert not leftovers(suspended.scene.applier.watches, Watches(), ("*._seen", "*._compacted"))
+    assert not leftovers(suspended.scene.applier.watches, Watches(), ("*._seen", "*._compacted", "*._serial"))
 
 
 def test_a_live_watch_does_not_wait_for_the_checks_of_its_connection_which_end_one_by_one(node):

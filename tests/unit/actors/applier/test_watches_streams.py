@@ -123,7 +123,7 @@ def test_a_stream_that_runs_again_starts_over(scene):
 
 
 def test_a_change_is_encoded_once_however_many_slices_it_takes(scene, monkeypatch):
-    monkeypatch.setattr(watches, "MAX_REQUESTS", 10)
+    monkeypatch.setattr(watches, "MAX_GROUPS", 10)
     scene.say(Watch(tuple(watch(token, 7, *ALL) for token in range(25))))
     scene.wake()
     assert len({id(body) for _, _, body in scene.responses()}) == 1

@@ -4,9 +4,9 @@ import pytest
 
 from tests.unit.actors.frontend_harness import CLUSTER, DONE, INVALID, OK, PING, READ, FrontendHarness
 from zraft.actors.frontend.actor import APPLIER_WORKS_MS, SWEEP_INTERVAL_MS
-from zraft.actors.frontend.crowds import CROWD, LASTING_CROWD, READS_LAST_MS, Crowds
+from zraft.actors.frontend.crowds import COUNT_MS, CROWD, EVENTS, LASTING_CROWD, LASTING_EVENTS, READS_LAST_MS, Crowds
 from zraft.messages import Endpoints, LeaderChanged, Responses
-from zraft.protocol.codec import Query, encode_query
+from zraft.protocol.codec import Query, ResultCode, encode_query, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.spreading import follower_may_serve
@@ -17,16 +17,24 @@ from zraft.protocol.wire.clients import (
     WHAT_IS_PENDING,
     ResponseStatus,
     cluster_text,
+    pack_partial,
     unpack_ids,
 )
 
 HEADING = 0, CLUSTER, cluster_text(7).encode()
 GET = encode_query(Query.GET, b"k")
 STREAM, PARTIAL = RequestKind.STREAM, ResponseStatus.PARTIAL
+PROGRESS = pack_partial(1, encode_result(ResultCode.OK, (), 2))
+CHANGE = pack_partial(1, encode_result(ResultCode.OK, ((b"", b"", 2, 1, 1),), 2))
 
 
-def respond_to_all(scene, status):
-    scene.say("applier", Responses(tuple((token, status, DONE) for token in scene.actor.pending.by_token)))
+def respond_to_all(scene, status, body=DONE):
+    scene.say("applier", Responses(tuple((token, status, body) for token in scene.actor.pending.by_token)))
+
+
+def wake_all(scene, times=EVENTS // CROWD + 2, body=CHANGE):
+    for _ in range(times):
+        scene.say("applier", Responses(((tuple(scene.actor.pending.by_token), PARTIAL, body),)))
 
 
 def leader():
@@ -43,7 +51,7 @@ def test_the_advice_joins_the_response_to_a_frame_that_names_the_cluster(kind, s
         scene.ask((1, kind, GET), client=b"other %d" % number)
     scene.ask((1, kind, GET), client=b"plain")
     if kind == STREAM:
-        respond_to_all(scene, PARTIAL)
+        wake_all(scene, EVENTS // others + 2)
     scene.port.sent.clear()
     scene.ask(HEADING, (1, kind, GET))
     assert not scene.port.sent
@@ -53,21 +61,55 @@ def test_the_advice_joins_the_response_to_a_frame_that_names_the_cluster(kind, s
 
 
 @pytest.mark.parametrize(("waited_ms", "is_crowd"), [(0, True), (WATCH_MS, False)])
-def test_watchers_are_a_crowd_only_if_they_are_woken(waited_ms, is_crowd):
+def test_watchers_are_a_crowd_only_if_they_are_woken(waited_ms, is_crowd, monkeypatch):
     scene = leader()
+    monkeypatch.setattr("zraft.actors.frontend.crowds.EVENTS", CROWD)
     for number in range(2 * CROWD):
-        scene.ask((1, RequestKind.WATCH, GET), client=b"other %d" % number)
+        scene.ask((1, RequestKind.WATCH, GET), (2, RequestKind.WATCH, GET), client=b"other %d" % number)
     assert not scene.actor.crowds.advice
     scene.context.clock.now_ms += waited_ms
     respond_to_all(scene, OK)
     assert bool(scene.actor.crowds.advice) == is_crowd
 
 
+@pytest.mark.parametrize(("body", "is_crowd"), [(CHANGE, True), (PROGRESS, False)], ids=["changes", "progress"])
+def test_the_client_of_a_feed_is_advised_every_few_seconds_without_sending_anything(body, is_crowd):
+    scene, counts = leader(), []
+    for number in range(CROWD):
+        scene.ask((1, STREAM, GET), client=b"other %d" % number)
+    scene.ask(HEADING, (1, RequestKind.FEED, GET))
+    for pause_ms in (10 * WATCH_MS, WATCH_MS // 2, WATCH_MS // 2):
+        scene.context.clock.now_ms += pause_ms
+        scene.frames()
+        wake_all(scene, body=body)
+        counts.append(scene.answers().count((0, OK, bytes([CROWD_OF_WATCHES]))))
+    assert counts == [is_crowd, 0, is_crowd]
+
+
+@pytest.mark.parametrize(
+    ("connections", "changes", "pause_ms", "is_leader", "is_crowd"),
+    [
+        (10 * EVENTS, 1, 0, True, False),
+        (10 * EVENTS, 5, COUNT_MS, True, False),
+        (EVENTS, 2, COUNT_MS - 1, True, True),
+        (EVENTS - 1, 2, 0, True, False),
+        (LASTING_EVENTS, 2, 0, False, True),
+        (LASTING_EVENTS - 1, 2, 0, False, False),
+    ],
+)
+def test_a_crowd_of_watches_is_a_rate_of_events(connections, changes, pause_ms, is_leader, is_crowd):
+    crowds = Crowds()
+    for step in range(changes):
+        crowds.woken += range(connections)
+        crowds.measure(0, 0, is_leader, 1 + step * pause_ms)
+    assert bool(crowds.advice) == is_crowd
+
+
 def test_a_connection_is_advised_once_between_two_sweeps():
     scene, counts = leader(), []
     for number in range(CROWD):
         scene.ask((1, STREAM, GET), client=b"other %d" % number)
-    respond_to_all(scene, PARTIAL)
+    wake_all(scene)
     for pause_ms in (0, 0, SWEEP_INTERVAL_MS):
         scene.context.clock.now_ms += pause_ms
         scene.ask(HEADING, (1, PING, b""))

@@ -39,13 +39,13 @@ def test_the_limit_classes_and_receivers_are_those_of_the_released_versions():
         return " ".join(sorted(kind.name for kind in set(RequestKind) - SPREAD_KINDS if condition(kind)))
 
     assert names(lambda kind: kind.limit is LimitClass.CONTROL) == "CHAOS MEMBERS QUOTA STATUS TRANSFER"
-    assert names(lambda kind: kind.limit is LimitClass.WATCH) == "STREAM WATCH"
+    assert names(lambda kind: kind.limit is LimitClass.WATCH) == "FEED STREAM WATCH"
     assert names(lambda kind: kind.limit is LimitClass.NONE) == "BACKUP_SAVED CLUSTER ENDPOINTS FORWARD PING"
     assert (
         names(lambda kind: "applier" in kind.receivers)
-        == "COMMAND COMPACT QUOTA READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
+        == "COMMAND COMPACT FEED QUOTA READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
     )
-    assert names(lambda kind: kind.uses_keys) == "COMMAND READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
+    assert names(lambda kind: kind.uses_keys) == "COMMAND FEED READ READ_HERE READ_IN_TERM STREAM WATCH WRITE"
 
 
 @pytest.mark.parametrize("kind", ANY_NODE)

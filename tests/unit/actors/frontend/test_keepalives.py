@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.actors import simulated
 from tests.unit.actors.frontend_harness import OK, PARTIAL, PING, READ, STREAM, WATCH, A, B, FrontendHarness
-from zraft.actors.frontend.keepalives import GROUP_MS
+from zraft.actors.frontend.keepalives import GROUP_MS, MAX_GROUP, STAGGER_MS, Keepalives
 from zraft.client import requests
 from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS
 from zraft.messages import CancelReads, Responses
@@ -44,7 +44,7 @@ def test_each_silence_ends_well_before_the_client_would_ping(kind, start_ms):
     times = [frontend.context.now_ms()] + [at for at, _ in wait(frontend, 4_000)]
     assert len(times) == 5
     for sooner, later in pairwise(times):
-        assert 800 <= later - sooner <= 1000 * PING_WATCHED_AFTER_SECONDS - 100
+        assert KEEPALIVE_MS - GROUP_MS < later - sooner <= 1000 * PING_WATCHED_AFTER_SECONDS - 100
 
 
 def test_frames_that_are_due_at_similar_times_leave_together():
@@ -57,8 +57,19 @@ def test_frames_that_are_due_at_similar_times_leave_together():
     assert (first, second, second_ms) == (A, B, first_ms)
 
 
+def test_a_large_fleet_is_divided_into_groups_that_are_never_late():
+    keepalives, fleet = Keepalives(), [b"%d" % number for number in range(3 * MAX_GROUP + 1)]
+    for connection in fleet:
+        keepalives.subscribe(connection, 0)
+    keepalives.take_due(fleet, set(fleet), GROUP_MS)  # as after an event for all
+    sent = [(keepalives.next_ms, len(keepalives.take_due((), set(fleet), keepalives.next_ms))) for _ in range(8)]
+    first = [(GROUP_MS + KEEPALIVE_MS - step * STAGGER_MS, MAX_GROUP if step < 3 else 1) for step in (3, 2, 1, 0)]
+    assert sent == first + [(at + KEEPALIVE_MS, count) for at, count in first]
+
+
 def test_a_response_postpones_only_its_own_connections_frame():
     frontend = FrontendHarness()
+    wait(frontend, -frontend.context.now_ms() % GROUP_MS)
     token = subscribe(frontend, A, STREAM)
     subscribe(frontend, B)
     wait(frontend, 500)

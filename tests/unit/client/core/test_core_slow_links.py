@@ -10,7 +10,6 @@ from zraft.client import requests
 from zraft.client.core.core import MAX_OPEN_SECONDS
 from zraft.client.core.link import Link
 from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
-from zraft.client.core.streams import POLLS_BEFORE_STREAMING
 from zraft.client.watch import WatchReader, select
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
@@ -83,7 +82,7 @@ LOADS = {
     "3 writes": lambda link: writes(link, 3),
     "200 writes": lambda link: writes(link, 200),
     "a watch": change,
-    "a busy watch": lambda link: change(link, POLLS_BEFORE_STREAMING),
+    "a busy watch": lambda link: change(link, 2),
     "a watch behind a write": change_after_an_upload,
 }
 

@@ -14,6 +14,7 @@ from zraft.client.core import spread
 from zraft.client.core.renewals import GuardedKey, KeptLease
 from zraft.client.core.spread import READS_SECONDS
 from zraft.errors import FutureRevision
+from zraft.flow import limits
 from zraft.messages import AccessDigest, StopRequest
 from zraft.protocol.codec import Query, encode_query
 from zraft.protocol.kinds import RequestKind
@@ -34,7 +35,8 @@ def busy_scene(**options):
 
 @pytest.fixture
 def small_crowds(monkeypatch):
-    monkeypatch.setattr(crowds, "CROWD", 6)
+    for name, value in (("CROWD", 6), ("EVENTS", 60), ("LASTING_EVENTS", 6)):
+        monkeypatch.setattr(crowds, name, value)
     for module in (crowds, frontend):
         monkeypatch.setattr(module, "LASTING_CROWD", 2)
 
@@ -58,7 +60,7 @@ def test_the_watcher_of_a_busy_key_does_not_wait_for_the_pause_between_polls():
     watcher.durations.clear()
     scene.run_for(400)
     times = actor(scene.home_of(watcher), "frontend").pending.times
-    assert {status for kind, status in times if kind is RequestKind.STREAM_ANY} == {0} and scene.has_all_events(watcher)
+    assert {status for kind, status in times if kind is RequestKind.FEED_ANY} == {0} and scene.has_all_events(watcher)
     assert 1_000 * mean(watcher.durations) < POLL_PAUSE_MS / 4
 
 
@@ -206,6 +208,46 @@ def test_a_crowd_of_watchers_spreads_except_those_that_write(small_crowds):
     homes = [scene.home_of(each) for each in watchers]
     assert not any(homes[:4]) and set(homes[4:]) >= set(scene.followers)
     assert sum(map(spread_watches, scene.followers)) >= 3 and all(map(scene.has_all_events, watchers))
+
+
+def test_feeds_return_to_the_leader_when_their_client_writes_and_when_the_crowd_ends(small_crowds, monkeypatch):
+    scene = SpreadScene()
+    scene.write_every(60)
+    watchers = [scene.watcher(forced=False) for _ in range(12)]
+    scene.run_for(1_500)
+    before = sum(map(spread_watches, scene.followers))
+    next(filter(scene.home_of, watchers))._call(requests.set_key("other", "v"), lambda: None)
+    scene.run_for(100)
+    assert sum(map(spread_watches, scene.followers)) == before - 1 > 0
+    for module, name in ((limits, "STREAM_RESPONSES"), (crowds, "EVENTS"), (crowds, "LASTING_EVENTS")):
+        monkeypatch.setattr(module, name, 10**6)
+    scene.run_until(lambda: not any(map(spread_watches, scene.followers)), 25_000)
+    assert all(map(scene.has_all_events, watchers))
+
+
+def test_a_compaction_does_not_end_a_watch_whose_follower_has_frozen():
+    scene = SpreadScene()
+    watcher = scene.watcher()
+    revisions = [scene.call(requests.set_key("k", "1"))]
+    scene.run_until(lambda: any(map(spread_watches, scene.followers)))
+    FAULTS["freeze"](scene, scene.home_of(watcher))
+    revisions += [scene.call(requests.set_key("k", value)) for value in "234"]
+    scene.call(requests.compact_history(revisions[-1]))
+    scene.run_for(2_000)
+    assert (watcher.watch_reader.subscription.error, watcher.revisions) == (None, revisions)
+
+
+def test_a_follower_that_has_stalled_before_keeps_a_read_no_longer():
+    scene = SpreadScene()
+    reader = scene.reader(1_000)
+    scene.run_until(lambda: scene.home_of(reader))
+    follower = scene.home_of(reader)
+    process_of(follower).paused_until_us = scene.cluster.scheduler.now_us + 2_500_000
+    scene.run_for(2_600)
+    scene.run_until(lambda: scene.home_of(reader) is follower)
+    FAULTS["freeze"](scene, follower)
+    scene.run_for(5_000)
+    assert reader.longest < 0.5
 
 
 @pytest.mark.parametrize("is_contender", [False, True])

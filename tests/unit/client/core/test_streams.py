@@ -5,17 +5,17 @@ Safety rule: every-change-once.
 
 import pytest
 
-from tests.unit.client.scripted_cluster import NOT_LEADER, B, Script, ok
-from zraft.client.core.streams import POLLS_AFTER_REJECTION, POLLS_BEFORE_STREAMING
+from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, Script, ok
+from zraft.client.core.link import WATCH_SECONDS
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import MAX_BATCH_BYTES, WatchReader, select
-from zraft.errors import Compacted, PermissionDenied
+from zraft.errors import Compacted, PermissionDenied, Unavailable
 from zraft.protocol.codec import ResultCode, decode_query, encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails
-from zraft.protocol.wire.clients import ResponseStatus, pack_partial
+from zraft.protocol.wire.clients import ResponseStatus, pack_partial, pack_responses
 
-WATCH, STREAM, READ = RequestKind.WATCH, RequestKind.STREAM, RequestKind.READ
+FEED, STREAM, READ = RequestKind.FEED, RequestKind.STREAM, RequestKind.READ
 
 
 @pytest.fixture
@@ -47,15 +47,12 @@ def read(reader):
 
 
 def streaming(script):
-    """Return a watch that has read revisions up to 10, and its pending STREAM request."""
-    reader = watch(script, 10 - POLLS_BEFORE_STREAMING)
-    for revision in range(11 - POLLS_BEFORE_STREAMING, 11):
-        attempt = script.next_attempt()
-        assert asked(attempt) == (WATCH, revision - 1)
-        script.response(attempt, body=changes(revision))
-        assert read(reader) == [revision]
+    """Return a watch that has read revisions up to 10, and its pending request."""
+    reader = watch(script, 9)
+    first = script.next_attempt()
+    script.response(first, body=changes(10))
     attempt = script.next_attempt()
-    assert asked(attempt) == (STREAM, 10)
+    assert (asked(first), read(reader), asked(attempt)) == ((FEED, 9), [10], (FEED, 10))
     return reader, attempt
 
 
@@ -65,7 +62,7 @@ def test_one_request_yields_many_responses_and_the_next_continues_after_them(scr
     partial(script, attempt, 11, 13, 14)
     assert (read(reader), reader.revision, script.sent()) == ([11, 13, 14], 14, [])
     script.response(attempt, body=ok([], 10))
-    assert (asked(script.next_attempt()), read(reader), reader.revision) == ((STREAM, 14), [], 14)
+    assert (asked(script.next_attempt()), read(reader), reader.revision) == ((FEED, 14), [], 14)
 
 
 def test_a_mere_batch_needs_no_iteration_of_the_loop(script):
@@ -97,33 +94,51 @@ def test_other_frames_of_a_stream_do(script, case):
     assert script.reply_all(frame)
 
 
-def test_an_idle_watch_keeps_polling(script):
-    reader = watch(script, 5)
+def test_an_idle_watch_needs_no_further_request(script):
+    reader, attempt = watch(script, 5), script.next_attempt()
     for revision in range(5, 15):
-        attempt = script.next_attempt()
-        assert asked(attempt) == (WATCH, revision)
-        script.response(attempt, body=ok([], revision + 1))
+        for _ in range(int(2 * WATCH_SECONDS)):
+            assert script.sent(after=0.499) == []
+            script.core.on_frame(A, pack_responses(1, ()), script.now)
+        script.response(attempt, ResponseStatus.PARTIAL, pack_partial(revision, ok([], revision + 1)))
+    assert (script.pings, script.questions) == (0, [])
     assert (reader.next_batch(), reader.next_batch()) == (ChangeBatch([], 15), None), "only the latest is kept"
+
+
+def test_a_feed_is_overdue_a_second_after_its_next_response_was_due(script):
+    _, attempt = streaming(script)
+    script.now += 4
+    partial(script, attempt, 10, 11)
+    began = script.now
+    while not (attempts := script.sent(after=0.1)):
+        script.sign_of_life(A)
+    assert WATCH_SECONDS + 1 <= script.now - began < WATCH_SECONDS + 1.5 and attempts
+
+
+def test_a_closed_watch_is_ended_at_the_node_until_that_has_worked(script):
+    reader, attempt = streaming(script)
+    script.core.streams.remove(reader.subscription)
+    assert (script.sent(), script.ended) == ([], [(A, attempt.id)])
+    assert partial(script, attempt, 10, 11)
+    assert (script.sent(), script.ended) == ([], [(A, attempt.id)] * 2)
 
 
 def test_a_lost_response_is_requested_again(script):
     reader, attempt = streaming(script)
     partial(script, attempt, 11, 12)
     again = script.next_attempt()
-    assert (asked(again), read(reader)) == ((STREAM, 10), [])
+    assert (asked(again), read(reader)) == ((FEED, 10), [])
     partial(script, attempt, 12, 13)
     partial(script, again, 10, 11, 12, 13)
     assert (read(reader), script.sent()) == ([11, 12, 13], [])
 
 
 @pytest.mark.parametrize("result", ["partial", "final", "compacted"])
-def test_a_stream_that_is_retried_from_its_first_revision_repeats_nothing(script, result):
+def test_a_stream_that_starts_again_from_its_first_revision_repeats_nothing(script, result):
+    """A node does that if a response has found no room."""
     reader, attempt = streaming(script)
     partial(script, attempt, 10, 11)
-    script.response(attempt, NOT_LEADER, B.encode())
-    script.response(script.next_attempt(), body=ok(None, 12))
-    retry = script.next_attempt()
-    assert (retry.endpoint, asked(retry)) == (B, (STREAM, 10))
+    retry = attempt
     if result == "partial":
         partial(script, retry, 10, 11, 12)
     elif result == "final":
@@ -134,22 +149,54 @@ def test_a_stream_that_is_retried_from_its_first_revision_repeats_nothing(script
     assert (read(reader), reader.subscription.has_ended) == ([11, 12], False)
 
 
+def test_a_retry_continues_from_the_latest_response_and_survives_a_compaction(script):
+    reader, first = watch(script, 10), script.next_attempt()
+    partial(script, first, 10, 11)
+    script.response(first, NOT_LEADER, B.encode())
+    script.response(script.next_attempt(), body=ok(None, 12))
+    retry = script.next_attempt()
+    assert (retry.endpoint, asked(retry)) == (B, (FEED, 11))
+    assert [decode_query(each.body)[1][-1].established for each in (first, retry)] == [False, True]
+    partial(script, retry, 11, 12)
+    assert read(reader) == [11, 12]
+
+
+def test_a_feed_that_works_frees_the_link_on_which_it_was_lost(script):
+    reader, _ = streaming(script)
+    lost = script.core._route.target
+    script.core._failover.reroute(lost)
+    retry = script.next_attempt()
+    assert lost.lost
+    partial(script, retry, 10, 11)
+    assert (read(reader), lost.lost) == ([11], {})
+
+
 @pytest.mark.parametrize(
     ("status", "text"),
     [
-        (ResponseStatus.INVALID, b"no request of kind 18 in this version"),
+        (ResponseStatus.INVALID, b"no request of kind 24 in this version"),
         (ResponseStatus.FORBIDDEN, b"this needs the role admin; shop has the role read"),
     ],
 )
-def test_a_node_that_rejects_streams_is_polled_and_asked_again_later(script, status, text):
+def test_a_node_that_rejects_a_feed_gets_streams_until_it_restarts(script, status, text):
     reader, attempt = streaming(script)
     script.response(attempt, status, text)
-    for revision in range(10, 10 + POLLS_AFTER_REJECTION):
-        attempt = script.next_attempt()
-        assert asked(attempt) == (WATCH, revision)
-        script.response(attempt, body=changes(revision + 1))
-    assert script.next_attempt().kind == STREAM
-    assert read(reader) == list(range(11, 11 + POLLS_AFTER_REJECTION))
+    stream, other = script.next_attempt(), watch(script, 5, "other")
+    unwanted = script.next_attempt()
+    assert (asked(stream), asked(unwanted)) == ((STREAM, 10), (STREAM, 5))
+    script.core.streams.remove(other.subscription)
+    partial(script, unwanted, 5, 11)
+    partial(script, stream, 10, 11)
+    assert (read(reader), script.sent(), script.ended) == ([11], [], [])
+    script.frontend_id[A] += 10
+    script.sign_of_life(A)
+    assert asked(script.next_attempt()) == (FEED, 11)
+
+
+def test_a_denied_feed_is_not_sent_again(script):
+    reader, attempt = streaming(script)
+    script.response(attempt, ResponseStatus.FORBIDDEN, b"permission denied: shop may not read k")
+    assert (type(reader.subscription.error), script.sent()) == (PermissionDenied, [])
 
 
 def test_revoked_credentials_end_a_stream_at_once(script):
@@ -208,7 +255,7 @@ def test_a_watch_that_is_not_read_stops_at_its_limit_and_does_not_hold_up_the_ot
     assert (slow.subscription.has_ended, slow.subscription.error, read(slow)) == (True, None, [1, 2])
     slow.subscription = slow.renew()
     script.core.streams.add(slow.subscription)
-    [catching_up] = [attempt for attempt in script.sent() if asked(attempt) == (WATCH, 2)]
+    [catching_up] = [attempt for attempt in script.sent() if asked(attempt) == (FEED, 2)]
     script.response(catching_up, body=changes(3, 4, 5, 6))
     assert (read(slow), read(fast)) == ([3, 4, 5, 6], [6])
 
@@ -232,7 +279,7 @@ def test_a_progress_response_that_another_has_overtaken_repeats_nothing(script):
 def test_a_malformed_partial_response_is_not_delivered(script):
     reader, attempt = streaming(script)
     script.response(attempt, ResponseStatus.PARTIAL, pack_partial(10, b"\xc1"))
-    assert (asked(script.next_attempt()), read(reader)) == ((WATCH, 10), [])
+    assert (type(reader.subscription.error), read(reader)) == (Unavailable, [])
 
 
 def test_a_progress_response_leaves_the_pending_request_alone(script):
