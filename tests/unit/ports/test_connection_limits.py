@@ -110,16 +110,16 @@ def test_idle_clients_give_way_only_to_a_rejected_one(scene, monkeypatch):
 
 def test_a_client_is_idle_only_after_a_long_time_without_frames():
     class Connection:
-        address, frames_read = "here", 0
+        address, frames_read, bytes_queued = "here", 0, 0
 
-    busy, idle, late = connections = [Connection() for _ in range(3)]
-    port = slots.Slots(2, lambda connection: True)
+    busy, watcher, idle, late = connections = [Connection() for _ in range(4)]
+    port = slots.Slots(3, lambda connection: True)
     for connection in connections:
         port.add(connection)
         port.on_first_frame(connection, True)
     assert port.rejected == {late}
     assert list(port.find_idle(100)) == []
-    busy.frames_read = late.frames_read = 1
+    busy.frames_read = watcher.bytes_queued = late.frames_read = 1
     assert list(port.find_idle(100 + slots.IDLE_SECONDS - 1)) == []
     assert list(port.find_idle(100 + slots.IDLE_SECONDS)) == [idle]
 

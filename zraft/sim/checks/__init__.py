@@ -19,7 +19,7 @@ that started later, if the cluster was at feature level 6 when it started.
 
 In half of the seeds without a profile, clients send their reads and watches to followers and learners, and often read
 a key just after writing it. Further clients only watch. The same checks apply, and a follower that lags must give its
-clients back.
+clients back. In a fifth of the seeds, a fleet of clients watches one key.
 
 In a third of the seeds without a profile, clients also send stale reads to random nodes. Each result must equal the
 committed state at the revision that it reports. In all seeds, a restarted node may offer only a recent state to them.

@@ -29,9 +29,10 @@ from zraft.messages import (
     Tunneled,
     TunnelPacket,
 )
+from zraft.protocol.codec import Query, encode_query
 from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.kinds import Role
-from zraft.protocol.wire.clients import LEADER_ONLY, WHAT_IS_PENDING, cluster_text, pack_ids
+from zraft.protocol.wire.clients import END_WATCH, LEADER_ONLY, WHAT_IS_PENDING, cluster_text, pack_ids
 from zraft.protocol.wire.clients import ResponseStatus as Status
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer
 
@@ -118,6 +119,15 @@ def test_the_leader_says_which_forwarded_requests_are_pending(pair):
     pair.ask((3, Kind.PING, WHAT_IS_PENDING))
     pair.wait(50)
     assert pair.follower.answers(A) == [(3, Status.OK, pack_ids([1]))]
+
+
+def test_the_end_of_a_watch_reaches_both_nodes(pair):
+    pair.ask((1, Kind.FEED, b"q"))
+    pair.follower.ask((2, Kind.FEED_ANY, encode_query(Query.WATCH, 0, b"", None)))
+    pair.ask(*((0, Kind.PING, END_WATCH + each.to_bytes(8)) for each in (1, 2)))
+    pair.wait(50)
+    for node in (pair.leader, pair.follower):
+        assert [each.is_wanted for each in node.actor.pending.by_token.values()] == [False]
 
 
 def test_a_request_is_forwarded_only_on_demand_and_in_its_own_cluster(pair):

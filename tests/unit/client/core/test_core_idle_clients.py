@@ -9,6 +9,7 @@ from tests.unit.client.two_clusters import Clusters
 from zraft.client import requests
 from zraft.client.core.failover import SILENT_LEADER_SECONDS
 from zraft.client.core.link import PING_AFTER_SECONDS, PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS
+from zraft.client.core.renewals import KeptLease
 from zraft.client.core.request_types import READ_ANYTHING
 from zraft.errors import Unavailable
 from zraft.flow.tcp_progress import Progress
@@ -124,6 +125,35 @@ def test_a_keepalive_for_a_canceled_watch_is_harmless(script):
     script.sent()
     script.core.cancel(outcome.call)
     assert (keep_alive(script, 2), script.pings) == ([], 0)
+
+
+@pytest.mark.parametrize(("ttl", "keepalives"), [(10, 3), (4.5, 1), (30, 11)])
+def test_a_renewal_that_is_due_before_the_next_keepalive_leaves_with_this_one(script, ttl, keepalives):
+    script.core.leases.add(KeptLease(1, ttl, script.now + ttl + 0.1, lambda: None))
+    for count in range(1, keepalives + 1):
+        if count % 4 == 1:  # before a long poll is overdue
+            for call in list(script.core._route.target.watches.values()):
+                script.core.cancel(call)
+            watch(script)
+        sent = keep_alive(script, 1)
+        assert [attempt.kind for attempt in sent] == [RequestKind.COMMAND] * (count == keepalives)
+        assert all(call.sent_at == script.now for call in script.core._route.target.pending.values())
+
+
+def test_a_renewal_moves_by_half_its_interval_at_most(script):
+    watch(script)
+    script.core.leases.add(KeptLease(1, 5.6, script.now + 5.6, lambda: None))
+    assert keep_alive(script, 1) == []
+
+
+def test_a_discovery_that_is_nearly_due_leaves_with_a_keepalive(script):
+    script.sent(after=5)
+    watch(script)
+    script.asked.clear()
+    keep_alive(script, 1)
+    assert script.asked == []
+    keep_alive(script, 1)
+    assert len(script.asked) == 1
 
 
 # ---- the check of the other endpoints ------------------------------------------------------------------------------
