@@ -11,10 +11,11 @@ from tests.unit.etcd.raw_client import framed, until
 from tests.unit.etcd.watch_client import Stream, watching
 from zraft.auth.passwords import PasswordHash
 from zraft.errors import PermissionDenied
-from zraft.etcd import batches, feeds, load, watches
+from zraft.etcd import batches, feeds, load, renewals, watches
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
 from zraft.etcd.transport.http2 import Http2Connection
+from zraft.flow.limits import MIN_RENEWERS
 
 
 class Delayed:
@@ -73,6 +74,29 @@ async def test_a_renewal_never_shares_a_write_from_before_its_arrival(client, ap
     await settle()
     writes.released.set()
     assert [each.TTL for each in await responses] == [60, 0]
+
+
+@pytest.mark.parametrize(
+    ("streams", "pause_seconds", "held"), [(20, 3, 20 - MIN_RENEWERS), (MIN_RENEWERS, 3, 0), (20, 0.5, 0)]
+)
+@with_api
+async def test_only_the_regular_renewals_of_many_streams_wait(client, api, monkeypatch, streams, pause_seconds, held):
+    await client.grant_lease(60, 1)
+    writes, fleet = Delayed(client, "renew_lease"), [Stream(api, path="lease/keepalive") for _ in range(streams)]
+    writes.released.set()
+    monkeypatch.setattr(renewals, "time", lambda: 0.0)
+    monkeypatch.setattr("zraft.flow.limits.MAX_RENEWAL_DELAY_MS", 600_000)
+    for now, expected in ((100, 0), (100 + pause_seconds, held)):
+        monkeypatch.setattr(renewals, "monotonic", lambda now=now: now)
+        writes.calls.clear()
+        for stream in fleet:
+            stream.send(ID=1)
+        responses = asyncio.gather(*(stream.next() for stream in fleet))
+        await settle()
+        assert streams - len(writes.calls) == expected
+        if expected:
+            api._pace._due.set()
+        assert [each.TTL for each in await responses] == [60] * streams
 
 
 @with_api

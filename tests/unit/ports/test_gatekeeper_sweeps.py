@@ -66,8 +66,8 @@ def test_all_connections_are_sampled_only_after_growth_or_a_while():
 
 @needs_counters
 def test_a_reader_is_checked_for_a_stall_only_twice_after_much_output(scene):
-    client = scene.client()
-    connection = scene.port._guard.by_identity[scene.sender_of(client)]
+    scene.sender_of(scene.client())
+    [connection] = scene.port._guard.by_identity.values()
     with scene.port._guard._lock:  # so that no sweep interferes
         assert not connection.may_have_backlog
         connection.bytes_queued += SMALL_QUEUE_BYTES + 1

@@ -123,11 +123,11 @@ def test_the_leader_says_which_forwarded_requests_are_pending(pair):
 
 def test_the_end_of_a_watch_reaches_both_nodes(pair):
     pair.ask((1, Kind.FEED, b"q"))
-    pair.follower.ask((2, Kind.FEED_ANY, encode_query(Query.WATCH, 0, b"", None)))
+    pair.carry(pair.follower, pair.follower.ask((2, Kind.FEED_ANY, encode_query(Query.WATCH, 0, b"", None)), client=A))
     pair.ask(*((0, Kind.PING, END_WATCH + each.to_bytes(8)) for each in (1, 2)))
     pair.wait(50)
     for node in (pair.leader, pair.follower):
-        assert [each.is_wanted for each in node.actor.pending.by_token.values()] == [False]
+        assert [each.is_wanted for each in node.actor.pending.by_token.values() if each.kind.is_watch] == [False]
 
 
 def test_a_request_is_forwarded_only_on_demand_and_in_its_own_cluster(pair):

@@ -7,6 +7,7 @@ import pytest
 from tests.simulation.leader_faults import FAULTS
 from tests.unit.actors.simulated import actor, process_of
 from tests.unit.client.core.spread_scene import GET, SpreadScene, spread_reads, spread_watches
+from zraft.actors.applier import watches
 from zraft.actors.frontend import actor as frontend
 from zraft.actors.frontend import crowds
 from zraft.client import requests
@@ -14,7 +15,6 @@ from zraft.client.core import spread
 from zraft.client.core.renewals import GuardedKey, KeptLease
 from zraft.client.core.spread import READS_SECONDS
 from zraft.errors import FutureRevision
-from zraft.flow import limits
 from zraft.messages import AccessDigest, StopRequest
 from zraft.protocol.codec import Query, encode_query
 from zraft.protocol.kinds import RequestKind
@@ -211,17 +211,20 @@ def test_a_crowd_of_watchers_spreads_except_those_that_write(small_crowds):
 
 
 def test_feeds_return_to_the_leader_when_their_client_writes_and_when_the_crowd_ends(small_crowds, monkeypatch):
+    for module, name in ((watches, "WATCH_MS"), (crowds, "WATCH_MS"), (crowds, "WATCHES_LAST_MS")):
+        monkeypatch.setattr(module, name, 1_000)
+    monkeypatch.setattr(spread, "WATCHES_SECONDS", 2.5)
     scene = SpreadScene()
-    scene.write_every(60)
+    scene.write_every(100)
     watchers = [scene.watcher(forced=False) for _ in range(12)]
     scene.run_for(1_500)
     before = sum(map(spread_watches, scene.followers))
     next(filter(scene.home_of, watchers))._call(requests.set_key("other", "v"), lambda: None)
     scene.run_for(100)
     assert sum(map(spread_watches, scene.followers)) == before - 1 > 0
-    for module, name in ((limits, "STREAM_RESPONSES"), (crowds, "EVENTS"), (crowds, "LASTING_EVENTS")):
-        monkeypatch.setattr(module, name, 10**6)
-    scene.run_until(lambda: not any(map(spread_watches, scene.followers)), 25_000)
+    for name in ("EVENTS", "LASTING_EVENTS"):
+        monkeypatch.setattr(crowds, name, 10**6)
+    scene.run_until(lambda: not any(map(spread_watches, scene.followers)), 5_000)
     assert all(map(scene.has_all_events, watchers))
 
 
