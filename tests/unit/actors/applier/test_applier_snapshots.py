@@ -10,7 +10,7 @@ from tests.unit.actors.applier_harness import OK, REFUSED, ApplierHarness, comma
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import snapshot_policy, snapshot_taker
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
-from zraft.actors.applier.snapshot_taker import MAX_GROUPS
+from zraft.actors.applier.snapshot_taker import MAX_REQUESTS
 from zraft.actors.applier.state_transfer import PIECE_BYTES, WINDOW_BYTES
 from zraft.errors import ImpossibleState
 from zraft.messages import Apply, Entry, EntryKind, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot
@@ -455,9 +455,9 @@ def test_a_request_newer_than_the_snapshot_in_progress_triggers_another(scene):
 
 
 def test_pending_snapshot_requests_are_bounded(scene):
-    scene.say(*(TakeSnapshot(token, 1 << 60) for token in range(MAX_GROUPS + 3)), sender="frontend")
+    scene.say(*(TakeSnapshot(token, 1 << 60) for token in range(MAX_REQUESTS + 3)), sender="frontend")
     assert [(token, status) for token, status, _ in scene.responses()] == [(0, REFUSED), (1, REFUSED), (2, REFUSED)]
-    assert len(scene.applier.taker.requests) == MAX_GROUPS
+    assert len(scene.applier.taker.requests) == MAX_REQUESTS
 
 
 def test_a_frontend_restart_drops_pending_snapshot_requests(scene):
