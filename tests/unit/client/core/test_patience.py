@@ -5,6 +5,7 @@ import pytest
 from tests.unit.client.busy_leader import GET, PUT, WATCH, BusyLeader
 from tests.unit.client.scripted_cluster import A, B, C, Script
 from zraft.client.core import failover, patience
+from zraft.client.core.home import PROBE
 from zraft.client.core.link import PING_AFTER_SECONDS, WATCH_SECONDS
 from zraft.client.core.patience import HALF_LIFE_SECONDS, MAX_PATIENCE_SECONDS, Patience
 from zraft.protocol.kinds import RequestKind
@@ -145,3 +146,15 @@ def test_patience_is_limited_and_fades_without_responses():
     assert learned.seconds_at(100.0) == MAX_PATIENCE_SECONDS
     assert learned.seconds_at(100.0 + HALF_LIFE_SECONDS) == MAX_PATIENCE_SECONDS / 2
     assert learned.seconds_at(100.0 + 8 * HALF_LIFE_SECONDS) == 0
+
+
+@pytest.mark.parametrize(("endpoint", "seconds", "is_patient"), [(B, 0.3, True), (B, 1.2, False), (A, 1.2, True)])
+def test_a_slow_follower_gains_patience_but_one_that_has_stalled_does_not(endpoint, seconds, is_patient):
+    script = Script().with_session()
+    link = script.core._route.link(endpoint)
+    link.on_round_trip(0.001)
+    script.submit(PROBE, endpoint=endpoint)
+    attempt = script.next_attempt()
+    script.sent(after=seconds)
+    script.response(attempt)
+    assert bool(link.patience_seconds) == is_patient

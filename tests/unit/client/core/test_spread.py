@@ -240,13 +240,14 @@ def test_a_compaction_does_not_end_a_watch_whose_follower_has_frozen():
     assert (watcher.watch_reader.subscription.error, watcher.revisions) == (None, revisions)
 
 
-def test_a_follower_that_has_stalled_before_keeps_a_read_no_longer():
+@pytest.mark.parametrize("stall_ms", [1_700, 2_500, 3_300])
+def test_a_follower_that_has_stalled_before_keeps_a_read_no_longer(stall_ms):
     scene = SpreadScene()
     reader = scene.reader(1_000)
     scene.run_until(lambda: scene.home_of(reader))
     follower = scene.home_of(reader)
-    process_of(follower).paused_until_us = scene.cluster.scheduler.now_us + 2_500_000
-    scene.run_for(2_600)
+    process_of(follower).paused_until_us = scene.cluster.scheduler.now_us + 1_000 * stall_ms
+    scene.run_for(stall_ms + 100)
     scene.run_until(lambda: scene.home_of(reader) is follower)
     FAULTS["freeze"](scene, follower)
     scene.run_for(5_000)
