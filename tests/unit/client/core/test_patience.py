@@ -3,9 +3,8 @@
 import pytest
 
 from tests.unit.client.busy_leader import GET, PUT, WATCH, BusyLeader
-from tests.unit.client.scripted_cluster import A, B, C, Script
+from tests.unit.client.scripted_cluster import A, B, C, Script, ok
 from zraft.client.core import failover, patience
-from zraft.client.core.home import PROBE
 from zraft.client.core.link import PING_AFTER_SECONDS, WATCH_SECONDS
 from zraft.client.core.patience import HALF_LIFE_SECONDS, MAX_PATIENCE_SECONDS, Patience
 from zraft.protocol.kinds import RequestKind
@@ -153,8 +152,8 @@ def test_a_slow_follower_gains_patience_but_one_that_has_stalled_does_not(endpoi
     script = Script().with_session()
     link = script.core._route.link(endpoint)
     link.on_round_trip(0.001)
-    script.submit(PROBE, endpoint=endpoint)
+    script.submit(GET, endpoint=endpoint)
     attempt = script.next_attempt()
     script.sent(after=seconds)
-    script.response(attempt)
+    script.response(attempt, body=ok(None, 1))
     assert bool(link.patience_seconds) == is_patient
