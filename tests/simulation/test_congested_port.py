@@ -42,4 +42,4 @@ def test_reads_that_run_again_violate_no_invariant(monkeypatch, plans):
     for plan in plans:
         result = run(plan, time.monotonic)
         assert not result.invariant, result.explanation
-    assert kinds >= {RequestKind.READ, RequestKind.WATCH}
+    assert kinds >= {RequestKind.READ, RequestKind.FEED}

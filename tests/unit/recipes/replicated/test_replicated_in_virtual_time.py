@@ -299,7 +299,8 @@ async def test_concurrent_upgrades_migrate_once_and_commands_continue(node):
 @pytest.mark.parametrize("is_trimmed", [False, True])
 @pytest.mark.usefixtures("replayed_log")
 @in_virtual_time
-async def test_a_replica_behind_the_history_applies_only_what_it_lacks(node, is_trimmed):
+async def test_a_replica_behind_the_history_applies_only_what_it_lacks(node, is_trimmed, monkeypatch):
+    monkeypatch.setattr("zraft.statemachine.history.SAVED_WEIGHT", 0)  # an open watch would get the newest changes
     applied = []
 
     class Observed(Journal):
