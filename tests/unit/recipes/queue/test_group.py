@@ -12,6 +12,7 @@ import zraft
 from tests.unit.recipes.queue.fleet import record_requests
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import END_WATCH
 from zraft.recipes import AsyncQueue, AsyncQueueGroup, Queue, QueueGroup
 
 
@@ -124,6 +125,20 @@ async def test_a_wait_outlasts_an_outage_and_a_canceled_waiter_passes_its_hint_o
     canceled.cancel()
     await queues[1].put("job")
     assert (await asyncio.wait_for(waiting, 1)).queue == "b"
+
+
+@in_virtual_time
+async def test_the_last_waiter_ends_the_polls_of_the_other_queues(node):
+    queues, ends, serve = queues_of(node), [], node._serve
+    node._serve = lambda frame: ends.append(frame.count(END_WATCH)) or serve(frame)
+    group = AsyncQueueGroup(queues)
+    takes = [asyncio.create_task(group.take()) for _ in range(2)]
+    for expected in (0, 2):
+        await asyncio.sleep(0.3)
+        await queues[0].put("job")
+        await asyncio.sleep(0.1)
+        assert sum(ends) == expected
+    assert all(take.done() for take in takes)
 
 
 @in_virtual_time
