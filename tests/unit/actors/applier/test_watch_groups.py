@@ -9,7 +9,7 @@ from tests.unit.actors.applier_harness import ApplierHarness, entries
 from tests.unit.actors.watch_requests import ALL, changes, one, watch
 from zraft.actors.applier import watches
 from zraft.flow.limits import FEED_MS
-from zraft.messages import CancelReads, Watch
+from zraft.messages import CancelReads, KeepFeeds, Watch
 from zraft.protocol.codec import decode_result
 from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus, has_changes, split_partial
 
@@ -27,6 +27,13 @@ def scene():
 
 def feeds(*requests):
     return Watch(requests, are_streams=True, lasts_ms=FEED_MS)
+
+
+def time_out(scene):
+    """Advance to the next timeout, beside a consensus that runs."""
+    scene.clock.now_ms = scene.applier.watches.next_ms
+    scene.say(KeepFeeds())
+    scene.wake()
 
 
 def rows(scene):
@@ -75,7 +82,7 @@ def test_a_group_keeps_the_earlier_deadline_at_which_only_its_feeds_continue(sce
     scene.say(Watch((watch(1, 8, *ALL),), are_streams=True))
     scene.clock.now_ms += 1_000
     scene.say(feeds(watch(2, 8, *ALL)))
-    scene.wake()
+    time_out(scene)
     assert (scene.clock.now_ms, rows(scene)) == (began_ms + WATCH_MS, [(2, 8, [], 8), (1, END, [], 8)])
 
 
@@ -83,9 +90,15 @@ def test_a_feed_reports_progress_at_each_timeout_until_its_time_is_over(scene):
     began_ms = scene.clock.now_ms
     scene.say(feeds(watch(1, 8, *one(99))), entries(11, 11))
     while scene.applier.watches:
-        scene.wake()
+        time_out(scene)
     assert rows(scene) == [(1, 8, [], 9), *[(1, 9, [], 9)] * (FEED_MS // WATCH_MS - 1), (1, END, [], 8)]
     assert scene.clock.now_ms == began_ms + FEED_MS
+
+
+def test_a_feed_ends_at_its_timeout_if_consensus_is_silent(scene):
+    scene.say(feeds(watch(1, 8, *ALL)))
+    scene.wake()
+    assert rows(scene) == [(1, END, [], 8)]
 
 
 def test_each_member_has_its_own_credit_and_can_be_canceled_alone(scene, monkeypatch):

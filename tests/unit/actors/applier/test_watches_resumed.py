@@ -290,7 +290,9 @@ def test_a_check_starts_again_if_a_snapshot_replaces_the_state(suspended):
 @pytest.mark.parametrize("message", [CancelReads((1,)), Watch((), leader="")], ids=["canceled", "dismissed"])
 def test_a_check_ends_with_its_request(suspended, message):
     suspended.scene.say(message)
-    assert not leftovers(suspended.scene.applier.watches, Watches(), ("*._seen", "*._compacted", "*._serial"))
+    assert not leftovers(
+        suspended.scene.applier.watches, Watches(), ("*._seen", "*._compacted", "*._serial", "*._feeds_kept_until_ms")
+    )
 
 
 def test_a_live_watch_does_not_wait_for_the_checks_of_its_connection_which_end_one_by_one(node):

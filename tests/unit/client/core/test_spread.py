@@ -240,6 +240,23 @@ def test_a_compaction_does_not_end_a_watch_whose_follower_has_frozen():
     assert (watcher.watch_reader.subscription.error, watcher.revisions) == (None, revisions)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_spread", [False, True], ids=["leader", "follower"])
+def test_a_feed_leaves_a_hung_consensus_that_no_supervisor_reports(is_spread):
+    scene = SpreadScene()
+    watcher = scene.watcher(forced=is_spread)
+    scene.call(requests.set_key("k", "1"))
+    scene.run_until(lambda: watcher.revisions and is_spread == any(map(spread_watches, scene.followers)))
+    node = scene.home_of(watcher) or scene.pick("leader")
+    feeds = list(actor(node, "applier").watches._by_token)
+    scene.run_for(5_500)
+    assert list(actor(node, "applier").watches._by_token) == feeds != [], "on a healthy node, it outlasts its timeout"
+    FAULTS["hang consensus+supervisor"](scene, node)
+    writer = scene.new_client(forced=False, nodes=[name for name in scene.machines if name != node.name])
+    writer._call(requests.set_key("k", "2"), lambda: None)
+    scene.run_until(lambda: len(watcher.revisions) == 2, 15_000)
+
+
 @pytest.mark.parametrize("stall_ms", [1_700, 2_500, 3_300])
 def test_a_follower_that_has_stalled_before_keeps_a_read_no_longer(stall_ms):
     scene = SpreadScene()
