@@ -10,7 +10,8 @@ import zraft
 from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
 from tests.wording import facts
 from zraft.client.core.renewals import KeptLease, KeptLeases
-from zraft.client.leases import HeldLease
+from zraft.client.leases import HeldLease, planned
+from zraft.client.processes import grant_held
 from zraft.errors import PermissionDenied
 from zraft.protocol.codec import Op, ResultCode, encode_result
 from zraft.protocol.kinds import RequestKind
@@ -83,6 +84,15 @@ def test_leases_are_renewed_several_at_a_time():
     assert ticks < 100
 
 
+def test_a_burst_of_progress_notifications_scans_the_leases_once():
+    """A client with thousands of watches and leases would otherwise be busy for seconds."""
+    leases = KeptLeases(lambda *_: SimpleNamespace(done=False))
+    leases.add(KeptLease(1, 9.0, 9.0, lambda: None))
+    assert [leases.hurry(2.5 + number / 10_000) for number in range(100)] == [True] + [False] * 99
+    leases.add(KeptLease(2, 9.0, 9.5, lambda: None))
+    assert leases.hurry(2.8)
+
+
 def test_validity_counts_from_the_send_time_of_the_last_acknowledged_renewal(scene):
     attempt, _ = scene.next_renewal()
     scene.wait(0.09)
@@ -152,6 +162,42 @@ def test_a_lease_that_was_granted_just_before_the_client_closed_is_lost_too(scen
     scene.script.core.close(scene.script.now + 0.2, lambda: None)
     scene.script.core.leases.add(KeptLease(8, 10.0, scene.begin + 10.0, scene.on_lost))
     assert scene.lost_at == [0.0, 0.0]
+
+
+@pytest.mark.parametrize(
+    ("replies", "outcome"),
+    [
+        ([(Op.GRANT, 4, 7)], (7, 6)),
+        ([(Op.GRANT, 6, 7), (Op.RENEW, 1, 10)], (7, 9)),
+        ([(Op.GRANT, 21, 7), (Op.RENEW, 1, 10)], (7, 9)),
+        ([(Op.GRANT, 21, 7), (Op.RENEW, 1, 0), (Op.GRANT, 2, 8)], (8, 8)),
+        ([(Op.GRANT, 21, 7), (Op.RENEW, 11, 10), (Op.GRANT, 2, 8)], (8, 8)),
+        ([(Op.GRANT, 6, 7), (Op.RENEW, 1, None)], (7, 3)),
+        ([(Op.GRANT, 21, 7), (Op.RENEW, 1, None)], None),
+    ],
+    ids=["prompt", "slow", "slower than the TTL", "expired", "slow renewal", "timeout", "timeout after the TTL"],
+)
+def test_the_wait_for_a_grant_does_not_use_up_the_lease(replies, outcome):
+    """A reply is (the operation, its duration, the granted id or the renewed TTL). The outcome is (id, time left)."""
+    clock = SimpleNamespace(now=0.0)
+    steps = grant_held(10, lambda: HeldLease(planned(0, 10, clock.now, lambda: None, lambda: 0.0), lambda: clock.now))
+    request = next(steps)
+    with pytest.raises(StopIteration if outcome else zraft.OutcomeUnknown) as end:
+        for op, seconds, value in replies:
+            assert request.op == op
+            clock.now += seconds
+            response = SimpleNamespace(id=value) if op == Op.GRANT else (value, 1)
+            request = steps.throw(zraft.OutcomeUnknown("timed out")) if value is None else steps.send(response)
+    assert not outcome or (end.value.value.id, end.value.value._seconds_left()) == outcome
+
+
+@pytest.mark.parametrize("module", ["sync", "aio"])
+async def test_a_lease_is_held_although_its_grant_took_longer_than_its_ttl(node, monkeypatch, module):
+    monkeypatch.setattr(f"zraft.client.{module}.suspended_seconds", lambda: 100.0 * bool(node.items))
+    with zraft.Client([node.endpoint]) as client:
+        async with zraft.AsyncClient([node.endpoint]) as async_client:
+            lease = client.lease(60) if module == "sync" else await async_client.lease(60)
+            assert not lease.lost
 
 
 def test_revoking_a_lease_deletes_its_keys(client):
