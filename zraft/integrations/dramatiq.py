@@ -137,6 +137,8 @@ class ZraftBroker(dramatiq.Broker):
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30000) -> dramatiq.Consumer:
         self._is_worker = True
+        if prefetch == 2 and not dramatiq.worker.QUEUE_PREFETCH:  # the default for a single thread
+            prefetch = 1  # it promises to keep the order, but concurrent claims can overtake each other
         self._consumers.add(consumer := _Consumer(self, self._open(queue_name), prefetch, timeout / 1000))
         return consumer
 

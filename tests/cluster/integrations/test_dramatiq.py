@@ -11,12 +11,12 @@ import dramatiq
 import pytest
 
 import zraft
-from tests.cluster.cluster import Cluster
 from zraft.auth import directory
 from zraft.integrations.dramatiq import ZraftBroker, ZraftResults
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import Role
 from zraft.recipes import Queue
+from zraft.testing import Cluster
 
 SECONDS = 120
 
@@ -56,7 +56,8 @@ class Application:
 
     def __init__(self, cluster, folder, credentials):
         self.cluster, self.folder, self.workers = cluster, folder, []
-        self.environment = {**cluster.environment, "ZRAFT_CREDENTIALS": str(credentials), "ZRAFT_PREFIX": "shop/"}
+        settings = {"ZRAFT_ENDPOINTS": ",".join(cluster.endpoints), "ZRAFT_CREDENTIALS": str(credentials)}
+        self.environment = {**os.environ, **settings, "ZRAFT_PREFIX": "shop/"}
         self.root = zraft.Client(cluster.endpoints, SECONDS, credentials)
         self.client = self.root.namespace("shop/")
         self.broker, self.results = ZraftBroker(self.client), ZraftResults(self.client)
@@ -97,7 +98,7 @@ def kill(worker):
 
 @pytest.fixture
 def app(request, tmp_path):
-    with Cluster(tmp_path / "cluster", request.param, auth=True) as cluster:
+    with Cluster(request.param, tmp_path / "cluster", auth=True) as cluster:
         credentials = directory.add(cluster.folder / "keys", "shop", Role.WRITE, [b"shop/"])
         cluster.start()
         app = Application(cluster, tmp_path, credentials)
@@ -157,12 +158,13 @@ def test_every_result_arrives_through_a_deploy_a_kill_a_leader_kill_and_an_outag
 
 
 @pytest.mark.parametrize("app", [1], indirect=True)
-def test_a_message_that_kills_its_worker_becomes_a_dead_letter_alone(app):
-    """The others cannot finish beside it, because they wait for a gate that is open only while they run alone."""
+@pytest.mark.parametrize("attempts, options", [(3, "max_attempts=3"), pytest.param(5, "", marks=pytest.mark.long)])
+def test_a_message_that_kills_its_worker_becomes_a_dead_letter_alone(app, attempts, options):
+    """The others wait at a gate until their last attempt, so each of the earlier crashes hits them too."""
     app.send("crash")
     messages = [app.send("square", number, "alone") for number in range(3)]
-    for attempt in range(1, 5):
-        worker = app.start_worker()
+    for attempt in range(1, attempts):
+        worker = app.start_worker(options)
         app.wait_for_starts(3 * attempt)
         eventually("all four are running", (app.folder / "crashing").exists, SECONDS)
         app.open("go")
@@ -171,13 +173,14 @@ def test_a_message_that_kills_its_worker_becomes_a_dead_letter_alone(app):
             (app.folder / name).unlink()
         expire_claims(app)
 
+    earlier = len(app.starts())
     app.open("go")
-    worker = app.start_worker()
-    eventually("one has started", lambda: len(app.starts()) > 12 or worker.poll() is not None, SECONDS)
+    worker = app.start_worker(options)
+    eventually("one has started", lambda: len(app.starts()) > earlier or worker.poll() is not None, SECONDS)
     app.open("alone")
     assert worker.wait(SECONDS) == -signal.SIGKILL
     expire_claims(app)
-    app.start_worker()
+    app.start_worker(options)
     app.check_results(messages)
     with app.queue.dead_letters.take(0) as job:
         assert b'"crash"' in job.value and app.queue.dead_letters.size() == 1

@@ -177,6 +177,15 @@ def test_broker_priority_orders_messages_and_is_capped(app):
     assert [(json.loads(job.value)["args"][0], job.priority) for job in jobs] == [(2, 9), (3, 9), (1, 5), (0, 0)]
 
 
+def test_a_single_thread_keeps_the_order(app):
+    claimed = []
+    record = app.actor(lambda number: claimed.append((number, app.queue.counts().claimed)), actor_name="record")
+    for number in range(10):
+        record.send(number)
+    app.drain()
+    assert claimed == [(number, 1) for number in range(10)]
+
+
 def test_a_worker_does_not_consume_a_queue_that_it_only_sends_to(app):
     with app.worker() as worker:
         app.broker.enqueue(dramatiq.Message("billing", "charge", (), {}, {}))
@@ -286,11 +295,20 @@ def test_a_fatal_error_of_a_consumer_reaches_dramatiq(app):
 # ---- pausing and stopping
 
 
-def test_a_pause_keeps_the_messages_that_dramatiq_has(app):
-    app.square.send(1, waits=True)
-    app.square.send(2)
+@contextmanager
+def busy_worker(app, monkeypatch):
+    """Yield a worker that runs the message 1, and has prefetched 2."""
+    monkeypatch.setattr("dramatiq.worker.QUEUE_PREFETCH", 2)
     with app.worker() as worker:
-        wait("it has prefetched", lambda: app.starts and worker.work_queue.qsize())
+        app.square.send(1, waits=True)
+        wait("it has started", lambda: app.starts)
+        app.square.send(2)
+        wait("it has prefetched", worker.work_queue.qsize)
+        yield worker
+
+
+def test_a_pause_keeps_the_messages_that_dramatiq_has(app, monkeypatch):
+    with busy_worker(app, monkeypatch) as worker:
         (consumer,) = worker.consumers.values()
         consumer.pause()
         assert consumer.paused_event.wait(PATIENT_SECONDS) and app.queue.take(0.1) is None
@@ -301,13 +319,11 @@ def test_a_pause_keeps_the_messages_that_dramatiq_has(app):
     assert app.starts == [1, 2, 3]
 
 
-def test_a_stop_acknowledges_running_messages_and_returns_prefetched_ones(app):
-    for number in range(3):
-        app.square.send(number, waits=True)
-    with app.worker() as worker:
-        wait("it has prefetched", lambda: app.starts and worker.work_queue.qsize())
+def test_a_stop_acknowledges_running_messages_and_returns_prefetched_ones(app, monkeypatch):
+    with busy_worker(app, monkeypatch) as worker:
+        app.square.send(3)
         worker.workers[0].stop()
-    assert app.starts == [0] and app.queue.counts().claimed == 0
+    assert app.starts == [1] and app.queue.counts().claimed == 0
     jobs = list(iter(lambda: app.queue.take(0), None))
     assert [job.attempts for job in jobs] == [1, 1]
 
