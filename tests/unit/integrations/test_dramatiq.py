@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import threading
+import time
 from collections import Counter
 from contextlib import contextmanager
 
@@ -21,7 +22,7 @@ from zraft.integrations import connection
 from zraft.integrations import dramatiq as adapter
 from zraft.integrations.dramatiq import ZraftBroker, ZraftResults
 from zraft.local.cluster import eventually
-from zraft.recipes import Queue
+from zraft.recipes import Item, Queue
 from zraft.recipes.queue.admin.requeue import requeue
 from zraft.recipes.queue.layout import DELAYED
 
@@ -320,6 +321,8 @@ def test_a_pause_keeps_the_messages_that_dramatiq_has(app, monkeypatch):
 
 
 def test_a_stop_acknowledges_running_messages_and_returns_prefetched_ones(app, monkeypatch):
+    release = Item.release
+    monkeypatch.setattr(Item, "release", lambda job: time.sleep(0.3) or release(job))  # the stop must wait for it
     with busy_worker(app, monkeypatch) as worker:
         app.square.send(3)
         worker.workers[0].stop()
