@@ -176,7 +176,8 @@ def test_every_result_arrives_through_a_deploy_a_kill_and_an_outage(cluster, pro
     assert project.outcomes(ids) == [number * number for number in range(count)]
 
 
-@pytest.mark.parametrize("whole_worker", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("whole_worker", [False, True])
 def test_a_task_that_kills_its_worker_fails_alone(project, whole_worker):
     """If the whole worker dies, the other task is running at the first four crashes."""
     project.open_gate(3 if whole_worker else 4)

@@ -1,6 +1,7 @@
 """Attempts, failures and interruptions of Django's tasks."""
 
 import json
+from contextlib import contextmanager
 
 import pytest
 from click.testing import CliRunner
@@ -13,7 +14,7 @@ from tests.unit.integrations.django_site import site  # noqa: F401 (a fixture)
 from zraft.cli.main import cli
 from zraft.integrations.django import worker
 from zraft.local.cluster import eventually
-from zraft.recipes import Item
+from zraft.recipes import Item, Queue
 
 # ruff: noqa: F811 (the fixture)
 pytestmark = pytest.mark.slow
@@ -30,12 +31,14 @@ def finish(site, result):
     raise AssertionError("the task is retried without end")
 
 
-def kill_a_worker(site):
-    """Take a job with a client that then stops renewing its claim."""
+@contextmanager
+def doomed_worker(site):
+    """Hold a job during the block, and then let its claim expire."""
     with zraft.Client([site.node.endpoint], timeout=PATIENT_SECONDS) as client:
-        queue = zraft.recipes.Queue(client, "django/default.default", ttl=3600, max_attempts=5)
-        assert queue.take(timeout=PATIENT_SECONDS)
-        yield
+        queue = Queue(client, "django/default.default", ttl=3600)
+        while not (job := queue.take(timeout=0)) and queue.size():  # a job that keeps crashing is delayed
+            site.advance(70)
+        yield job
         site.advance(3601)
 
 
@@ -115,13 +118,23 @@ def test_a_quick_task_stores_no_history(site, monkeypatch):
 
 def test_a_killed_task_stops_running_and_uses_none_of_its_attempts(site):
     result = site.tasks.flaky.enqueue(2)
-    for _ in kill_a_worker(site):
+    with doomed_worker(site):
         result.refresh()
         assert result.status == "RUNNING" and result.started_at
     result.refresh()
     assert result.status == "READY"
     assert (finish(site, result).status, site.calls) == ("SUCCESSFUL", [2, 3, 4])
     assert classes(result) == [zraft.JobFailed, ValueError, ValueError]
+
+
+def test_a_task_fails_after_five_kills(site):
+    result = site.tasks.flaky.using(max_attempts=20).enqueue(0)
+    for _ in range(5):
+        with doomed_worker(site) as job:
+            assert job
+    site.tasks.echo.enqueue("next")
+    assert (finish(site, result).status, result.attempts, classes(result)) == ("FAILED", 5, [zraft.JobFailed])
+    assert result.finished_at and site.calls == ["next"]
 
 
 def test_a_task_waits_for_the_deploy_that_has_its_code(site, monkeypatch):

@@ -23,7 +23,14 @@ from zraft.integrations.django.schedule import Entry
 from zraft.integrations.django.task import Task, duplicate_options
 from zraft.recipes import Queue
 
-DEFAULTS = {"endpoints": None, "credentials": None, "prefix": None, "ttl": 15, "keep_results": 86400, "schedule": {}}
+DEFAULTS: dict[str, Any] = {
+    "endpoints": None,
+    "credentials": None,
+    "prefix": None,
+    "ttl": 15,
+    "keep_results": 86400,
+    "schedule": {},
+}
 
 MAX_INTERRUPTIONS = 5
 """The `max_attempts` of each queue. Exceptions do not use these up, as `worker` explains."""

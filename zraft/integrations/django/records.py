@@ -28,9 +28,10 @@ MAX_ERRORS = 10
 MAX_TRACEBACK_CHARACTERS = 8000
 
 
+@dataclass
 class Record:
     @classmethod
-    def of(cls: Any, stored: dict[str, Any]) -> Self:
+    def of(cls, stored: dict[str, Any]) -> Self:
         return cls(**{each.name: stored[each.name] for each in fields(cls) if each.name in stored})
 
     def encode(self) -> str:

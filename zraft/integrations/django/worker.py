@@ -15,6 +15,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from traceback import format_exception_only
 from typing import Any
@@ -56,6 +57,7 @@ class Handler:
             django.setup()
         _log_to_stderr(verbosity)
         self._alias, self._worker_id, self._verbosity = alias, worker_id, verbosity
+        self._watcher = ThreadPoolExecutor(1, "zraft-watcher")  # a timer thread for each task would slow quick ones
 
     def __reduce__(self) -> tuple[object, ...]:
         return Handler, (self._alias, self._worker_id, self._verbosity)
@@ -63,7 +65,7 @@ class Handler:
     def __call__(self, job: Item) -> str | None:
         close_old_connections()  # as around a request, or a restart of the database would fail every later task
         try:
-            return Attempt(task_backends[self._alias], job).run(self._worker_id)
+            return Attempt(task_backends[self._alias], job, self._watcher).run(self._worker_id)
         finally:
             close_old_connections()
 
@@ -87,8 +89,8 @@ def call_task(result: TaskResult) -> object:
 class Attempt:
     """One delivery of a job."""
 
-    def __init__(self, backend: Backend, job: Item) -> None:
-        self._backend, self._job = backend, job
+    def __init__(self, backend: Backend, job: Item, watcher: Executor) -> None:
+        self._backend, self._job, self._watcher = backend, job, watcher
         self._queue_name = job.queue.removeprefix(f"{backend.alias}.")
         self._id = f"{self._queue_name}:{job.id}"
         self._key = backend.history_key(self._queue_name, job.id)
@@ -128,13 +130,20 @@ class Attempt:
         return stored
 
     def _call_task(self, task: Task) -> object:
-        timer = threading.Timer(SLOW_SECONDS, self._save_start)
-        timer.start()
+        ended, saving = threading.Event(), threading.Lock()
+
+        def save_if_slow() -> None:
+            ended.wait(SLOW_SECONDS)
+            with saving, suppress(zraft.ZraftError):  # it is only for display
+                if not ended.is_set():
+                    self._save()
+
+        self._watcher.submit(save_if_slow)
         try:
             return call_task(self._send(task_started, task, TaskResultStatus.RUNNING))
         finally:
-            timer.cancel()
-            timer.join()  # or its write could replace a later one
+            with saving:  # or that write could replace a later one
+                ended.set()
 
     def _encode(self, value: object) -> str:
         stored = json.dumps({"call": vars(self._call), "history": vars(self._history), "value": value})
@@ -169,10 +178,6 @@ class Attempt:
         result = to_result(task, self._id, status, self._call, self._history, value)
         signal.send_robust(type(self._backend), task_result=result)  # a receiver's error must not repeat the task
         return result
-
-    def _save_start(self) -> None:
-        with suppress(zraft.ZraftError):  # it is only for display
-            self._save()
 
     def _save(self, ttl: zraft.Duration = HISTORY_SECONDS) -> bool:
         """Store the history, and return whether there was room for it."""
