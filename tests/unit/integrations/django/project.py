@@ -26,7 +26,7 @@ class Site:
     def __init__(self, node, client, stack):
         self.node, self.client, self._stack = node, client, stack
         self.change(TASKS=tasks_setting())
-        self.tasks = import_module("tests.unit.integrations.django_tasks")
+        self.tasks = import_module("tests.unit.integrations.django.tasks")
         self.calls = self.tasks.calls
         self.calls.clear()
         self.signals = []

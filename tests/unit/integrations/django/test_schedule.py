@@ -6,11 +6,9 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import zraft
-from tests.unit.integrations.django_site import site  # noqa: F401 (a fixture)
 from zraft.integrations.django.schedule import Entry
 from zraft.recipes import Queue
 
-# ruff: noqa: F811 (the fixture)
 pytestmark = pytest.mark.slow
 ZONE = "Europe/Berlin"
 
@@ -20,7 +18,7 @@ def at(text):
 
 
 def new_worker(expression):
-    return Entry("default", "tests.unit.integrations.django_tasks.echo", expression)
+    return Entry("default", "tests.unit.integrations.django.tasks.echo", expression)
 
 
 def run_three_workers(site, expression, start, hours):

@@ -3,9 +3,8 @@
 import pytest
 from django.tasks import task
 
-from tests.unit.integrations.django_site import site, tasks_setting  # noqa: F401 (a fixture)
+from tests.unit.integrations.django.project import tasks_setting
 
-# ruff: noqa: F811 (the fixture)
 pytestmark = pytest.mark.slow
 
 

@@ -9,11 +9,10 @@ from django.core.management import CommandError, call_command
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.utils import timezone
 
-from tests.unit.integrations.django_site import site, tasks_setting  # noqa: F401 (a fixture)
+from tests.unit.integrations.django.project import tasks_setting
 
-# ruff: noqa: F811 (the fixture)
 pytestmark = pytest.mark.slow
-TASKS = "tests.unit.integrations.django_tasks"
+TASKS = "tests.unit.integrations.django.tasks"
 
 
 @pytest.mark.parametrize("use_tz", [True, False])

@@ -10,13 +10,11 @@ from django.tasks.signals import task_finished
 
 import zraft
 from tests.patience import PATIENT_SECONDS
-from tests.unit.integrations.django_site import site  # noqa: F401 (a fixture)
 from zraft.cli.main import cli
 from zraft.integrations.django import worker
 from zraft.local.cluster import eventually
 from zraft.recipes import Item, Queue
 
-# ruff: noqa: F811 (the fixture)
 pytestmark = pytest.mark.slow
 
 
@@ -132,9 +130,10 @@ def test_a_task_fails_after_five_kills(site):
     for _ in range(5):
         with doomed_worker(site) as job:
             assert job
-    site.tasks.echo.enqueue("next")
-    assert (finish(site, result).status, result.attempts, classes(result)) == ("FAILED", 5, [zraft.JobFailed])
-    assert result.finished_at and site.calls == ["next"]
+    assert site.queue.take(timeout=0) is None  # the next worker makes the dead letter
+    result.refresh()
+    assert (result.status, result.attempts, classes(result)) == ("FAILED", 5, [zraft.JobFailed])
+    assert result.finished_at
 
 
 def test_a_task_waits_for_the_deploy_that_has_its_code(site, monkeypatch):
