@@ -65,9 +65,9 @@ Path("open").touch()
 count = concurrency + tasks
 drained = wait_for(count)[-1]
 
-delays, until = [], time.monotonic() + 5
-while len(delays) < 25 and time.monotonic() < until:
-    time.sleep(0.05 + 0.37 * len(delays) % 0.2)  # uneven, so that the tasks are not in step with a poll
+delays = []
+for pause in (0.1, 0.3, 0.4, 0.5, 0.6, 0.7, 0.9):  # around the middle of the peer's polling interval, to be fair to it
+    time.sleep(pause)
     sent = time.time()
     stamp.enqueue()
     delays.append(wait_for(count := count + 1)[-1] - sent)
