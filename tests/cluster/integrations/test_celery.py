@@ -135,7 +135,7 @@ def make_application(tmp_path, monkeypatch, request):
     return make
 
 
-@pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
+@pytest.mark.parametrize("pool", ["prefork", "solo", pytest.param("threads", marks=pytest.mark.long)])
 def test_workflows_and_remote_control(node, make_application, pool):
     application = make_application(node, max_attempts=2)
     tasks, worker = application.tasks, application.start_worker(pool)

@@ -9,6 +9,7 @@ import pytest
 from celery import Celery, chord, signals
 from celery.app.task import Context
 from celery.exceptions import TimeoutError as CeleryTimeoutError
+from celery.utils.nodenames import worker_direct
 from kombu import Connection, Exchange, pools
 from kombu import Queue as KombuQueue
 from kombu.exceptions import EncodeError
@@ -18,7 +19,7 @@ import zraft.integrations.celery
 from tests.patience import PATIENT_SECONDS
 from tests.unit.client.fake_node import FakeNode
 from zraft.integrations import connection
-from zraft.integrations.celery import jobs
+from zraft.integrations.celery import cluster, jobs, results
 from zraft.local.cluster import eventually
 from zraft.protocol.kinds import RequestKind
 from zraft.recipes import Queue
@@ -114,6 +115,12 @@ def test_a_temporary_queue_gets_every_broadcast_and_leaves_no_keys(node, broker)
     assert (keys(node), node.root.leases(), node.client.revision()) == ([], [], revision)
 
 
+def test_a_task_queue_with_auto_delete_has_jobs(node, broker):
+    with broker.SimpleQueue(worker_direct("worker")) as queue:
+        broker.Producer().publish("direct", routing_key="worker.dq2")
+        assert receive(queue).payload == "direct"
+
+
 def test_a_subscription_binds_again_after_its_lease_is_lost(node):
     with Connection("zraft://", transport_options={"ttl": 1}) as broker:
         queue = broker.SimpleQueue(KombuQueue("mine", Exchange("news", "fanout"), auto_delete=True))
@@ -184,6 +191,38 @@ def test_waiting_for_results_reads_nothing_until_they_arrive(node, app):
     assert reads[0] == reads[4] > 0
 
 
+def fail_once(monkeypatch, method, error):
+    original, errors = getattr(zraft.Client, method), [error]
+
+    def call(*args, **kwargs):
+        if errors:
+            raise errors.pop()
+        return original(*args, **kwargs)
+
+    monkeypatch.setattr(zraft.Client, method, call)
+    for module in (cluster, results):
+        monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
+
+
+def test_a_wait_outlasts_an_outage(app, monkeypatch):
+    app.backend.mark_as_done("a", 1)
+    fail_once(monkeypatch, "get_many", zraft.Unavailable("no leader"))
+    assert app.AsyncResult("a").get(timeout=PATIENT_SECONDS) == 1
+
+
+def test_only_a_task_waits_to_store_a_result(app, monkeypatch):
+    @app.task(shared=False)
+    def store():
+        app.backend.mark_as_done("a", 1)
+
+    fail_once(monkeypatch, "txn", zraft.OutcomeUnknown("no response"))
+    with pytest.raises(zraft.OutcomeUnknown):
+        store()
+    fail_once(monkeypatch, "txn", zraft.OutcomeUnknown("no response"))
+    store.apply(throw=True)
+    assert app.AsyncResult("a").result == 1
+
+
 def test_a_wait_reports_progress_and_times_out(app):
     app.backend.store_result("a", {"done": 1}, "PROGRESS")
     seen = []
@@ -193,7 +232,8 @@ def test_a_wait_reports_progress_and_times_out(app):
 
 
 def test_the_results_of_all_processes_share_a_lease_until_it_is_refused(node, app, monkeypatch):
-    monkeypatch.setattr(time, "time", lambda now=time.time(): now)
+    now = time.time()
+    monkeypatch.setattr(time, "time", lambda: now)
     for number in range(5):
         type(app.backend)(app=app).mark_as_done(f"task{number}", number)
     app.backend.mark_as_done("first", 1)

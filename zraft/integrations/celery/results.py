@@ -129,7 +129,7 @@ class Backend(KeyValueStoreBackend):
                                 yield pending.pop(key), meta
                     if pending and on_interval:
                         on_interval()
-            except* OUTAGE, zraft.Compacted:
+            except zraft.Unavailable, zraft.Compacted:
                 time.sleep(min(RETRY_SECONDS, max(0, deadline - time.monotonic())))
             if pending and time.monotonic() >= deadline:
                 raise CeleryTimeoutError("The operation timed out.")

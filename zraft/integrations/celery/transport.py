@@ -14,7 +14,6 @@ from kombu.transport import virtual
 from kombu.utils.json import dumps, loads
 from kombu.utils.uuid import uuid
 
-import zraft
 from zraft.integrations.celery import jobs
 from zraft.integrations.celery.bindings import Binding, Subscription, notify, read_bindings
 from zraft.integrations.celery.cluster import OUTAGE, open_namespace, patiently
@@ -36,7 +35,7 @@ class Channel(virtual.Channel):
         super().__init__(connection, **options)
         self._client, self._post = connection.namespace, connection.post
         self._queues: dict[str, Queue] = {}
-        self._durable: dict[str, bool] = {}  # of the queues with `auto_delete`
+        self._flags: dict[str, dict[str, object]] = {}  # by queue
         self._subscriptions: dict[tuple[str, str, str], Subscription] = {}
         self._callbacks: dict[str, tuple[Callable[[Any], object], bool]] = {}  # by queue, with `no_ack`
         self._unacked: dict[str, Callable[[Verdict], object]] = {}  # by delivery tag
@@ -50,9 +49,14 @@ class Channel(virtual.Channel):
 
     # ---- queues and bindings
 
-    def _new_queue(self, queue: str, auto_delete: bool = False, durable: bool = True, **_: object) -> None:
-        if auto_delete:
-            self._durable[queue] = durable
+    def _new_queue(self, queue: str, **flags: object) -> None:
+        self._flags[queue] = flags
+
+    def _is_temporary(self, queue: str, kind: str) -> bool:
+        """`auto_delete` is not enough, because task queues can have it, as those of `worker_direct` do."""
+        flags = self._flags.get(queue, {})
+        is_broadcast = kind == "fanout" or (kind == "topic" and not flags.get("durable"))
+        return bool(flags.get("exclusive") or (flags.get("auto_delete") and is_broadcast))
 
     def _size(self, queue: str) -> int:
         return patiently(self._queue(queue).counts).waiting
@@ -63,8 +67,7 @@ class Channel(virtual.Channel):
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
         kind = self.typeof(exchange).type
         self.state.binding_declare(queue, exchange, routing_key, None)
-        # Celery's `Broadcast` queues are temporary although they are durable, and those of `worker_direct` are not.
-        if queue not in self._durable or (self._durable[queue] and kind != "fanout"):
+        if not self._is_temporary(queue, kind):
             patiently(self._client.cas, Binding(exchange, queue, routing_key, kind).key, None, "")
         elif (queue, exchange, routing_key) not in self._subscriptions:
             binding, receive = Binding(exchange, queue, routing_key, kind, uuid()), partial(self._on_broadcast, queue)
@@ -122,7 +125,8 @@ class Channel(virtual.Channel):
         if self._group is not None:
             self._group.stop()
             self._group = None
-        self._post(self._start)
+        if self._callbacks:
+            self._post(self._start)
 
     def _start(self) -> None:
         names = self._callbacks.keys() - {queue for queue, _, _ in self._subscriptions}
