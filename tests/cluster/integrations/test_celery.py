@@ -83,8 +83,8 @@ class Application:
             )
         return self.processes[-1]
 
-    def start_worker(self, pool="prefork", mingle=False):
-        return self.start("worker", "--concurrency=2", f"--pool={pool}", *([] if mingle else ["--without-mingle"]))
+    def start_worker(self, pool="prefork"):
+        return self.start("worker", "--concurrency=2", f"--pool={pool}", "--without-mingle")
 
     def kill(self, process):
         with suppress(ProcessLookupError, PermissionError):
@@ -217,7 +217,7 @@ def test_beat_sends_tasks_and_a_new_worker_learns_what_is_revoked(node, make_app
     application.start("beat")
     application.wait_for_start(-1)
     application.control.revoke("unwanted")
-    application.start_worker("solo", mingle=True)
+    application.start("worker", "--pool=solo", "--hostname=second")
 
     def both_know():
         replies = application.control.broadcast("revoked", reply=True, limit=2)
@@ -258,6 +258,7 @@ def test_every_result_arrives_through_deploys_kills_and_outages(tmp_path, make_a
         time.sleep(outage)
         for name in cluster.nodes:
             cluster.restart_node(name)
+        cluster.leader()
 
         assert result.get(SECONDS) == sum(number**2 for number in range(count))
         assert result.parent.get(SECONDS) == [number**2 for number in range(count)]
