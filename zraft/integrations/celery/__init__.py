@@ -3,6 +3,8 @@
 By default, Celery acknowledges a task when it starts, so a crash loses every running task. On zraft, a worker
 acknowledges late, and retries a task whose pool process has died, unless the app or the task says otherwise. The queue
 limits those attempts, which other brokers leave to the application.
+
+Left out: gossip, `add_to_chord`, and AMQP's expiry of messages and queues. A worker enforces a task's `expires`.
 """
 
 from typing import Any
