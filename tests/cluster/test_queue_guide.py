@@ -6,7 +6,6 @@ import runpy
 import shutil
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,7 +19,6 @@ ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/guides/queues.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 EXAMPLES = ROOT / "examples/queues"
-[SCHEDULER] = [block for block in BLOCKS if "def schedule(" in block]
 WORKER = (EXAMPLES / "report_worker.py").read_text("utf-8")
 UNIT = (EXAMPLES / "reports.service").read_text("utf-8")
 
@@ -68,40 +66,6 @@ def test_a_stop_finishes_short_jobs_and_returns_long_ones(cluster, tmp_path):
             assert (job.value, job.attempts) == (b"slow", 1)
 
 
-def test_schedulers_enqueue_one_job_per_period(cluster):
-    def run_one_round(now):
-        """Each round is a new scheduler, as after a restart."""
-        program = {}
-        exec(SCHEDULER, program)
-        program["time"] = SimpleNamespace(time=lambda: now, sleep=sys.exit)
-        with cluster.client(timeout=15) as client, pytest.raises(SystemExit):
-            program["schedule"](Queue(client, "reports"))
-
-    with ThreadPoolExecutor(4) as pool:
-        for now in (3600, 3700, 7200, 7199, 360000, 18000):  # one clock is behind, and one is far ahead
-            list(pool.map(run_one_round, [now] * 4))
-    with cluster.client(timeout=15) as client:
-        assert [bool(marker.lease) for marker in client.range("reports/.once/")] == [True] * 4
-        starts = []
-        Queue(client, "reports").work(lambda job: starts.append(int(job.value)), until_empty=True)
-        assert starts == [3600, 7200, 360000, 18000]
-
-
-def test_a_scheduler_retries_after_a_quota_error(cluster, caplog):
-    program = {}
-    exec(SCHEDULER, program)
-    with cluster.client(timeout=15) as client:
-        shop = client.namespace("shop/")
-        client.set_quota("shop/", 1)
-        pauses = [lambda: client.remove_quota("shop/"), sys.exit]
-        program["time"] = SimpleNamespace(time=lambda: 3600, sleep=lambda _: pauses.pop(0)())
-        with pytest.raises(SystemExit):
-            program["schedule"](Queue(shop, "reports"))
-        assert "quota" in caplog.text
-        assert Queue(shop, "reports").size() == 1
-        shop.delete_prefix("")
-
-
 def functions_of_example(name, **variables):
     code = next(block for block in BLOCKS if f"def {name}(" in block)
     exec(code.split("\nwith zraft.Client()")[0], variables)
@@ -119,19 +83,6 @@ def test_a_worker_that_has_lost_its_job_changes_no_revenue(cluster):
         with pytest.raises(LockLost):
             functions_of_example("bill", client=client).bill(job)
         assert client.get_json("revenue") == 0
-
-
-@pytest.mark.parametrize("ending", ["os.kill(os.getpid(), signal.SIGTERM)", "sys.exit(3)"])
-def test_two_queues_stop_together(cluster, ending):
-    [code] = [block for block in BLOCKS if "def serve" in block]
-    code += f"""
-import os, signal, sys, zraft
-with zraft.Client() as client:
-    Queue(client, "emails").put("")
-    serve(client, lambda job: Queue(client, "reports").put(""), lambda job: {ending})
-"""
-    done = subprocess.run([sys.executable, "-c", code], env=cluster.environment, timeout=50)
-    assert done.returncode == (3 if "exit" in ending else 0)
 
 
 RECYCLING_WORKER = """

@@ -50,7 +50,7 @@ def public_members():
 
 def is_builtin(member):
     """Whether the member is inherited from a class such as list."""
-    return hasattr(member, "__objclass__")
+    return hasattr(member, "__objclass__") or inspect.isbuiltin(member)
 
 
 def exports_program():
