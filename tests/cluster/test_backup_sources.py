@@ -15,7 +15,7 @@ import yaml
 
 from tests.cluster.cluster import eventually
 from zraft import testing
-from zraft.cli.client_commands import backup_download
+from zraft.cli.client_commands.backups import backup_download
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 CLUSTER_SETTINGS = {"election_timeout_ms": [1000, 2000], "heartbeat_ms": 100}

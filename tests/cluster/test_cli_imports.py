@@ -53,7 +53,7 @@ def test_get_and_set_import_no_more_than_they_need(endpoint, command):
     action = f"from zraft.cli.main import main; main({['--endpoint', endpoint, *command.split()]})"
     imported = imported_by(action, after="import click, msgpack, zmq")  # what they import is not our choice
     commands = {name for name in imported if name.startswith("zraft.cli.client_commands.")}
-    assert commands == {"zraft.cli.client_commands.key_values"}
+    assert commands == {"zraft.cli.client_commands.keys", "zraft.cli.client_commands.keys.key_values"}
     assert not imported & (UNWANTED | {"json", "socket", "traceback", "zraft.diagnosis", "zraft.net.curve"})
 
 

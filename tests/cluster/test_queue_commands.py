@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from zraft import Client, PermissionDenied, Unavailable
 from zraft.auth import directory
 from zraft.cli import main
-from zraft.cli.client_commands import queues
+from zraft.cli.client_commands.coordination import queues
 from zraft.cli.shared import output
 from zraft.protocol.kinds import Role
 from zraft.recipes import Queue, QueueCounts

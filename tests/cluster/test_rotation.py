@@ -125,7 +125,7 @@ class Application:
 
 
 def test_an_application_moves_to_its_new_key_and_the_operator_can_see_that(site, monkeypatch):
-    monkeypatch.setattr("zraft.cli.client_commands.old_keys.IDLE_SECONDS", 2)
+    monkeypatch.setattr("zraft.cli.client_commands.administration.old_keys.IDLE_SECONDS", 2)
     with Application(site, "shop") as shop:
         directory.rotate(site.auth, "shop")
         assert "different access list" in site.old_keys("shop")[0].stderr
@@ -206,7 +206,7 @@ def test_an_async_client_switches_and_then_fails_promptly_when_it_is_revoked(sit
 
 
 def test_a_revocation_during_an_outage_ends_a_watch_and_a_mirror_until_it_is_undone(site, monkeypatch):
-    monkeypatch.setattr("zraft.client.core.route.REVOKED_SECONDS", 1.0)
+    monkeypatch.setattr("zraft.client.core.routing.route.REVOKED_SECONDS", 1.0)
     path, listed = site.add("absent"), (site.auth / "clients").read_text()
     with Client(site.endpoints, 20, credentials=path) as client, Mirror(client, "absent/") as mirror:
         watch = client.watch("absent/key", since=client.revision())

@@ -1,4 +1,4 @@
-"""Followers serve reads and watches on real nodes. `tests/unit/client/core/test_spread.py` has the faults."""
+"""Followers serve reads and watches on real nodes. `tests/unit/client/core/reads/test_spread.py` has the faults."""
 
 import asyncio
 import shutil

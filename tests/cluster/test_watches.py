@@ -3,7 +3,7 @@
 import asyncio
 
 from zraft import AsyncClient
-from zraft.client.core.streams import Streams
+from zraft.client.core.watches.streams import Streams
 from zraft.local.cluster import eventually
 from zraft.testing import Cluster
 

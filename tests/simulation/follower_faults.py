@@ -5,8 +5,8 @@ from random import Random
 
 from tests.simulation.leader_faults import FAULTS as NODE_FAULTS
 from tests.unit.actors.simulated import process_of
-from tests.unit.client.core.spread_scene import SpreadScene, spread_reads, spread_watches
-from zraft.client.core.home import _Member
+from tests.unit.client.core.reads.spread_scene import SpreadScene, spread_reads, spread_watches
+from zraft.client.core.reads.home import _Member
 
 
 class HomeScene(SpreadScene):

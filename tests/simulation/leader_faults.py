@@ -11,7 +11,7 @@ from tests.simulation.slow_scene import SlowScene
 from tests.simulation.timed_clients import ROUTES, TimedClient
 from tests.unit.actors.simulated import ACTORS, process_of
 from zraft.client import requests
-from zraft.client.core.renewals import renew
+from zraft.client.core.leases.renewals import renew
 from zraft.client.leases import grant
 from zraft.protocol.kinds import RequestKind
 

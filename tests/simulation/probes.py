@@ -13,11 +13,11 @@ from zraft.actors.applier.watch_groups import Group, Result
 from zraft.actors.frontend import forwarder
 from zraft.actors.frontend.actor import Frontend
 from zraft.actors.frontend.pending import Request
-from zraft.client.core import outbox as client_outbox
-from zraft.client.core.call import Call
-from zraft.client.core.link import Link
-from zraft.client.core.outbox import RequestOutbox
-from zraft.client.core.streams import Subscription
+from zraft.client.core.calls import outbox as client_outbox
+from zraft.client.core.calls.call import Call
+from zraft.client.core.calls.outbox import RequestOutbox
+from zraft.client.core.routing.link import Link
+from zraft.client.core.watches.streams import Subscription
 from zraft.flow import limits
 from zraft.flow.admission import UnsentLimit
 from zraft.flow.batching import GroupCommit, RenewalGroup

@@ -8,7 +8,7 @@ import pytest
 
 from tests.sampling import repetitions
 from tests.simulation.follower_faults import FAULTS, HomeScene, longest_waits
-from tests.unit.client.core.spread_scene import spread_reads, spread_watches
+from tests.unit.client.core.reads.spread_scene import spread_reads, spread_watches
 
 STOP = "is stopped with SIGTERM"
 LAG = "lags, is cut off, or has a slow or hung disk or link"

@@ -6,9 +6,10 @@ These files make the decisions about one `client.set`:
    - `client/operations.py`, `client/requests.py`: validate the arguments, and build the request.
    - `client/io/thread.py`, or `client/io/event_loop.py` for `AsyncClient`: run the sockets, and pass the request to
      `client/core/`, which makes the decisions but does no I/O.
-   - `client/core/core.py`, `client/core/route.py`, `client/core/responses.py`: choose the leader, retry, and finally
-     complete the call.
-   - `client/core/outbox.py`, `client/core/session.py`: give it a sequence number, and batch it with other writes.
+   - `client/core/core.py`, `client/core/routing/route.py`, `client/core/calls/responses.py`: choose the leader,
+     retry, and finally complete the call.
+   - `client/core/calls/outbox.py`, `client/core/calls/session.py`: give it a sequence number, and batch it with other
+     writes.
    - `protocol/codec.py`, `protocol/wire/clients.py`: encode the command, and the frame around it.
 
 2. `frontend`

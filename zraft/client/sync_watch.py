@@ -5,8 +5,8 @@ import time
 from collections.abc import Callable
 
 from zraft.client.core.core import ClientCore
-from zraft.client.core.position import Selection
-from zraft.client.core.streams import Subscription
+from zraft.client.core.watches.position import Selection
+from zraft.client.core.watches.streams import Subscription
 from zraft.client.durations import Duration
 from zraft.client.io.thread import ChangeSignal, ClientThread
 from zraft.client.values import Change, ChangeBatch

@@ -8,10 +8,10 @@ from typing import Any
 
 from tests.simulation.mutants.decorators import instead_of, mutant
 from zraft.client.core import core
-from zraft.client.core.call import Call
-from zraft.client.core.outbox import RequestOutbox
+from zraft.client.core.calls.call import Call
+from zraft.client.core.calls.outbox import RequestOutbox
+from zraft.client.core.calls.session import ClientSession
 from zraft.client.core.request_types import OPEN_UNORDERED_SESSION
-from zraft.client.core.session import ClientSession
 from zraft.flow.batching import Batcher
 from zraft.messages import RequestRow
 from zraft.protocol.kinds import RequestKind

@@ -18,7 +18,7 @@ from zraft.bus.actor import Actor, ActorSpec
 from zraft.bus.delivery import Incarnation, control_envelope
 from zraft.bus.thread import Host
 from zraft.client import requests, txn
-from zraft.client.core import term_check
+from zraft.client.core.reads import term_check
 from zraft.messages import Appended, StartActor, StopHost
 from zraft.sim.cluster import SimCluster
 from zraft.sim.disk import SimDisk

@@ -12,7 +12,7 @@ import pytest
 
 from tests.unit.actors.simulated import NEVER_MS, OPTIONS, Scene, ScriptedClient
 from zraft.client import requests
-from zraft.client.core import term_check
+from zraft.client.core.reads import term_check
 from zraft.messages import (
     AppendEntries,
     AppendResponse,

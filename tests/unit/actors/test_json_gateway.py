@@ -11,7 +11,7 @@ from tests.unit.actors.json_gateway_harness import HERE, NEW, THERE, JsonGateway
 from tests.wording import mentions
 from zraft.actors import json_gateway as module
 from zraft.actors.json_gateway import MAX_RUNNING_READS, RETRY_MS, TIMEOUT_SECONDS, JsonGateway
-from zraft.client.core.discovery import ASK_EVERY_SECONDS
+from zraft.client.core.cluster.discovery import ASK_EVERY_SECONDS
 from zraft.protocol.codec import encode_result
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus, pack_responses, unpack_requests

@@ -1,6 +1,6 @@
 """Splits batches, for fake nodes that handle one command at a time."""
 
-from zraft.client.core.outbox import split_request_id
+from zraft.client.core.calls.outbox import split_request_id
 from zraft.protocol.codec import Op, decode_command, pack_command
 from zraft.protocol.kinds import RequestKind
 

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from tests.unit.client.batches import singles
 from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, ok
+from zraft.client.core.calls.outbox import HEADING_ID
 from zraft.client.core.core import ClientCore
-from zraft.client.core.outbox import HEADING_ID
 from zraft.protocol.codec import Op, Query, decode_command, decode_query
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (

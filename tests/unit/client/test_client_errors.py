@@ -5,7 +5,7 @@ import pytest
 from tests.unit.client.scripted_cluster import A, Script
 from zraft import Client, ZraftError
 from zraft.client import requests
-from zraft.client.core.connection_log import ConnectionLog
+from zraft.client.core.routing.connection_log import ConnectionLog
 from zraft.protocol.wire.clients import ResponseStatus
 
 TEXT = "é\x1b[2J\x9b\r\u202e"

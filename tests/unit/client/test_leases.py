@@ -9,7 +9,7 @@ import pytest
 import zraft
 from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
 from tests.wording import facts
-from zraft.client.core.renewals import KeptLease, KeptLeases
+from zraft.client.core.leases.renewals import KeptLease, KeptLeases
 from zraft.client.leases import HeldLease, planned
 from zraft.client.processes import grant_held
 from zraft.errors import PermissionDenied

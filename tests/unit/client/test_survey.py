@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.unit.client.scripted_cluster import A, B, Script
-from zraft.client.core.link import CHECK_ADDRESS
+from zraft.client.core.routing.link import CHECK_ADDRESS
 from zraft.client.survey import STATUS_ROUND_TRIPS, STATUS_SECONDS, StatusSurvey
 
 

@@ -4,7 +4,7 @@ from math import inf
 
 from tests.unit.client.scripted_cluster import CLUSTER, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.core.position import WatchPosition
+from zraft.client.core.watches.position import WatchPosition
 from zraft.client.watch import select
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import ResponseStatus, cluster_text

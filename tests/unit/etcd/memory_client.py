@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 from tests.unit.client.machine_session import MachineSession
 from zraft import AsyncClient
-from zraft.client.core.call import Call
+from zraft.client.core.calls.call import Call
+from zraft.client.core.reads.responders import Responders
 from zraft.client.core.request_types import Request, rejection
-from zraft.client.core.responders import Responders
-from zraft.client.core.streams import Streams
+from zraft.client.core.watches.streams import Streams
 from zraft.client.io.event_loop import _Run
 from zraft.client.operations import At, Survey
 from zraft.errors import QuotaExceeded, Unavailable, ZraftError

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from zraft.client.core.renewals import KeptLease
+from zraft.client.core.leases.renewals import KeptLease
 from zraft.client.leases import HeldLease
 
 PACKAGE = Path(__file__).resolve().parents[3] / "zraft"

@@ -5,8 +5,8 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from zraft.actors.applier.watches import Watches
-from zraft.client.core.position import WatchPosition
 from zraft.client.core.request_types import rejection
+from zraft.client.core.watches.position import WatchPosition
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import select
 from zraft.errors import Compacted

@@ -6,8 +6,8 @@ import tracemalloc
 import pytest
 
 from zraft.auth import files as auth_files
-from zraft.cli.client_commands import txn
-from zraft.cli.client_commands.import_file import ImportFile
+from zraft.cli.client_commands.copying.import_file import ImportFile
+from zraft.cli.client_commands.keys import txn
 from zraft.cli.shared import files as cli_files
 from zraft.errors import ConfigError
 from zraft.system.reading import CHUNK_SIZE, read_at_most

@@ -1,1 +1,1 @@
-"""The commands of `zraft-cli`."""
+"""The commands of `zraft-cli`, grouped much as its --help lists them. `child` runs the commands of its users."""

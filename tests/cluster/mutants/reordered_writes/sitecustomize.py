@@ -20,6 +20,6 @@ if "zraft.cli.node" in sys.orig_argv:
 
     Batcher.add, Sessions.open = add_in_front, open_unordered
 else:
-    from zraft.client.core import outbox
+    from zraft.client.core.calls import outbox
 
     outbox._end_of_batch = lambda calls, begin: begin + 1  # a batch would keep its order

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.actors.consensus_harness import ConsensusHarness
 from zraft.actors.frontend.leadership import GRACE_MS
-from zraft.client.core.question import REPEAT_AFTER_SECONDS
+from zraft.client.core.routing.question import REPEAT_AFTER_SECONDS
 from zraft.messages import HeartbeatResponse, LeaderChanged, Leading
 from zraft.raft import Settings
 

@@ -9,7 +9,7 @@ from tests.unit.actors import simulated
 from tests.unit.actors.frontend_harness import OK, PARTIAL, PING, READ, STREAM, WATCH, A, B, FrontendHarness
 from zraft.actors.frontend.keepalives import GROUP_MS, MAX_GROUP, STAGGER_MS, Keepalives
 from zraft.client import requests
-from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS
+from zraft.client.core.routing.link import PING_WATCHED_AFTER_SECONDS
 from zraft.messages import CancelReads, Responses
 from zraft.protocol.wire.clients import KEEPALIVE_MS, WATCHING, pack_responses
 

@@ -41,7 +41,7 @@ def test_another_kind_of_file_is_not_read_as_a_dump():
 
 
 def test_a_dump(monkeypatch):
-    monkeypatch.setattr("zraft.cli.client_commands.objects.MAX_DUMP_BYTES", MIB)
+    monkeypatch.setattr("zraft.cli.client_commands.coordination.objects.MAX_DUMP_BYTES", MIB)
     result = run_cli("objects", "load", "name", "-", stdin=io.BufferedReader(Endless(MAGIC)))
     assert_error(result, 2, "zraft-cli: stdin: too large ... 1 MiB")
 
@@ -53,7 +53,7 @@ def test_a_history(monkeypatch):
 
 @pytest.mark.parametrize("element", ['{"txn": {"then": [{"get": "a"}]}}', "[[]]", "0"])
 def test_a_transaction_is_measured_before_it_is_parsed(monkeypatch, element):
-    monkeypatch.delattr("zraft.cli.client_commands.txn.parse")
+    monkeypatch.delattr("zraft.cli.client_commands.keys.txn.parse")
     result = run_cli("txn", stdin=f'{{"then": [{",".join([element] * 70_000)}]}}')
     assert_error(result, 2, "zraft-cli: stdin: too large ... 1,024 ... split")
 

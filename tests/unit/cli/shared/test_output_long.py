@@ -13,7 +13,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.unit.cli.programs import run_cli
-from zraft.cli.client_commands.expiry import Expiry
+from zraft.cli.client_commands.keys.expiry import Expiry
 from zraft.cli.shared import output
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable

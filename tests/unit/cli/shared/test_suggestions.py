@@ -81,7 +81,7 @@ def test_the_end_of_a_pipeline_and_a_repeated_recovery_get_the_options(installed
     def fail(_path):
         raise error
 
-    monkeypatch.setattr("zraft.cli.client_commands.restore.load_config", fail)
+    monkeypatch.setattr("zraft.cli.client_commands.backups.restore.load_config", fail)
     options = ["-c", "my env/app.key"]
     pipeline = ["inspect", "FILE", "|", "zraft-cli", *options, "import"]
     assert suggested(run_cli("recover", *options).stderr) == [pipeline, [*options, "recover"]]

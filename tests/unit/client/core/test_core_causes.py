@@ -5,7 +5,7 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, C, Script, ok
 from tests.wording import mentions
 from zraft.client import requests
-from zraft.client.core.discovery import CAUSE_VALID_SECONDS
+from zraft.client.core.cluster.discovery import CAUSE_VALID_SECONDS
 from zraft.protocol.kinds import RequestKind
 
 

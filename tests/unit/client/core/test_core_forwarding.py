@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.core.link import TRANSFER_SECONDS
+from zraft.client.core.routing.link import TRANSFER_SECONDS
 from zraft.errors import OutcomeUnknown
 from zraft.protocol.wire.clients import LEADER_ONLY
 

@@ -7,10 +7,10 @@ import pytest
 from tests.unit.client.scripted_cluster import A, B, C, Script, ok
 from tests.unit.client.two_clusters import Clusters
 from zraft.client import requests
-from zraft.client.core.failover import SILENT_LEADER_SECONDS
-from zraft.client.core.link import PING_AFTER_SECONDS, PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS
-from zraft.client.core.renewals import KeptLease
+from zraft.client.core.leases.renewals import KeptLease
 from zraft.client.core.request_types import READ_ANYTHING
+from zraft.client.core.routing.failover import SILENT_LEADER_SECONDS
+from zraft.client.core.routing.link import PING_AFTER_SECONDS, PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.errors import Unavailable
 from zraft.flow.tcp_progress import Progress
 from zraft.protocol.kinds import RequestKind

@@ -14,8 +14,8 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.client.scripted_cluster import Outcome
 from zraft.client import requests
-from zraft.client.core import term_check
 from zraft.client.core.core import ClientCore
+from zraft.client.core.reads import term_check
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.wire.clients import (
     ResponseStatus,

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.client.core.core import OPEN_SECONDS
-from zraft.client.core.route import REVOKED, REVOKED_SECONDS
+from zraft.client.core.routing.route import REVOKED, REVOKED_SECONDS
 from zraft.errors import OutcomeUnknown, PermissionDenied
 from zraft.protocol.rejections import Reason, reason_of
 from zraft.protocol.wire.clients import LEADER_ONLY

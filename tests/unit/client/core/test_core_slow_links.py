@@ -8,8 +8,8 @@ from tests.unit.client.scripted_cluster import CLUSTER, A, B, C, Script
 from tests.unit.client.slow_link import HANDSHAKE_ROUND_TRIPS, NODES, Shape, SlowLink
 from zraft.client import requests
 from zraft.client.core.core import MAX_OPEN_SECONDS
-from zraft.client.core.link import Link
-from zraft.client.core.route import MEMBER_RECONNECT_SECONDS
+from zraft.client.core.routing.link import Link
+from zraft.client.core.routing.route import MEMBER_RECONNECT_SECONDS
 from zraft.client.watch import WatchReader, select
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.query_schema import WatchDetails

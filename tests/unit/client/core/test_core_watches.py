@@ -7,8 +7,8 @@ import pytest
 from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from tests.wording import mentions
 from zraft.client import requests
-from zraft.client.core.failover import SILENT_LEADER_SECONDS
-from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS, WATCH_SECONDS
+from zraft.client.core.routing.failover import SILENT_LEADER_SECONDS
+from zraft.client.core.routing.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS, WATCH_SECONDS
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Closed, Compacted
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result

@@ -8,7 +8,7 @@ import zraft
 from tests.patience import PATIENT_SECONDS
 from tests.unit.client.fake_node import FakeNode
 from zraft.client import requests
-from zraft.client.core.streams import Streams
+from zraft.client.core.watches.streams import Streams
 
 pytestmark = pytest.mark.slow
 

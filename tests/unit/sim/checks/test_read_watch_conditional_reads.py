@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from zraft.client.core import term_check
+from zraft.client.core.reads import term_check
 from zraft.sim.checks.read_watch import ConditionalReadChecker
 from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options

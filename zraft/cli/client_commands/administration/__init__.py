@@ -1,0 +1,1 @@
+"""The commands that change members, credentials, quotas and the feature level."""

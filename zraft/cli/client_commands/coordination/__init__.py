@@ -1,0 +1,1 @@
+"""The commands for locks, elections, queues, leases and replicated objects."""

@@ -1,0 +1,1 @@
+"""`streams` runs the watches in the background, and `position` is where each of them continues."""
