@@ -255,6 +255,13 @@ def test_a_result_that_is_too_large_raises_the_error_that_celery_stores(app):
         app.backend.mark_as_done("a", "x" * 2_000_000)
 
 
+def test_a_wait_ends_with_the_callback_that_checks_the_parents(app):
+    app.backend.mark_as_done("a", 1)
+    calls = []
+    assert app.AsyncResult("a").get(on_interval=lambda: calls.append(1)) == 1
+    assert calls == [1]
+
+
 def test_a_chord_counts_a_task_that_runs_twice_once(node, app):
     header = chord([app.signature("part"), app.signature("part")], app.signature("body"), app=app).apply_async().parent
     queue = Queue(node.client, "queues/celery")

@@ -127,7 +127,7 @@ class Backend(KeyValueStoreBackend):
                                 on_message(meta)
                             if meta["status"] in READY_STATES:
                                 yield pending.pop(key), meta
-                    if pending and on_interval:
+                    if on_interval:  # also at the end, where it raises the error of a chord's header
                         on_interval()
             except zraft.Unavailable, zraft.Compacted:
                 time.sleep(min(RETRY_SECONDS, max(0, deadline - time.monotonic())))
