@@ -1,7 +1,7 @@
 """Django's tasks on zraft, and on django-tasks-db with PostgreSQL. Both keep their default durability.
 
-The peer needs `pip install django-tasks-db "psycopg[binary]"`, and `initdb` and `postgres` on the PATH. Its worker runs
-one task at a time, so it gets a process for each of zraft's children. It keeps its default polling interval of 1 s.
+The peer's worker runs one task at a time, so it gets a process for each of zraft's children. It keeps its default
+polling interval of 1 s.
 """
 
 import json
