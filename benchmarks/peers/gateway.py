@@ -24,10 +24,10 @@ class Gateway(Etcd):
         self._cleanup = ExitStack()
 
     def launch(self, *options: str) -> None:
-        self._cluster = self._cleanup.enter_context(self.cluster_class(3, self.directory, chaos=False))
-        self._cluster.start()
+        self.cluster = self._cleanup.enter_context(self.cluster_class(3, self.directory, chaos=False))
+        self.cluster.start()
         self.leader = f"{self.scheme}://127.0.0.1:{free_ports(1)[0]}"
-        nodes = ",".join(self._cluster.endpoints)
+        nodes = ",".join(self.cluster.endpoints)
         self.spawn([*self.program, "-e", nodes, "--listen", self.leader, *options], "gateway")
         eventually("the gateway listens", lambda: "listening on" in (self.directory / "gateway.log").read_text())
 
@@ -36,10 +36,10 @@ class Gateway(Etcd):
         return [self.leader]
 
     def log_syncs(self) -> float:
-        return log_syncs(self._cluster)
+        return log_syncs(self.cluster)
 
     def pids(self) -> list[int]:
-        return super().pids() + [node.pid for node in self._cluster.nodes.values() if node.pid is not None]
+        return super().pids() + [node.pid for node in self.cluster.nodes.values() if node.pid is not None]
 
     def stop(self) -> None:
         self._cleanup.close()

@@ -1,0 +1,1 @@
+"""The switches and the loads of `fast_paths.py`."""
