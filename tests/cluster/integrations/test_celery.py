@@ -210,6 +210,27 @@ def test_a_task_that_kills_its_worker_is_the_only_dead_letter(node, make_applica
     assert (application.queue.counts().dead, later.state) == (1, "PENDING")
 
 
+def test_a_worker_drains_a_full_queue_and_keeps_every_workflow_as_a_dead_letter(node, make_application):
+    application = make_application(node)
+    tasks, queue, prefix = application.tasks, application.queue, os.environ["ZRAFT_PREFIX"]
+    square = tasks.square
+    square.apply_async([0], expires=0.001)
+    square.delay(1)
+    square.s("not a number").on_error(square.s()).delay()
+    workflows = [square.s(2) | square.s(), square.s(3, failures=1), chord(map(square.s, [5, 6]), tasks.total.s())]
+    results = [each.delay() for each in workflows]
+    with node.client() as admin:
+        admin.set_quota(prefix, 1)
+        worker = application.start_worker()
+        eventually("the queue is empty", lambda: queue.size() == 0, SECONDS)
+        assert (worker.poll(), queue.counts().dead) == (None, 4)
+        admin.remove_quota(prefix)
+    while dead := queue.dead_letters.take(timeout=0):
+        with dead:
+            queue.put(dead.value)
+    assert [each.get(SECONDS) for each in results] == [16, 9, 61]
+
+
 @pytest.mark.long
 def test_beat_sends_tasks_and_a_new_worker_learns_what_is_revoked(node, make_application):
     application = make_application(node)

@@ -233,12 +233,27 @@ with mock.patch("shop.outbox.PendingTask.delete"), transaction.atomic():  # the 
 outbox.relay.enqueue()
 """
 
+DEFER = """
+from datetime import UTC, datetime
+from django.core.management import call_command
+from shop import outbox
+
+call_command("migrate", run_syncdb=True, verbosity=0)
+outbox.enqueue(welcome.using(run_after=datetime(2100, 1, 1, tzinfo=UTC), queue_name="default"), "later")
+"""
+
 
 def test_the_outbox_runs_each_committed_task_once_although_database_connections_break(project):
     project.shell(SIGN_UP)
     log = project.manage("zraft_worker", "--batch").stderr
     assert sorted(project.starts()) == ["committed", "crash", "outage"]
     assert log.count("state=SUCCESSFUL") == 4 and "state=FAILED" not in log
+
+
+def test_the_outbox_keeps_the_options_of_using(project):
+    project.shell(DEFER)
+    counts = project.queue.counts()
+    assert (counts.waiting, counts.delayed) == (0, 1)
 
 
 def test_three_workers_run_a_schedule_once_for_each_period(project):

@@ -4,10 +4,12 @@ import threading
 import time
 from datetime import UTC, datetime, timedelta
 from queue import Empty
+from unittest.mock import Mock
 
 import pytest
 from celery import Celery, chord, signals
 from celery.app.task import Context
+from celery.exceptions import Reject
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.utils.nodenames import worker_direct
 from kombu import Connection, Exchange, pools
@@ -270,3 +272,23 @@ def test_a_chord_counts_a_task_that_runs_twice_once(node, app):
         request = Context(id=header[index].id, group=header.id, chord=app.signature("body"))
         app.backend.mark_as_done(request.id, index, request)
         assert queue.size() == bodies
+
+
+def test_a_chord_whose_body_does_not_fit_goes_on_when_its_last_task_runs_again(node, app, monkeypatch):
+    header = chord([app.signature("part")], app.signature("body"), app=app).apply_async().parent
+    queue = Queue(node.client, "queues/celery")
+    assert queue.purge() == 1
+    request = Context(id=header[0].id, group=header.id, chord=app.signature("body"))
+
+    @app.task(shared=False)
+    def finish():
+        app.backend.mark_as_done(request.id, 1, request)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Queue, "put", Mock(side_effect=zraft.QuotaExceeded("full")))
+        rejected = finish.apply()
+    assert rejected.state == "REJECTED"
+    app.backend.mark_as_failure(request.id, Reject(cluster.NoRoom("full")), request=request)  # as the worker then does
+    assert queue.size() == 0
+    finish.apply(throw=True)
+    assert queue.size() == 1

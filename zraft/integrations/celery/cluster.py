@@ -1,4 +1,9 @@
-"""How the broker and the result backend reach the cluster."""
+"""How the broker and the result backend reach the cluster, and what they do if it is down or full.
+
+A task waits through an outage. It does not wait at a full quota, because only the workers free any space there. So
+what a workflow needs to go on, which is a successor or a part of a chord, makes its task a dead letter if it does not
+fit. Any other result is dropped.
+"""
 
 import logging
 import time
@@ -6,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from celery import current_app
+from celery.exceptions import Reject
 
 import zraft
 from zraft.integrations.connection import connect
@@ -14,6 +20,10 @@ log = logging.getLogger("zraft.integrations.celery")
 
 OUTAGE = zraft.Unavailable, zraft.OutcomeUnknown
 RETRY_SECONDS = 1.0
+
+
+class NoRoom(Reject, zraft.QuotaExceeded):
+    """A full quota within a task. Unless the task catches this, Celery rejects its message."""
 
 
 def open_namespace(url: str | None, options: Mapping[str, Any]) -> zraft.Client:
@@ -29,6 +39,10 @@ def patiently[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -
     while True:
         try:
             return call(*args, **kwargs)
+        except zraft.QuotaExceeded as error:
+            if current_app.current_worker_task is None:
+                raise
+            raise NoRoom(str(error)) from None
         except OUTAGE as error:
             if current_app.current_worker_task is None:
                 raise

@@ -1,25 +1,36 @@
 """The result backend."""
 
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
 from typing import Any
 
 from celery import states
 from celery.backends.base import KeyValueStoreBackend
+from celery.exceptions import Reject
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from kombu.exceptions import EncodeError
 
 import zraft
 from zraft import txn
-from zraft.integrations.celery.cluster import OUTAGE, RETRY_SECONDS, open_namespace, patiently
+from zraft.integrations.celery.cluster import OUTAGE, RETRY_SECONDS, NoRoom, log, open_namespace, patiently
 
 LEASES = 1024
 """Results that expire at about the same time share a lease. So there are about this many, and not one for each."""
 
 type Meta = dict[str, Any]
+
+
+@contextmanager
+def _dropped_if_full(task_id: str) -> Iterator[None]:
+    """In the worker's main process, the error would leave the message unacknowledged, or end the worker."""
+    try:
+        yield
+    except zraft.QuotaExceeded as error:
+        log.error("the result of task %s is lost: %s", task_id, error)
 
 
 class Backend(KeyValueStoreBackend):
@@ -50,6 +61,8 @@ class Backend(KeyValueStoreBackend):
     def set(self, key: bytes, value: str | bytes) -> None:
         try:
             patiently(self._write, {key: value})
+        except zraft.QuotaExceeded:
+            raise
         except zraft.InvalidRequest as error:  # Celery stores this error instead
             raise EncodeError(f"cannot store the result: {error}") from None
 
@@ -70,6 +83,34 @@ class Backend(KeyValueStoreBackend):
                 return commit(values, lease=shared.lease)
         self._shared = None
         commit({**values, name: ""}, ttl=seconds + step)
+
+    # ---- a full quota
+
+    def store_result(self, task_id: str, result: object, state: str, *args: Any, **kwargs: Any) -> Any:
+        is_needed = state == states.SUCCESS and getattr(kwargs.get("request"), "chord", None)
+        with nullcontext() if is_needed else _dropped_if_full(task_id):
+            result = super().store_result(task_id, result, state, *args, **kwargs)
+        return result
+
+    def mark_as_failure(self, task_id: str, exc: Any, *args: Any, **kwargs: Any) -> None:
+        """A task without room has not failed: its workflow goes on when an operator requeues it."""
+        cause = exc.reason if type(exc) is Reject else exc  # `retry` wraps it
+        if not isinstance(cause, NoRoom):
+            with _dropped_if_full(task_id):
+                super().mark_as_failure(task_id, exc, *args, **kwargs)
+
+    def mark_as_revoked(self, task_id: str, *args: Any, **kwargs: Any) -> None:
+        with _dropped_if_full(task_id):
+            super().mark_as_revoked(task_id, *args, **kwargs)
+
+    def chord_error_from_stack(self, callback: Any, exc: BaseException | None = None) -> Any:
+        if isinstance(error := sys.exception(), NoRoom):  # the body did not fit
+            raise error
+        return super().chord_error_from_stack(callback, exc)
+
+    def delete_group(self, group_id: str) -> None:
+        if not isinstance(sys.exception(), NoRoom):  # the chord's last task needs its header when it runs again
+            super().delete_group(group_id)
 
     # ---- chords
 

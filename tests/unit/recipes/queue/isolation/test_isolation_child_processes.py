@@ -114,10 +114,12 @@ def test_a_death_fails_only_its_job_and_leaves_no_descriptor(client, jobs, job, 
 
 
 @pytest.mark.parametrize("job", ["runs_out_of_memory", "leaks_all_memory"])
-def test_a_child_that_has_run_out_of_memory_says_so_and_is_replaced(client, jobs, job):
+def test_a_child_that_has_run_out_of_memory_says_so_and_is_replaced(client, jobs, job, caplog):
     queue = filled(client, job, "healthy")
+    caplog.set_level("INFO")
     queue.work(jobs, isolate=True, until_empty=True)
     assert dead_letters(queue) == {job: "MemoryError"}
+    assert "replacing a child process, which was killed by SIGKILL" in caplog.messages, "the worker's own kill"
     assert jobs.notes("healthy") == jobs.notes("loading")[1:]
 
 
