@@ -1,7 +1,8 @@
 """What each optional fast path of the client and the gateway gains, on the load for which it exists.
 
 Each is measured beside itself switched off. A path that gains less than 15 % in both rate and CPU time should be
-deleted. For `spread`, the server's CPU time is only that of the leader, which the path relieves.
+deleted. For the gateway's calls, the server's CPU time is only that of the gateway. `spread` helps only if the nodes
+limit the rate, so on a small machine it needs `--quota 0.25`, and therefore root.
 """
 
 import json
@@ -14,6 +15,7 @@ from feature_loads.scene import TASKS, Settings
 from peers import HERE
 from peers.gateway import Gateway
 from peers.zraft import Zraft
+from quotas import confined
 from rounds import CPU, RATE, Benchmark, Results, Sample, interleaved, rounds_option, running, subset_option
 from workload import Cell, measure
 
@@ -28,18 +30,18 @@ OF_THE_CLIENT = {
     "turns": "contended_transactions",
 }
 OF_WATCHES = {"shared-feed": "new_watches", "progress-scan": "progress_requests"}
-OF_CALLS = {"direct": "get", "plain-update": "txn", "shared-timers": "get"}
-"""The gateway's, with the operations of etcd's Go client. The other loads are functions in `fast_path_loads.run`."""
+OF_CALLS = {"direct": "get", "plain-update": "txn"}
+"""The gateway's, with the operations of etcd's Go client. The other loads are functions in `fast_path_load`."""
 
 
 def program(module: str, without: str | None) -> tuple[str, ...]:
     if without is None:
         return sys.executable, "-m", module
-    return sys.executable, str(HERE / "fast_path_loads/without.py"), without, module
+    return sys.executable, str(HERE / "without_fast_path.py"), without, module
 
 
 def run_load(load: str, without: str | None, settings: Settings, *arguments: str) -> Sample:
-    command = [*program("fast_path_loads.run", without), load, json.dumps(settings), *arguments]
+    command = [*program("fast_path_load", without), load, json.dumps(settings), *arguments]
     done = subprocess.run(command, cwd=HERE, capture_output=True, text=True)
     if done.returncode:
         raise RuntimeError(f"{load}: {done.stderr.strip()[-300:]}")
@@ -47,12 +49,12 @@ def run_load(load: str, without: str | None, settings: Settings, *arguments: str
     return sample
 
 
-def sample_of(path: str, is_on: bool, seconds: float) -> Sample:
+def sample_of(path: str, is_on: bool, seconds: float, quota: float) -> Sample:
     without = None if is_on else path
     if path in OF_THE_CLIENT:
-        with running(store := Zraft()):
-            pids = [store.leader_pid()] if path == "spread" else store.pids()
-            return run_load(OF_THE_CLIENT[path], without, Settings(store.cluster.endpoints, pids, seconds, sys.maxsize))
+        with running(store := Zraft()), confined(store.pids(), quota):
+            settings = Settings(store.cluster.endpoints, store.pids(), seconds, sys.maxsize)
+            return run_load(OF_THE_CLIENT[path], without, settings)
     gateway = Gateway()
     gateway.program = program("zraft.cli.etcd", without)
     with running(gateway):
@@ -61,19 +63,22 @@ def sample_of(path: str, is_on: bool, seconds: float) -> Sample:
             return run_load(OF_WATCHES[path], None, settings, gateway.leader.removeprefix("http://"))
         gateway.fill()
         gateway.client_options["connections"] = TASKS
-        return measure(gateway, Cell(OF_CALLS[path], TASKS, 0.2, seconds))
+        sample = measure(gateway, Cell(OF_CALLS[path], TASKS, 0.2, seconds))
+        own_seconds = sample["server_cpu_s"][gateway.processes[0].pid]
+        return sample | {"nodes_cpu_s_per_1000": 1000 * own_seconds / sample["total"]}
 
 
 @click.command(cls=Benchmark, help=__doc__)
 @rounds_option
 @click.option("--seconds", type=Number(0.1), default=1.0, show_default=True, help="Duration of one measurement.")
+@click.option("--quota", type=Number(0), default=0, help="Cores for each node, in the loads of the client.")
 @subset_option("--paths", *OF_THE_CLIENT, *OF_CALLS, *OF_WATCHES)
-def main(rounds: int, seconds: float, paths: list[str]) -> None:
+def main(rounds: int, seconds: float, quota: float, paths: list[str]) -> None:
     cache_bytecode()
     results = Results(("fast path", "switched"), (RATE, *CPU), ("off",))
     for path in paths:
         for state in interleaved(["on", "off"], rounds):
-            results.add((path, state), sample_of(path, state == "on", seconds))
+            results.add((path, state), sample_of(path, state == "on", seconds, quota))
     click.echo(results.table())
 
 

@@ -7,7 +7,6 @@ import pytest
 
 from tests.patience import takes
 from zraft.etcd import feeds, subscriptions, terms
-from zraft.etcd.transport.rpc import RpcServer
 
 pytestmark = pytest.mark.slow
 
@@ -38,10 +37,3 @@ def test_a_feed_reports_its_progress(monkeypatch, seconds, is_due):
     feed.wake, clock.return_value = Mock(), seconds
     feed.announce(2, is_empty=False)
     assert feed.wake.called == is_due
-
-
-async def test_the_timers_of_calls_start_after_a_delay():
-    server, started = RpcServer(Mock(), Mock()), asyncio.Event()
-    with takes(0.1):
-        server.timers.add(started.set)
-        await started.wait()

@@ -90,12 +90,6 @@ class Rig:
 
 
 @pytest.fixture
-def late_timers(monkeypatch):
-    """The server reads this when it starts."""
-    monkeypatch.setattr(rpc, "TIMER_DELAY_SECONDS", 600)
-
-
-@pytest.fixture
 def rig(caplog):
     yield Rig()
     assert not [record for record in caplog.get_records("call") if record.exc_info]
@@ -416,12 +410,11 @@ async def test_corrupted_frames_affect_only_their_connection(rig):
         ("/etcdserverpb.KV/Txn", TxnRequest(success=[{"request_put": SMALL}])),
     ],
 )
-@pytest.mark.usefixtures("late_timers")
 @scenario
-async def test_a_frequent_call_needs_neither_a_task_nor_a_timer(rig, path, message):
-    with patch.object(rpc.RpcCall, "_run") as run, patch.object(rpc.RpcCall, "set_timer") as set_timer:
+async def test_a_frequent_call_needs_no_task(rig, path, message):
+    with patch.object(rpc.RpcCall, "_run") as run:
         assert await rig.client.call(path, message, {"grpc-timeout": "1H"}) == OK
-    assert not run.called and not set_timer.called
+    assert not run.called
     assert rig.load.handled[path, OK] == 1 + (path == PUT)
 
 

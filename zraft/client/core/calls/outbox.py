@@ -38,6 +38,7 @@ MAX_FRAME_BODY_BYTES = 4 * 1024 * 1024
 MAX_CALLS_PER_FRAME = 256
 
 # A batch of writes becomes one log entry. A single write may exceed this limit.
+# The gain of batches: `benchmarks/fast_paths.py --paths write-batches`.
 MAX_BATCH_BYTES = 128 * 1024
 
 _FILLER = (PLACEHOLDER.op, *PLACEHOLDER.arguments)

@@ -2,6 +2,8 @@
 
 The core handles all responses that have arrived before any caller runs. If it decoded them, the entries of all of them
 would exist at once, outgrow the CPU's caches, and survive enough garbage collections to cause full ones.
+
+Its gain: `benchmarks/fast_paths.py --paths deferred-pages`.
 """
 
 from copy import copy

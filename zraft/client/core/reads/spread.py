@@ -12,6 +12,8 @@ Invariants:
   patience: under overload, the reads would be divided between two nodes, and the throttle could measure neither queue.
 - The leader keeps the watches of a client that writes or contends for a lock, because it is the first to know a change.
 - A feed lasts for a minute, so one on the wrong node is replaced: at advice, a write or a progress notification.
+
+Its gain: `benchmarks/fast_paths.py --paths spread`.
 """
 
 from collections import deque

@@ -7,6 +7,8 @@ A term report requested before the read began, or by another client, proves noth
 
 This pays off only for serial reads, since concurrent reads share one ReadIndex round. If the term report is late or
 has another term, the read is retried as an ordinary read.
+
+Its gain: `benchmarks/fast_paths.py --paths term-check`.
 """
 
 from collections.abc import Callable

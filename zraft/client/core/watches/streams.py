@@ -16,6 +16,8 @@ Invariants:
 - A stream stops with its last subscription, and has at most one `call`. One progress request may run beside it.
 - Responses may overlap, but a subscription is given only the changes after its `received`, in whole revisions.
 - A response that starts after the stream's position would leave a gap. It is dropped, and the request is sent again.
+
+Its gain: `benchmarks/fast_paths.py --paths shared-streams`.
 """
 
 import copy

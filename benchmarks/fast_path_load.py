@@ -1,4 +1,4 @@
-"""Runs one load, and prints its result as JSON. Arguments: its name, `Settings`, and the address of any gateway."""
+"""Runs a load of `fast_paths.py`, and prints JSON. Arguments: its name, `Settings`, and any gateway's address."""
 
 import asyncio
 import json
@@ -9,8 +9,8 @@ from itertools import count
 from typing import Any
 
 import grpc
-
 from feature_loads.scene import SMALL, TIMEOUT_SECONDS, Scene, Settings, expect, keys_of
+
 from zraft import AsyncClient, AsyncTransaction, Client
 from zraft.etcd import rpc_pb2 as pb
 
@@ -44,7 +44,9 @@ async def ranges(scene: Scene) -> None:
 async def equal_watches(scene: Scene) -> None:
     since = await scene.client.revision()
     async with AsyncExitStack() as cleanup:
-        watches = [await cleanup.enter_async_context(scene.client.watch("watched", since=since)) for _ in range(100)]
+        watches = [await scene.client.watch("watched", since=since) for _ in range(100)]
+        for watch in watches:
+            await cleanup.enter_async_context(watch)
 
         async def change(_: int) -> None:
             await scene.client.set("watched", SMALL)

@@ -3,13 +3,9 @@
 `patch` fails if its target is gone, so a switch cannot silently stop working after a rename.
 """
 
-import asyncio
 import runpy
 import sys
-from collections.abc import Callable
 from math import inf
-from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 
@@ -21,14 +17,6 @@ async def _at_once(*_: object) -> bool:
     return True
 
 
-def _own_timer(deferred: Any, callback: Callable[[], None]) -> None:
-    loop = asyncio.get_running_loop()
-    if deferred._delay_seconds:
-        loop.call_later(deferred._delay_seconds, callback)
-    else:
-        loop.call_soon(callback)
-
-
 SWITCHES: dict[str, dict[str, object]] = {
     "write-batches": {"zraft.client.core.calls.outbox._end_of_batch": lambda calls, begin: begin + 1},
     "term-check": {"zraft.client.core.reads.term_check.WORTHWHILE_READS": inf},
@@ -38,13 +26,11 @@ SWITCHES: dict[str, dict[str, object]] = {
     "turns": {"zraft.client.contention.Turn.wait": _at_once},
     "direct": {"zraft.etcd.api.direct": _nothing},
     "plain-update": {"zraft.etcd.api.plain_update": _nothing},
-    "shared-timers": {"zraft.etcd.transport.deferred.Deferred.add": _own_timer},
     "shared-feed": {"zraft.etcd.shared_feed.MIN_FEEDS": inf},
     "progress-scan": {"zraft.etcd.progress.MIN_SCANNED": inf},
 }
 
 if __name__ == "__main__":
-    sys.path[0] = str(Path(__file__).parents[1])  # for the modules of the benchmarks
     name, module = sys.argv.pop(1), sys.argv.pop(1)
     for target, replacement in SWITCHES[name].items():
         patch(target, replacement).start()

@@ -1,1 +1,0 @@
-"""The switches and the loads of `fast_paths.py`."""
