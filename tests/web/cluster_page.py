@@ -9,6 +9,7 @@ class ClusterPage:
     def __init__(self, page, console):
         self.page = page
         self.health = page.locator(".health h2")
+        self.headline = page.locator(".health p")
         self.controls = page.locator("#cluster").get_by_role("button")
         page.goto(console.url)
         expect(self.health).to_have_text("Healthy")

@@ -298,7 +298,7 @@ def test_a_restored_version_without_a_lease_stays_so_after_a_conflict(scene, pag
 def test_healing_a_node_leaves_the_isolation_of_another(scene, page, console, cluster):
     heal = node_fault("Heal node")(scene)
     console.post("/api/faults", {"action": "cut", "node": "n2", "peer": "n3"})
-    console.post("/api/faults", {"action": "isolate", "node": "n1"})
+    console.post("/api/faults", {"action": "isolate", "node": "n1", "confirmed": True})
     isolation = cluster.statuses()["n1"]["faults"]
     heal.click()
     expect(page.locator("#toasts .warn")).to_have_text("Healed n2. The faults of n1 still affect its links")
@@ -448,25 +448,21 @@ def test_a_requeue_leaves_a_dead_letter_that_a_worker_holds(scene, page, prepare
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize(
-    ("prepare", "question"),
-    [
-        (node_fault("Isolate"), "Isolate n2?"),
-        (actor_fault("Stall"), "Stall snapshot_writer on n2?"),
-        (actor_fault("Kill"), "Kill snapshot_writer on n2?"),
-        (cut_link, "Cut the link between n1 and n3?"),
-    ],
-    ids=["isolate", "stall", "kill", "cut"],
-)
-def test_a_fault_that_may_cost_the_quorum_asks_first(scene, page, console, prepare, question):
-    control = prepare(scene)
+@pytest.mark.parametrize("item", ["Isolate", "Stall", "Kill", "Cut link"])
+def test_a_fault_that_may_cost_the_quorum_asks_first(scene, page, console, cluster, item):
+    view, leader = ClusterPage(page, console), cluster.wait_for_leader()
+    node, isolated = (each.name for each in cluster.followers())
     shown = console.get("/api/cluster")
     page.route("**/api/cluster", lambda route: route.fulfill(json=shown))  # the page has not seen the first fault yet
-    console.post("/api/faults", {"action": "isolate", "node": "n3"})
-    control.click()
-    expect(page.get_by_role("dialog", name=question)).to_contain_text("The cluster may stop")
+    console.post("/api/faults", {"action": "isolate", "node": isolated})
+    controls = {"Isolate": page.get_by_label(f"Faults of {node}"), "Cut link": view.link(leader, node)}
+    view.choose(controls.get(item, view.actor(node, "log_writer").get_by_role("button")), item)
+    expect(page.get_by_role("dialog", name=node)).to_contain_text("The cluster may stop")
     button(page, "Cancel").click()
-    assert scene.posts == []
+    scene.settle()
+    expect(page.locator("#toasts p")).to_have_count(0)
+    assert len(scene.posts) == 1
+    assert [name for name, status in cluster.statuses().items() if status["faults"]] == [isolated]
 
 
 @pytest.mark.long
@@ -482,7 +478,7 @@ def test_stalling_the_leader_of_a_healthy_cluster_asks_first(scene, page, cluste
     view, leader = ClusterPage(page, scene.console), cluster.wait_for_leader()
     view.choose(view.actor(leader, "applier").get_by_role("button"), "Stall")
     expect(page.get_by_role("dialog")).to_contain_text(f"{leader} is the leader")
-    assert scene.posts == []
+    assert not cluster.statuses()[leader]["faults"]
 
 
 def test_a_lock_outlives_the_tours_partition(scene, console, client):

@@ -31,7 +31,7 @@ def links_in(view, state):
 
 
 def fault(console, action, **fields):
-    return console.post("/api/faults", {"action": action, **fields})["message"]
+    return console.post("/api/faults", {"action": action, "confirmed": True, **fields})["message"]
 
 
 @pytest.mark.essential

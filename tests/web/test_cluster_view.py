@@ -45,7 +45,7 @@ def test_a_follower_shows_the_reads_and_watches_that_it_serves(cluster, console,
         eventually("a follower shows a read rate and a watch", is_shown, PATIENT_SECONDS)
 
 
-def test_lost_quorum_marks_stale_nodes_and_recovers(make_cluster, make_console, page):
+def test_lost_quorum_names_the_nodes_to_start_marks_them_stale_and_recovers(make_cluster, make_console, page):
     cluster = make_cluster(3)
     view = ClusterPage(page, make_console(cluster))
     layout = view.layout()
@@ -58,6 +58,9 @@ def test_lost_quorum_marks_stale_nodes_and_recovers(make_cluster, make_console, 
         expect(page.get_by_label(f"Log of {name}")).to_contain_text("Stale")
     expect(view.node("n3")).to_contain_text("no leader")
     assert view.layout() == layout
+    expect(view.headline).to_have_text("There is no leader, and n1, n2 are not responding. Start them.")
+    page.get_by_role("button", name=re.compile(r"\d problems")).click()
+    expect(page.get_by_label("Problems").locator("li")).to_contain_text(["start it", "start it", "recover"])
 
     cluster.restart_node("n1")
     cluster.restart_node("n2")

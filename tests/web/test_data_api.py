@@ -12,6 +12,7 @@ import pytest
 from tests.web.data_api import all_pages, delete_folder, encode, versions
 from zraft import AsyncClient
 from zraft.protocol.limits import MAX_KEY_BYTES
+from zraft.recipes import Queue
 from zraft.web import data_folders, data_history
 from zraft.web.data_reader import DataReader
 
@@ -254,3 +255,29 @@ def test_stale_reads_avoid_nodes_that_hang(make_cluster, make_console):
     assert [(page["stale"], len(page["rows"])) for page in pages] == [(True, 1)] * len(paths)
     for name in hanging:
         cluster.resume(name)
+
+
+def test_every_key_of_a_queue_but_an_item_is_in_use_and_so_is_its_folder(console, cluster):
+    with cluster.client(15) as client:
+        queue = Queue(client, "keyed")
+        queue.put("job", once="order-7", within=600)
+        queue.work(lambda job: "result", keep_results=600, until_empty=True)
+        queue.put("job", unique="order-8", delay=600)
+        client.set("keyed/notes/.finished/k", "")
+        keys = [entry.key for entry in client.range("keyed/")]
+    kinds = {
+        b".errors": ["record"],
+        b".finished": ["finish_time"],
+        b".once": ["marker"],
+        b".results": ["result"],
+        b".unique": ["marker"],
+        b"claims": ["delay"],
+        b"items": [],
+        b"notes": [],
+    }
+    assert {key.split(b"/")[1] for key in keys} == kinds.keys()
+    for key in keys:
+        expected = [{"kind": kind, "name": encode(b"keyed")} for kind in kinds[key.split(b"/")[1]]]
+        assert console.get(f"/api/entry?key={encode(key)}")["entry"]["in_use"] == expected
+        assert console.get(f"/api/in-use?prefix={encode(key.rpartition(b'/')[0] + b'/')}") == expected
+    assert console.get(f"/api/in-use?prefix={encode(b'keyed/')}") == []

@@ -158,6 +158,21 @@ def test_a_search_is_paged_and_repeated_only_after_an_edit(page, console, client
     assert len(searches) == 1
 
 
+def test_a_backslash_is_found_as_it_was_typed_and_as_it_is_shown(page, console, client):
+    client.set_many({r"paths/C:\new": "", r"paths/C:\Users": "", "paths/two\nlines": ""})
+    browse(page, console, "paths/")
+    for typed, shown in (
+        (r"C:\new", r"C:\\new"),
+        (r"C:\Users", r"C:\\Users"),
+        (r"C:\\new", r"C:\\new"),
+        (r"two\n", r"two\nlines"),
+    ):
+        page.get_by_label("Search").fill(typed)
+        expect(page.locator("#data tbody button")).to_have_text([shown])
+    browse(page, console, r"paths/C:\new")
+    expect(page.locator("#data .empty")).to_contain_text("A backslash starts an escape")
+
+
 def test_a_new_search_cancels_the_old_one(page, console):
     def never_finish(route):
         route.fulfill(json={"rows": [], "next": "AA", "remaining": 5, "stale": False})
@@ -310,6 +325,7 @@ def test_the_time_of_expiry_follows_renewals(page, console, client):
         expect(expiry).not_to_have_text(expiry.text_content())
         expect(expiry).to_be_visible()
     expect(expiry).to_have_count(0)
+    expect(page.locator("dialog .notice.warn")).to_have_text("This key has expired, or was deleted.")
 
 
 def test_a_folder_is_deleted_after_its_count_is_confirmed(page, console, client):
@@ -429,6 +445,17 @@ def test_a_draft_survives_a_restart_of_the_console(page, make_console, cluster, 
     assert client.get("restart/k") == b"draft"
 
 
+def test_the_sign_in_form_is_centered_over_a_question(page, console, client):
+    client.set("centered/k", "")
+    browse(page, console, "centered/")
+    button(page, "Delete folder").click()
+    button(page, "Delete 1 key").wait_for()
+    page.route("**/api/cluster", lambda route: route.fulfill(status=401, json={}))
+    dialog = page.get_by_role("dialog", name="The console has restarted")
+    for box in (dialog.bounding_box(), dialog.locator("form").bounding_box()):
+        assert box["x"] + box["width"] / 2 == pytest.approx(page.viewport_size["width"] / 2, abs=1)
+
+
 def test_locks_and_their_leases(page, console, client):
     for lease, value in ((903, "reader"), (902, "reader"), (901, "writer"), (904, "reader")):
         client.set(f"shared/{lease:x}", value, lease=client.grant_lease(600, lease).id)
@@ -537,6 +564,24 @@ def test_restricted_credentials(page, make_console, tmp_path):
         for name in ("Save", "Delete", "New key", "Delete folder"):
             expect(button(page, name)).to_be_hidden()
         assert "requires admin credentials" in console.get("/api/tour")["steps"][0]["unavailable"]
+
+
+def test_every_link_leads_restricted_credentials_to_their_prefix(page, make_console, tmp_path):
+    with Cluster(1, tmp_path / "cluster", auth=True) as cluster:
+        directory.add(cluster.folder / "keys", "shop", Role.WRITE, [b"shop/"])
+        cluster.start()
+        console = make_console(cluster, credentials=cluster.folder / "keys" / "shop.key")
+        prefix = page.get_by_label("Prefix", exact=True)
+        browse(page, console, "shop/", "locks")
+        expect(page.get_by_text("No locks with this prefix.")).to_be_visible()
+        page.get_by_role("link", name="Data").click()
+        expect(page.get_by_text("No keys with this prefix.")).to_be_visible()
+        expect(prefix).to_have_value("shop/")
+        prefix.clear()
+        expect(page.get_by_text("Enter a prefix")).to_be_visible()
+        expect(prefix).to_have_value("")  # the user is about to type another
+        page.get_by_role("link", name="Queues").click()
+        expect(prefix).to_have_value("shop/")
 
 
 def test_a_read_only_console_offers_no_changes(page, make_console, cluster, client):

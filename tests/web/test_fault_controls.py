@@ -1,5 +1,7 @@
 """The fault controls in a browser, against real nodes."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -53,6 +55,61 @@ def test_cut_and_heal_a_link(view):
     expect(view.health).to_have_text("Healthy")
 
 
+def test_a_cut_between_followers_asks_nothing_but_puts_the_leader_at_risk(cluster, view, page):
+    leader, followers = cluster.wait_for_leader(), [node.name for node in cluster.followers()]
+    expect(view.headline).to_have_text("Quorum is 2 of 3 voters. Tolerates 1 failure.")
+    view.choose(view.link(*followers), "Cut link")
+    expect(view.headline).to_contain_text(f"One more failure stops the cluster: without {leader}")
+    view.choose(page.get_by_label(f"Faults of {leader}"), "Isolate")
+    expect(page.get_by_role("dialog")).to_contain_text("unable to elect a leader")
+
+
+def hold_faults(page):
+    """Return the list in which the requests for faults wait, as they do behind a node that is slow to respond."""
+    held = []
+    page.route("**/api/faults", lambda route: held.append(route))
+    return held
+
+
+def test_the_second_of_two_quick_faults_is_judged_with_the_first(cluster, view, page):
+    held = hold_faults(page)
+    for node in cluster.followers():
+        with page.expect_request("**/api/faults"):
+            view.choose(page.get_by_label(f"Faults of {node.name}"), "Isolate")
+    page.unroute_all()  # which releases both
+    question = page.get_by_role("dialog", name="Isolate")
+    expect(question).to_contain_text("only 1 would be ready")
+    assert len(held) == 2 and sum(bool(status["faults"]) for status in cluster.statuses().values()) == 1
+    question.get_by_role("button", name="Isolate").click()
+    expect(view.health).to_have_text("Unavailable")
+
+
+@pytest.mark.long
+def test_five_nodes_keep_their_quorum_through_a_stall_and_two_quick_isolations(make_cluster, make_console, page):
+    cluster = make_cluster(5)
+    view = ClusterPage(page, make_console(cluster))
+    stalled, *others = (node.name for node in cluster.followers()[:3])
+    cluster.expected_complaints.append("is stalled")
+    cluster.stall_actor(stalled, "consensus", 60)
+    for name in others:
+        view.choose(page.get_by_label(f"Faults of {name}"), "Isolate")
+    expect(page.get_by_role("dialog", name=f"Isolate {others[1]}?")).to_contain_text("only 2 would be ready")
+    with cluster.client(15) as client:
+        client.set("still", "writable")
+    cluster.heal()
+
+
+def test_each_fault_is_shown_as_pending_until_it_has_an_outcome(view, page):
+    held, notices = hold_faults(page), page.locator("#toasts p")
+    for name in ("n1", "n2"):
+        view.choose(page.get_by_label(f"Faults of {name}"), "Slow disk")
+    expect(notices).to_have_text([f"In progress: Slow the disk of {name}…" for name in ("n1", "n2")])
+    held[0].continue_()
+    expect(notices).to_have_text(["In progress: Slow the disk of n2…", "Slowed the disk of n1 by 200 ms"])
+    held[1].continue_()
+    expect(notices).to_have_text(["Slowed the disk of n2 by 200 ms"])
+
+
 def test_keyboard_only(view, page):
     def press_on(control, *keys, tab="Tab"):
         for _ in range(40):
@@ -75,7 +132,9 @@ def test_failed_request_is_reported(view, page):
     page.get_by_label("Faults of n1").click()
     page.route("**/api/**", lambda route: route.abort())
     page.get_by_role("menuitem", name="Isolate").click()
-    expect(page.locator("#toasts")).to_have_text("The console's server did not respond.")
+    expect(page.locator("#toasts")).to_have_text(
+        re.compile("^Outcome unknown.* The console's server did not respond.$")
+    )
 
 
 def test_no_controls_while_the_console_is_offline(view, page):

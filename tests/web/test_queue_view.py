@@ -3,6 +3,7 @@
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC
 
 import pytest
 from playwright.sync_api import expect
@@ -323,6 +324,93 @@ def test_a_job_is_found_by_its_id_in_every_state(page, console, client, route):
         expect(page.locator("#data tbody td")).to_contain_text([job, *cells])
         expect(page.locator("#data td.value")).to_have_count(1)
     page.get_by_label("Job ID").fill("0" * 16 + waiting[16:])
-    expect(page.locator("#data")).to_contain_text("No job has this ID")
+    expect(page.locator("#data")).to_contain_text(re.compile("No job (under sought|in this queue) has this ID"))
     page.get_by_label("Job ID").fill(MARKUP)
     expect(page.locator("#data")).to_contain_text("This is not a job ID")
+
+
+def test_a_job_that_a_search_has_found_is_followed_without_another_scan(page, console, client):
+    queue, scans = Queue(client, "followed"), []
+    job = queue.put("job", delay=600)
+    page.on("request", lambda request: "/api/jobs" in request.url and scans.append(request))
+    page.goto(f"{console.url}#/data/queues?search={job}")
+    state, search = page.locator("#data tbody .badge"), page.get_by_label("Job ID")
+    expect(state).to_have_text("Delayed")
+    search.focus()
+    client.delete(client.range("followed/claims/")[0].key)  # which ends the delay
+    queue.work(lambda job: "the result", keep_results=600, until_empty=True)
+    expect(state).to_have_text("Done")
+    expect(page.locator(".found-queue")).to_have_text("In the queue followed")
+    expect(search).to_be_focused()
+    assert len(scans) == 1
+
+
+def test_a_search_that_a_prefix_limits_says_so_and_can_be_widened(page, console, client):
+    job = Queue(client, "elsewhere").put("the job")
+    browse(page, console, f"{MARKUP}/")
+    page.get_by_role("link", name="Queues").click()
+    page.get_by_label("Job ID").fill(job)
+    expect(page.locator("#data .empty")).to_contain_text(f"No job under {MARKUP}/ has this ID")
+    page.get_by_role("link", name="Search all queues").click()
+    expect(page.locator("#data td.value")).to_have_text("the job")
+
+
+def as_date(time):
+    return f"{time.astimezone(UTC):%-d %b %Y, %H:%M:%S}".replace("Sep", "Sept")
+
+
+def test_the_times_of_jobs_are_dates(make_page, console, client):
+    page, queue = make_page(timezone_id="UTC"), Queue(client, "dated")
+    done = queue.put("job")
+    queue.work(lambda job: None, keep_results=600, until_empty=True)
+    delayed = [queue.find(queue.put("job", delay=hours * 3600)) for hours in (59, 61)]
+    page.goto(f"{console.url}#/data/queues?queue=dated")
+    rows = page.locator("#data tbody tr")
+    expect(rows).to_contain_text([f"Added {as_date(job.added_at)}Due {as_date(job.due_at)}" for job in delayed])
+    finished = f"Finished {as_date(queue.find(done).finished_at)}"
+    page.get_by_role("link", name="Done 1").click()
+    expect(rows).to_contain_text([finished])
+    page.goto(f"{console.url}#/data/queues?search={done}")
+    expect(page.locator(".found-queue + *")).to_contain_text(finished)
+
+
+def test_the_next_job_comes_before_delayed_ones_of_a_higher_priority(page, console, client):
+    queue = Queue(client, "next")
+    for _ in range(60):
+        queue.put("urgent later", delay=600, priority=5)
+    for value in ("first", "second"):
+        queue.put(value)
+    page.goto(f"{console.url}#/data/queues?queue=next")
+    values = page.locator("#data td.value")
+    expect(values).to_have_text(["first", "second", *["urgent later"] * (PAGE_ROWS - 2)])
+    button(page, "Next").click()
+    expect(values).to_have_text(["urgent later"] * (62 - PAGE_ROWS))
+
+
+@pytest.mark.parametrize("waiting", [0, PAGE_ROWS, PAGE_ROWS + 1])
+def test_the_pages_of_a_queue_have_each_job_once(console, client, waiting):
+    queue = Queue(client, f"once-{waiting}")
+    delayed, running = queue.put("job", delay=600, priority=5), queue.put("job")
+    with queue.take():
+        expected = [*(queue.put("job") for _ in range(waiting)), delayed, running]
+        pages = all_pages(console, f"/api/queue?name={encode(b'once-%d' % waiting)}")
+    assert [row["id"] for page in pages for row in page["rows"]] == [encode(each.encode()) for each in expected]
+
+
+def test_a_dead_letter_that_a_search_has_found_shows_its_error_and_is_requeued(page, console, client):
+    queue = Queue(client, "rescued")
+    job = queue.put("job")
+    queue.take().reject(MARKUP)
+    page.goto(f"{console.url}#/data/queues?search={job}")
+    button(page, "job").click()
+    expect(page.get_by_role("dialog")).to_contain_text(f"Last error{MARKUP}")
+    submit(page, "Close")
+    button(page, "Requeue").click()
+    expect(page.locator("#data tbody .badge")).to_have_text("Waiting")
+
+
+def test_a_phone_shows_the_id_and_the_times_of_a_job(make_page, console, client):
+    page, job = make_page(viewport={"width": 360, "height": 640}), Queue(client, "phone").put("x" * 300, delay=600)
+    page.goto(f"{console.url}#/data/queues?queue=phone")
+    for text in (job, "Added", "Due "):
+        expect(page.locator("#data tbody").get_by_text(re.compile(f"^{text}"))).to_be_in_viewport(ratio=1)

@@ -61,7 +61,7 @@ def start_election(page, console):
 def test_a_step_does_not_heal_an_isolation_that_the_user_has_added(page, make_console, cluster):
     console = make_console(cluster)
     _, node = start_election(page, console)
-    console.post("/api/faults", {"action": "isolate", "node": node})
+    console.post("/api/faults", {"action": "isolate", "node": node, "confirmed": True})
     page.close()
     console.process.terminate()  # which returns once the step has healed its partition
     console.process.wait(60)

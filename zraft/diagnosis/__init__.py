@@ -6,7 +6,7 @@ status for `/readyz` and for the metric `zraft_problem`, on which the alerts res
 """
 
 from zraft.diagnosis.checks import CHECKS
-from zraft.diagnosis.problems import Problem, assess, diagnose, diagnose_self, why_not_stop
+from zraft.diagnosis.problems import Problem, assess, diagnose, diagnose_self, failed_nodes, why_not_stop
 from zraft.diagnosis.view import ClusterView, FailedReport, Report, most_authoritative
 
 __all__ = [
@@ -18,6 +18,7 @@ __all__ = [
     "assess",
     "diagnose",
     "diagnose_self",
+    "failed_nodes",
     "most_authoritative",
     "why_not_stop",
 ]

@@ -19,6 +19,7 @@ class FakeCluster:
         common = {"members": MEMBERS, "cluster_id": "a" * 16, "commit_index": 1, "last_applied": 1, "revision": 0}
         self.statuses = {endpoint: {"node": name, **common} for name, endpoint in ENDPOINTS.items()}
         self.frozen, self.dead, self.polls = set(), set(), 0
+        self.silent = set()  # the links that deliver nothing
         self.elect("n1", 1, "n1", "n2", "n3")
 
     def __getitem__(self, name):
@@ -35,7 +36,7 @@ class FakeCluster:
             raise Unavailable("no response")
         if status["node"] in self.frozen:
             await asyncio.Event().wait()
-        frames = dict.fromkeys(ENDPOINTS, self.polls)
+        frames = {name: 0 if (name, status["node"]) in self.silent else self.polls for name in ENDPOINTS}
         times = {"counts": [self.polls], "sum_ms": self.polls}
         counters = {"peer_frames_from": frames, "round_trips": dict.fromkeys(ENDPOINTS, times), "requests": {}}
         return {**status, **counters, "endpoint": endpoint}
@@ -160,14 +161,29 @@ async def test_the_verdict_and_the_usage(cluster, console):
     cluster["n1"].update(store_bytes=90, quota_bytes=100)
     cluster["n2"].update(log_damage_found=1)
     view = await next_view(console)
-    assert (view["verdict"], view["outage"], problems(view)) == ("degraded", None, ["quota_nearly_full"])
+    assert (view["verdict"], problems(view)) == ("degraded", ["quota_nearly_full"])
+    assert view["headline"] == view["problems"][0]["message"]
     assert (view["store_bytes"], view["quota_bytes"]) == (90, 100)
     assert [notice.split()[0] for notice in view["notices"]] == ["n2"]
 
     cluster["n2"].update(disk_full=True)
     cluster.dead.add("n3")
     view = await next_view(console)
-    assert view["verdict"] == "unavailable" and "disk space" in view["outage"]
+    assert view["verdict"] == "unavailable" and "disk space" in view["headline"]
+
+
+async def test_a_link_between_followers_counts_while_it_is_silent_for_long(cluster, console, monkeypatch):
+    async def warns_after(rounds):
+        views = [await next_view(console) for _ in range(rounds)]
+        return "One more failure" in views[-1]["headline"]
+
+    assert not await warns_after(3)
+    cluster.silent.add(("n2", "n3"))
+    assert not await warns_after(3), "a frame may be in flight"
+    monkeypatch.setattr(sampler, "SILENT_LINK_MS", 0)
+    assert await warns_after(1)
+    cluster.silent.clear()
+    assert not await warns_after(1)
 
 
 @pytest.mark.parametrize(("cluster_id", "expected"), [("a" * 16, []), ("b" * 16, ["several_clusters"])])

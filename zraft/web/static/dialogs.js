@@ -14,6 +14,14 @@ export function openDialog(title, ...children) {
 /** Show a notification, replacing the previous one. `tone` is "ok", "info", "warn" or "bad". */
 export function toast(text, tone = "ok") {
   const notice = h(`p.notice.${tone}`, text);
-  document.getElementById("toasts").replaceChildren(notice);
+  document.querySelector("#toasts > :not(.pending)")?.remove();
+  document.getElementById("toasts").append(notice);
   setTimeout(() => notice.remove(), tone === "ok" ? 4000 : 10_000);
+}
+
+/** Show `text` until `promise` settles, and return its result. The outcome of another action does not replace it. */
+export function whilePending(text, promise) {
+  const notice = h("p.notice.info.pending", text);
+  document.getElementById("toasts").append(notice);
+  return promise.finally(() => notice.remove());
 }

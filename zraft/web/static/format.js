@@ -53,6 +53,11 @@ export function clock(epochSeconds) {
   return CLOCK.format(epochSeconds * 1000);
 }
 
+/** Format seconds since the epoch as local date and time: "3 May 2027, 14:03:59". */
+export function date(epochSeconds) {
+  return DATE.format(epochSeconds * 1000);
+}
+
 /** Format the local time that is some seconds from now: "14:03:59" if it is today, otherwise with its date. */
 export function timeIn(secondsFromNow) {
   const time = new Date(Date.now() + secondsFromNow * 1000);

@@ -1,44 +1,37 @@
 // The fault controls. The menu functions return the attributes that make an element open that menu.
 
-import { act } from "../actions.js";
-import { get } from "../api.js";
+import { act, confirmAction } from "../actions.js";
+import { whilePending } from "../dialogs.js";
 import { openMenu } from "../menu.js";
 import { refresh } from "../store.js";
-import { quorumOf } from "./model.js";
 
 const STALL_SECONDS = 10;
 const DISK_DELAY_MS = 200;
-/** The faults that can stop a node from doing its part. */
 const TITLES = {
-  isolate: ({ node }) => `Isolate ${node}?`,
-  cut: ({ node, peer }) => `Cut the link between ${node} and ${peer}?`,
-  stall: ({ node, actor }) => `Stall ${actor} on ${node}?`,
-  kill: ({ node, actor }) => `Kill ${actor} on ${node}?`,
+  isolate: ({ node }) => `Isolate ${node}`,
+  cut: ({ node, peer }) => `Cut the link between ${node} and ${peer}`,
+  stall: ({ node, actor }) => `Stall ${actor} on ${node}`,
+  kill: ({ node, actor }) => `Kill ${actor} on ${node}`,
+  slow_disk: ({ node }) => `Slow the disk of ${node}`,
+  heal: ({ node = "all", peer }) => (peer ? `Heal the link between ${node} and ${peer}` : `Heal ${node}`),
 };
 const OUTAGE = "The cluster may stop. Leases are then not renewed, so locks, claims and other leased keys may expire.";
 
-/** `action` labels the button of a confirmation. */
+/** The server decides whether the fault needs a confirmation. `action` labels the button of that. */
 async function inject(fault, action) {
-  await act(JSON.stringify(fault), async () => {
-    const title = TITLES[fault.action]?.(fault);
-    // The sample on display may be older than the previous fault.
-    const risk = title && riskOf(fault, await get("/api/cluster", { fresh: 1 }));
-    const run = async (post) => {
-      const { message, is_complete: isComplete } = await post("/api/faults", fault);
-      return [message, isComplete ? "ok" : "warn"];
-    };
-    return { title, question: risk && `${risk} ${OUTAGE}`, action, inUse: [], run };
-  });
+  const title = TITLES[fault.action](fault);
+  const run = async (post, confirmed = false) => {
+    try {
+      const response = await whilePending(`In progress: ${title}…`, post("/api/faults", { ...fault, confirmed }));
+      return [response.message, response.is_complete ? "ok" : "warn"];
+    } catch (error) {
+      if (error.code !== "unconfirmed") throw error;
+      const question = `${error.message} ${OUTAGE}`;
+      return (await confirmAction({ title: `${title}?`, question, action })) && run(post, true);
+    }
+  };
+  await act(JSON.stringify(fault), () => ({ inUse: [], run }));
   refresh();
-}
-
-/** Return why a fault may stop the cluster, or null: it leaves no quorum without faults, or stalls the leader. */
-function riskOf({ action, node, actor }, cluster) {
-  const { voters, quorum, working } = quorumOf(cluster);
-  const left = working.filter(({ id, faults }) => id !== node && !faults.length).length;
-  if (left < quorum) return `That leaves ${left} of ${voters} voters without a fault, and the quorum is ${quorum}.`;
-  const stallsWrites = action === "stall" && actor !== "snapshot_writer";
-  return stallsWrites && node === cluster.leader ? `${node} is the leader.` : null;
 }
 
 function menuButton(title, target, choices) {

@@ -32,15 +32,6 @@ export function viewModel({ cluster, connected, receivedAt }) {
   };
 }
 
-/** Return the number of `voters`, the `quorum`, and the voters that are `working`: they respond and are ready. */
-export function quorumOf({ nodes, leader, problems }) {
-  const voters = nodes.filter((node) => node.voter);
-  // During an election no node is ready, although none has failed.
-  const isUnready = ({ id }) => leader && problems.some(({ node, unready }) => unready && node === id);
-  const working = voters.filter((node) => !node.stale && !isUnready(node));
-  return { voters: voters.length, quorum: Math.floor(voters.length / 2) + 1, working };
-}
-
 /** Shorten long names to the part that best tells them apart. Host names often share both a prefix and a domain. */
 function shortNames(names) {
   const excerpt = (name, offset) => {

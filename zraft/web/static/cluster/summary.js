@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { bytes, clock, count, lastDigits, plural } from "../format.js";
 import { healAll } from "./faults.js";
 import { failedJobs } from "./jobs.js";
-import { capitalize, quorumOf } from "./model.js";
+import { capitalize } from "./model.js";
 
 const SYMBOLS = { ok: "✓", warn: "!", bad: "✕" };
 const VERDICT_TONES = { healthy: "ok", degraded: "warn", unavailable: "bad" };
@@ -41,7 +41,7 @@ export function summary(cluster, redraw) {
 }
 
 function headline(cluster) {
-  const { offline, time, error, nodes, verdict, outage, problems } = cluster;
+  const { offline, time, error, nodes, verdict } = cluster;
   if (offline) {
     const detail = `zraft-web is not responding. Data from ${clock(time)}. Reconnecting…`;
     return { tone: "bad", title: "Console offline", detail };
@@ -51,17 +51,7 @@ function headline(cluster) {
   if (delayed.length && (verdict === "healthy" || nodes.every((node) => node.outdated))) {
     return { tone: "warn", title: "Waiting", detail: `${delayed.join(", ")} missed the latest poll.` };
   }
-  const worst = problems.find(({ node, unready }) => !node || unready) ?? problems[0];
-  const detail = outage ?? describeTolerance(quorumOf(cluster), worst?.message);
-  return { tone: VERDICT_TONES[verdict], title: capitalize(verdict), detail };
-}
-
-function describeTolerance({ voters, quorum, working }, problem) {
-  if (working.length === quorum && quorum < voters) {
-    return `One more failure stops the cluster: ${problem ?? `only ${quorum} of ${voters} voters work.`}`;
-  }
-  if (problem) return problem;
-  return `Quorum is ${quorum} of ${plural(voters, "voter")}. Tolerates ${plural(voters - quorum, "failure")}.`;
+  return { tone: VERDICT_TONES[verdict], title: capitalize(verdict), detail: cluster.headline };
 }
 
 function findingsOf({ problems, notices, nodes }) {

@@ -84,6 +84,16 @@ export function unescaped(text) {
   return bytes.slice(0, length);
 }
 
+/** Return what typed text can stand for, as base64url: itself, as in a new key's name, and its escapes, as in a list. */
+export function readingsOf(text) {
+  const literal = encode(ENCODER.encode(text));
+  try {
+    return [...new Set([literal, encode(unescaped(text))])];
+  } catch {
+    return [literal];
+  }
+}
+
 /** Return the text that represents a base64url key. */
 export function label(key) {
   return escaped(decode(key)) || "(empty)";

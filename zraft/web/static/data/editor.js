@@ -19,6 +19,8 @@ const POLL_MS = 2000;
 const LEASE_REFRESH_MS = 30_000;
 const JOB_IS_GONE = "This job was requeued or deleted, so your draft was not saved: a second copy could run twice.";
 
+/** The cluster does not record why a key was removed. */
+const howRemoved = (entry) => (entry?.lease ? "has expired, or was deleted" : "was deleted");
 const revisionOf = (entry) => entry?.mod_revision ?? "0";
 let openEditor = null;
 const savedRevisions = new Map();
@@ -74,6 +76,7 @@ class Editor {
       { spellcheck: "false", autocapitalize: "off", onsubmit: (event) => this.onSubmit(event) },
       key === null && this.name.elements,
       [this.facts, this.freshness, this.problem],
+      found.job_error && h("div.job-failure", h("span.muted", "Last error"), h("bdi", found.job_error)),
       entry && readOnlyReason && h("p.muted", readOnlyReason),
       h("div.versions", this.draft.element, this.stored.element, this.history.element),
       !readOnly && (!isJob || Boolean(entry?.lease)) && this.ttl.element,
@@ -231,7 +234,8 @@ class Editor {
     else if (stale) content = "Stale: no quorum has confirmed that this value is current.";
     else if (revisionOf(entry) !== revisionOf(this.base)) {
       const show = h("button.small", { type: "button", onclick: () => this.showLatest() }, "Show latest");
-      content = entry ? [h("span.grow", "This key has changed since you opened it."), show] : "This key was deleted.";
+      const changed = [h("span.grow", "This key has changed since you opened it."), show];
+      content = entry ? changed : `This key ${howRemoved(this.base)}.`;
     }
     patch(this.freshness, content && h("p.notice.warn.row", content));
   }
@@ -353,7 +357,7 @@ class Editor {
 }
 
 function describeConflict(base, stored, draft) {
-  if (!stored) return "Conflict: the key has been deleted. Create stores your draft as a new key, without its lease.";
+  if (!stored) return `Conflict: the key ${howRemoved(base)}. Create stores your draft as a new key, without a lease.`;
   if (stored.value === draft) {
     return `Nothing was written: the key already has this value, since revision ${count(stored.mod_revision)}.`;
   }

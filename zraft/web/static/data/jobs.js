@@ -3,12 +3,13 @@
 import { get } from "../api.js";
 import { openDialog, toast } from "../dialogs.js";
 import { h } from "../dom.js";
-import { count, seconds, timeIn } from "../format.js";
+import { count, date, seconds } from "../format.js";
+import { mayRead } from "./access.js";
 import { decode, fileName, label } from "./bytes.js";
+import { linkTo } from "./route.js";
 import { leaseButton, nameOf, table, valueOf } from "./tables.js";
 import { ValueField } from "./value-field.js";
 
-export const NO_SUCH_JOB = "No job has this ID. A finished job remains only for its worker's keep_results.";
 export const STATES = {
   waiting: "Waiting",
   delayed: "Delayed",
@@ -20,18 +21,27 @@ export const STATES = {
 const TONES = { waiting: "", delayed: "warn", claimed: "ok", dead: "bad", done: "info" };
 const MIN_RUNNING_MS = 5000;
 
+/** Say where a search has found no job, and offer a wider one. */
+export function noSuchJob({ prefix, queue, search }) {
+  const scope = queue !== null ? " in this queue" : prefix && [" under ", h("bdi.mono", { dir: "ltr" }, prefix)];
+  const wider = scope && mayRead([]) && [" ", h("a", { href: linkTo("queues", "", { search }) }, "Search all queues")];
+  return h("p.empty", "No job", scope, " has this ID. A finished job remains only for its worker's keep_results.", wider);
+}
+
 /** Render jobs of the base64url queue `name`. `action(row)`, if given, renders a control for each. */
 export function jobTable(name, rows, open, previews, action = null) {
   const value = (row) => h("button.data-link", { onclick: () => open(row.key) }, valueOf(previews.of(row)) ?? "…");
   const cells = (row) => [
-    h("td.queue-id.optional", nameOf(row.id)),
+    h("td.queue-id", nameOf(row.id)),
     h("td.value", row.result ? resultOf(name, row) : value(row)),
     h("td", h(`span.badge.${TONES[row.state]}`, STATES[row.state]), " ", priorityOf(row), detailsOf(row, open)),
+    h("td.job-times", timesOf(row)),
     h("td.number", count(row.attempts)),
     action && h("td.number", action(row)),
   ];
   const headings = [
     [h("th.optional", "ID"), h("th.value", rows[0].result ? "Result" : "Value"), h("th", "State")],
+    h("th.optional", "Times"),
     h("th.number", "Attempts"),
     action && h("th.number", h("span.visually-hidden", "Action")),
   ];
@@ -65,16 +75,21 @@ async function showResult(name, id) {
 
 /** Render the cells of a job's last failure, which start below its value. */
 function failureOf({ error, failed_at: failedAt }, hasAction) {
-  const time = failedAt && h("span.muted", `Failed at ${timeIn(failedAt - Date.now() / 1000)}`);
-  return [h("td.optional"), h("td", { colspan: hasAction ? 4 : 3 }, time, error && h("bdi", error))];
+  const time = failedAt && h("span.muted", `Failed at ${date(failedAt)}`);
+  return [h("td.optional"), h("td", { colspan: hasAction ? 5 : 4 }, time, error && h("bdi", error))];
+}
+
+function timesOf({ added_at: added, due_at: due, finished_at: finished }) {
+  const times = { Added: added, Due: due !== added && due, Finished: finished };
+  return Object.entries(times).map(([name, time]) => time && h("div", `${name} ${date(time)}`));
 }
 
 function priorityOf({ priority }) {
   return priority > 0 && [h("span.badge.info", `Priority ${priority}`), " "];
 }
 
-function detailsOf({ state, claim, runningMs, due_seconds: age }, open) {
-  if (state === "waiting" && age !== null) return h("span.muted", `due ${seconds(age)} ago`);
+function detailsOf({ state, claim, runningMs, due_at: due }, open) {
+  if (state === "waiting" && due) return h("span.muted", `due ${seconds(Math.max(0, Date.now() / 1000 - due))} ago`);
   if (!claim) return null;
   if (state === "delayed") return h("span.muted", `due in ${seconds(claim.left)}`);
   const process = claim.process && [nameOf(claim.process), ", "];

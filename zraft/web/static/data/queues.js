@@ -2,13 +2,13 @@
 
 import { act } from "../actions.js";
 import { get } from "../api.js";
-import { toast } from "../dialogs.js";
+import { toast, whilePending } from "../dialogs.js";
 import { h } from "../dom.js";
 import { count, plural, seconds } from "../format.js";
 import { mayWrite } from "./access.js";
 import { decode, encode, escaped, label, unescaped } from "./bytes.js";
 import { seenRevision } from "./editor.js";
-import { jobTable, NO_SUCH_JOB, STATES } from "./jobs.js";
+import { jobTable, noSuchJob, STATES } from "./jobs.js";
 import { linkTo } from "./route.js";
 import { nameOf, table } from "./tables.js";
 
@@ -45,6 +45,13 @@ export async function readQueue(parameters) {
   return { ...page, pauseMs: 10 * (now - began) + countingPauseMs(page.counts) };
 }
 
+/** Read the jobs that a search has found again. Their queues are known, so that takes no scan of all keys. */
+export async function followJobs(found) {
+  const pages = await Promise.all(found.map(({ queue, id }) => readQueue({ name: queue, id })));
+  const rows = pages.flatMap((page, index) => page.rows.map((row) => ({ ...row, queue: found[index].queue })));
+  return { rows, next: null, pauseMs: Math.max(...pages.map((page) => page.pauseMs)) };
+}
+
 /** Render queues with their counts. The links keep the bytes `prefix`, for the way back. */
 export function queueTable(rows, _open, prefix) {
   const cells = (row) => {
@@ -66,11 +73,11 @@ export function queueTable(rows, _open, prefix) {
 }
 
 /** Render the jobs that a search of all queues has found, each below a link to it in its queue. */
-export function foundJobs(rows, open, prefix, previews) {
+export function foundJobs(rows, open, prefix, previews, refresh) {
   return rows.map((row) => {
     const href = linkTo("queues", escaped(prefix), { queue: escaped(decode(row.queue)), search: label(row.id) });
     const heading = h("p.found-queue", "In the queue ", h("a", { href }, nameOf(row.queue)));
-    return [heading, jobTable(row.queue, [row], open, previews)];
+    return [heading, jobTable(row.queue, [row], open, previews, requeueControl(row.queue, [row], refresh))];
   });
 }
 
@@ -85,7 +92,7 @@ export function queueHeading({ prefix, queue }) {
 export function queueItems({ prefix, queue, state, search }, page, open, previews, refresh) {
   const { counts, rows } = page;
   const name = encode(unescaped(queue));
-  const canRequeue = rows[0]?.state === "dead" && mayWrite(unescaped(`${queue}/`));
+  const control = requeueControl(name, rows, refresh);
   const link = (target, title, total) => {
     const href = linkTo("queues", prefix, { queue, state: target });
     const isCurrent = target === state && !search;
@@ -98,11 +105,9 @@ export function queueItems({ prefix, queue, state, search }, page, open, preview
     Object.entries(STATES).map(([each, title]) => link(each, title, counts[each])),
   );
   const onclick = () => requeueAll(name).then(refresh);
-  const all = canRequeue && !search && h("button.primary", { onclick }, "Requeue all");
-  const action = (row) => h("button.small", { onclick: () => requeueOne(name, row).then(refresh) }, "Requeue");
-  const items = rows.length
-    ? jobTable(name, rows, open, previews, canRequeue && action)
-    : h("p.empty", search ? NO_SUCH_JOB : `No ${state ?? "queued"} jobs.`);
+  const all = control && !search && h("button.primary", { onclick }, "Requeue all");
+  const empty = search ? noSuchJob({ prefix, queue, search }) : h("p.empty", `No ${state ?? "queued"} jobs.`);
+  const items = rows.length ? jobTable(name, rows, open, previews, control) : empty;
   return [h("div.row.queue-states", states, waitsOf(page), all), items];
 }
 
@@ -116,6 +121,12 @@ function waitsOf({ oldest_due_seconds: oldest, waiting_clients: clients }) {
 
 // A requeue breaks nothing that is in use, because it skips a dead letter that a worker holds.
 
+/** Return a function that renders the button of a row, or null unless the rows are dead letters that may be moved. */
+function requeueControl(name, rows, refresh) {
+  if (rows[0]?.state !== "dead" || !mayWrite(unescaped(`${escaped(decode(name))}/`))) return null;
+  return (row) => h("button.small", { onclick: () => requeueOne(name, row).then(refresh) }, "Requeue");
+}
+
 function requeueOne(name, row) {
   const [id, revision] = [row.id, seenRevision(row)];
   return act(`requeue ${name} ${id}`, () => ({ inUse: [], run: (post) => requeue(post, { name, id, revision }, 1) }));
@@ -125,10 +136,7 @@ function requeueAll(name) {
   return act(`requeue ${name}`, async () => {
     const { total, revision } = await get("/api/queue/dead", { name });
     if (!total) return toast("This queue has no dead letters.", "info");
-    const run = (post) => {
-      toast("Requeuing…", "info");
-      return requeue(post, { name, all: true, revision }, total);
-    };
+    const run = (post) => whilePending("Requeuing…", requeue(post, { name, all: true, revision }, total));
     const question = [h("strong", letters(total)), " will move to the end of ", nameOf(name), ", and run again."];
     return { title: "Requeue all dead letters?", question, action: `Requeue ${letters(total)}`, inUse: [], run };
   });
