@@ -6,30 +6,29 @@ faster than that, so here an injected fault counts from the moment at which a no
 
 from collections.abc import Mapping
 from copy import copy
-from itertools import permutations
 from typing import Any
 
 from zraft.diagnosis import ClusterView, Report, failed_nodes, why_not_stop
 from zraft.diagnosis.problems import AUXILIARY_ACTORS, Health
 from zraft.diagnosis.survivors import survivors_of_lost_quorum
 from zraft.diagnosis.view import SILENT_LINK_MS
-from zraft.node.faults.inject import in_force, is_cut
-from zraft.web.nodes import link_rule, thread_of
+from zraft.node.faults.inject import in_force
+from zraft.web.nodes import thread_of
 
 
-def risk_of(action: Mapping[str, Any], survey: ClusterView) -> str:
+def risk_of(action: Mapping[str, Any], cluster: ClusterView) -> str:
     """Return why a valid fault action may stop the cluster, or "" if it needs no confirmation."""
-    kind, node, leader = action["action"], action.get("node", ""), survey.leader.get("node")
+    kind, node, leader = action["action"], action.get("node", ""), cluster.leader.get("node")
     if kind in ("heal", "slow_disk") or (kind == "kill" and action["actor"] in AUXILIARY_ACTORS):
         return ""
-    if kind == "stall" and not _blocks_node(survey.responses.get(node, {}), action["actor"]):
+    if kind == "stall" and not _blocks_node(cluster.responses.get(node, {}), action["actor"]):
         return ""
     if leader is None:
         return "No leader is responding, so the console cannot tell whether the quorum survives this."
-    cluster, failed = _with_injected_faults(survey)
+    failed = _failed_or_failing(cluster)
     if kind == "cut":  # which takes a follower from the leader, and otherwise matters only in an election
-        peer = action["peer"]
-        cluster.silent_links[node, peer] = SILENT_LINK_MS
+        cluster, peer = copy(cluster), action["peer"]
+        cluster.silent_links = cluster.silent_links | {(node, peer): SILENT_LINK_MS}
         node = {node: peer, peer: node}.get(leader, "")
     reason = why_not_stop(node, cluster, failed)
     if not reason and leader in failed:  # the others will need an election
@@ -45,7 +44,7 @@ def headline(cluster: ClusterView, health: Health) -> str:
         return health.outage
     voters, quorum = len(cluster.voters), len(cluster.voters) // 2 + 1
     if cluster.leader and quorum < voters:
-        cluster, failed = _with_injected_faults(cluster)
+        failed = _failed_or_failing(cluster)
         for node in cluster.voters:
             if reason := why_not_stop(node, cluster, failed):
                 causes = "; ".join(failed[voter] for voter in cluster.voters if voter in failed)
@@ -66,23 +65,17 @@ def describe_no_leader(cluster: ClusterView) -> str:
     return f"There is no leader, and {', '.join(silent)} {verb} not responding.{remedy}"
 
 
-def _with_injected_faults(survey: ClusterView) -> tuple[ClusterView, dict[str, str]]:
-    """Return the cluster and its failed nodes, as they will be once the nodes have noticed all injected faults."""
-    cluster, failed, leader = copy(survey), {}, survey.leader["node"]
-    cuts = [
-        (sender, receiver)
-        for (sender, one), (receiver, other) in permutations(survey.responses.items(), 2)
-        if is_cut(link_rule(one, receiver, "out")) or is_cut(link_rule(other, sender, "in"))
-    ]
-    cluster.silent_links = survey.silent_links | dict.fromkeys(cuts, SILENT_LINK_MS)
-    for name, status in survey.responses.items():
+def _failed_or_failing(cluster: ClusterView) -> dict[str, str]:
+    """Return the `failed_nodes` as they will be once the nodes have noticed all injected faults."""
+    failed, leader, links = failed_nodes(cluster), cluster.leader["node"], cluster.missing_links()
+    for name, status in cluster.responses.items():
         if stalls := [actor for actor in in_force(status, "stalls") if _blocks_node(status, actor)]:
             failed[name] = f"{name} has a stalled {', '.join(stalls)}"
-        elif (name, leader) in cuts or (leader, name) in cuts:
+        elif (name, leader) in links or (leader, name) in links:
             failed[name] = f"{name} has no working connection to the leader"
         elif in_force(status, "disk").keys() & {"full", "fail_sync"}:
             failed[name] = f"{name} cannot write to its disk"
-    return cluster, failed_nodes(survey) | failed
+    return failed
 
 
 def _blocks_node(status: Report, actor: str) -> bool:

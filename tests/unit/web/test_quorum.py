@@ -5,10 +5,8 @@ import pytest
 from tests.unit.cli.fake_client import member, report, silent
 from zraft.diagnosis import ClusterView, assess
 from zraft.node.config.settings import ACTORS, DEFAULT_THREADS
-from zraft.node.faults import inject
 from zraft.web.quorum import describe_no_leader, headline, risk_of
 
-ISOLATED = {"faults": {"links": inject.isolate()}}
 SLOW_DISK = {"faults": {"disk": {"slow_ms": [200, 200]}}, "disk_wait_ms": 200}
 FULL_DISK = {"faults": {"disk": {"full": True}}}
 NO_LEADER = {"role": "pre-candidate", "leader": None}
@@ -18,8 +16,8 @@ def stalled(actor):
     return {"faults": {"stalls": {actor: 9000}}}
 
 
-def cut(peer):
-    return {"faults": {"links": inject.one_way(peer)}}
+def cut(*peers):
+    return {"unconnected_peers": dict.fromkeys(peers, 0)}
 
 
 def survey(size=3, **changes):
@@ -45,7 +43,9 @@ def test_a_healthy_cluster_survives_one_fault(action):
     assert not asks(survey(), action) and not warns(survey())
 
 
-@pytest.mark.parametrize("n3", [ISOLATED, FULL_DISK, cut("n1"), stalled("consensus"), stalled("applier"), silent(3)])
+@pytest.mark.parametrize(
+    "n3", [cut("n1", "n2"), cut("n1"), FULL_DISK, stalled("consensus"), stalled("applier"), silent(3)]
+)
 def test_with_a_failed_voter_only_a_fault_of_another_one_asks(n3):
     cluster = survey(n3=n3)
     assert warns(cluster)
@@ -70,10 +70,20 @@ def test_a_stall_blocks_the_actors_that_run_on_the_same_thread():
 def test_a_link_between_followers_is_needed_only_without_the_leader():
     cluster = survey(n2=cut("n3"))
     assert warns(cluster) and asks(cluster, "isolate n1") and not asks(cluster, "isolate n2")
-    assert cluster.silent_links == {}, "a question has changed the survey"
 
 
-@pytest.mark.parametrize("n1", [ISOLATED, stalled("applier")])
+def test_a_link_that_is_both_cut_and_silent_is_named_once():
+    cluster = survey(n2=cut("n3"))
+    cluster.silent_links = {("n2", "n3"): 9000}
+    assert headline(cluster, assess(cluster, "")).count("n2 has no connection to n3") == 1
+
+
+def test_a_question_does_not_change_the_survey():
+    cluster = survey()
+    assert not asks(cluster, "cut n2 n3") and not warns(cluster)
+
+
+@pytest.mark.parametrize("n1", [cut("n2", "n3"), stalled("applier")])
 def test_a_leader_that_is_about_to_fail_leaves_the_followers_in_need_of_their_link(n1):
     assert asks(survey(n1=n1), "cut n2 n3")
 
@@ -81,7 +91,8 @@ def test_a_leader_that_is_about_to_fail_leaves_the_followers_in_need_of_their_li
 def test_five_nodes_survive_two_faults():
     one = {"n2": stalled("consensus")}
     assert not asks(survey(5, **one), "isolate n3") and not warns(survey(5, **one))
-    assert asks(survey(5, **one, n3=ISOLATED), "isolate n4") and warns(survey(5, **one, n3=ISOLATED))
+    two = survey(5, **one, n3=cut("n1", "n2", "n4", "n5"))
+    assert asks(two, "isolate n4") and warns(two)
 
 
 def test_five_nodes_with_a_broken_link_promise_no_tolerance():
