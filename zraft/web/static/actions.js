@@ -16,7 +16,7 @@ const BREAKAGES = {
   claim: ["This can break the claim of a running job in ", "The job may then run twice, or lose its outcome."],
   delay: ["This can end the delay of a job in ", "The job may then run before it is due."],
   record: ["This can break the record of a job in ", "The job may then lose its ID, its error or its unique key."],
-  finish_time: ["This can destroy the finish time of a job in ", "The job's status then shows no time, or a wrong one."],
+  finish_time: ["This can destroy the finish time of a job in ", "The job may then show no time, or a wrong one."],
   result: ["This can destroy the result of a job in ", "Whoever asks for that job may then not find it."],
   marker: ["This can break the marker of a unique job in ", "The job may then be added twice, or never again."],
   window: ["This can break the count of a rate limit: ", "It may then admit too many calls, or none."],

@@ -84,7 +84,7 @@ export function unescaped(text) {
   return bytes.slice(0, length);
 }
 
-/** Return what typed text can stand for, as base64url: itself, as in a new key's name, and its escapes, as in a list. */
+/** Return what typed text can stand for, as base64url: itself, as in a new name, and its escapes, as in a list. */
 export function readingsOf(text) {
   const literal = encode(ENCODER.encode(text));
   try {

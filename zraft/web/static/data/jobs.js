@@ -25,7 +25,8 @@ const MIN_RUNNING_MS = 5000;
 export function noSuchJob({ prefix, queue, search }) {
   const scope = queue !== null ? " in this queue" : prefix && [" under ", h("bdi.mono", { dir: "ltr" }, prefix)];
   const wider = scope && mayRead([]) && [" ", h("a", { href: linkTo("queues", "", { search }) }, "Search all queues")];
-  return h("p.empty", "No job", scope, " has this ID. A finished job remains only for its worker's keep_results.", wider);
+  const reason = "A finished job remains only for its worker's keep_results.";
+  return h("p.empty", "No job", scope, ` has this ID. ${reason}`, wider);
 }
 
 /** Render jobs of the base64url queue `name`. `action(row)`, if given, renders a control for each. */
