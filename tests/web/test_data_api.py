@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.cluster.cluster import eventually
 from tests.web.data_api import all_pages, delete_folder, encode, versions
 from zraft import AsyncClient
 from zraft.protocol.limits import MAX_KEY_BYTES
@@ -248,6 +249,8 @@ def test_stale_reads_avoid_nodes_that_hang(make_cluster, make_console):
     hanging = [cluster.leader().name, cluster.followers()[0].name]
     for name in hanging:
         cluster.pause(name)
+    with cluster.client() as client:  # on a busy machine, the threads of a node run on for a moment after SIGSTOP
+        eventually("two nodes hang", lambda: sum(bool(each.get("error")) for each in client.status(timeout=1)) >= 2)
     key = encode(b"lock/1")
     paths = ["/api/keys", "/api/leases", "/api/locks", f"/api/search?text={key}", f"/api/versions?key={key}"]
     with ThreadPoolExecutor(len(paths)) as pool:
