@@ -37,7 +37,7 @@ app = Celery("tasks", broker="zraft://", backend="zraft://", set_as_current=Fals
 app.conf.broker_transport_options = {options!r}
 app.conf.beat_schedule = {{"tick": {{"task": "square", "schedule": 0.2, "args": [-1]}}}}
 
-@app.task(name="square", bind=True)
+@app.task(name="square", shared=False, bind=True)
 def square(self, number, failures=0, gate=""):
     with open(FOLDER / "starts", "a") as starts:
         starts.write(f"{{number}}\\n")
@@ -47,15 +47,15 @@ def square(self, number, failures=0, gate=""):
         raise self.retry(countdown=0)
     return number * number
 
-@app.task(name="total")
+@app.task(name="total", shared=False)
 def total(numbers):
     return sum(numbers)
 
-@app.task(name="large")
+@app.task(name="large", shared=False)
 def large():
     return "x" * 2_000_000
 
-@app.task(name="crash")
+@app.task(name="crash", shared=False)
 def crash(whole_worker):
     os.kill(0 if whole_worker else os.getpid(), signal.SIGKILL)
 """
@@ -68,6 +68,7 @@ class Application:
         self.cluster, self.folder, self.processes = cluster, folder, []
         (folder / "tasks.py").write_text(TASKS.format(options=options))
         (folder / "starts").touch()
+        (folder / "log").touch()
         self.tasks = SimpleNamespace(**runpy.run_path(str(folder / "tasks.py")))
         self.control = self.tasks.app.control
         self.client = connection.connect(None, None, None, "celery/")
@@ -210,25 +211,45 @@ def test_a_task_that_kills_its_worker_is_the_only_dead_letter(node, make_applica
     assert (application.queue.counts().dead, later.state) == (1, "PENDING")
 
 
-def test_a_worker_drains_a_full_queue_and_keeps_every_workflow_as_a_dead_letter(node, make_application):
+@pytest.mark.parametrize("pool", ["prefork", "solo", pytest.param("threads", marks=pytest.mark.long)])
+def test_a_worker_drains_a_full_queue_and_keeps_every_workflow_as_a_dead_letter(node, make_application, pool):
     application = make_application(node)
     tasks, queue, prefix = application.tasks, application.queue, os.environ["ZRAFT_PREFIX"]
     square = tasks.square
     square.apply_async([0], expires=0.001)
     square.delay(1)
-    square.s("not a number").on_error(square.s()).delay()
+    square.delay("not a number")
+    failing = chord([square.s("not a number")], tasks.total.s()).delay()
     workflows = [square.s(2) | square.s(), square.s(3, failures=1), chord(map(square.s, [5, 6]), tasks.total.s())]
     results = [each.delay() for each in workflows]
     with node.client() as admin:
         admin.set_quota(prefix, 1)
-        worker = application.start_worker()
+        worker = application.start_worker(pool)
         eventually("the queue is empty", lambda: queue.size() == 0, SECONDS)
-        assert (worker.poll(), queue.counts().dead) == (None, 4)
+        assert (worker.poll(), queue.counts().dead) == (None, 5)
         admin.remove_quota(prefix)
     while dead := queue.dead_letters.take(timeout=0):
         with dead:
             queue.put(dead.value)
     assert [each.get(SECONDS) for each in results] == [16, 9, 61]
+    with pytest.raises(Exception, match="can't multiply"):
+        failing.get(SECONDS)
+
+
+def test_what_does_not_fit_is_an_error_unless_the_task_can_be_requeued(node, make_application):
+    app = make_application(node).tasks.app
+
+    @app.task(shared=False)
+    def parent():
+        app.send_task("child", ["x" * 30_000])
+
+    with node.client() as admin:
+        admin.set_quota(os.environ["ZRAFT_PREFIX"], 20_000)
+    with pytest.raises(zraft.QuotaExceeded):
+        parent.apply().get()
+    app.backend.mark_as_done("a", "x" * 30_000)
+    with pytest.raises(zraft.ResultLost, match="quota"):
+        app.AsyncResult("a").get(SECONDS)
 
 
 @pytest.mark.long

@@ -14,8 +14,10 @@ from celery.app.backends import BACKEND_ALIASES
 from celery.app.defaults import DEFAULTS
 from celery.worker.consumer.mingle import Mingle
 from kombu.transport import TRANSPORT_ALIASES
+from kombu.utils.imports import symbol_by_name
 
 import zraft
+from zraft.integrations.celery.cluster import RejectWithoutRoom
 from zraft.integrations.celery.jobs import REPORT_TASK
 
 TRANSPORT_ALIASES["zraft"] = "zraft.integrations.celery.transport:Transport"
@@ -35,6 +37,8 @@ def _acknowledge_late(sender: Any, **_: object) -> None:
         for option in ("acks_late", "reject_on_worker_lost"):
             if getattr(task, option) is None:
                 setattr(task, option, True)
+        if task.acks_late and not issubclass(base := symbol_by_name(task.Request), RejectWithoutRoom):
+            task.Request = type(base.__name__, (RejectWithoutRoom, base), {})
 
 
 @shared_task(name=REPORT_TASK, bind=True)

@@ -10,8 +10,11 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from billiard.einfo import ExceptionWithTraceback
 from celery import current_app
 from celery.exceptions import Reject
+from celery.worker.request import Request
+from celery.worker.state import task_ready
 
 import zraft
 from zraft.integrations.connection import connect
@@ -22,8 +25,29 @@ OUTAGE = zraft.Unavailable, zraft.OutcomeUnknown
 RETRY_SECONDS = 1.0
 
 
-class NoRoom(Reject, zraft.QuotaExceeded):
-    """A full quota within a task. Unless the task catches this, Celery rejects its message."""
+class NoRoom(zraft.QuotaExceeded):
+    """The broker or the backend has met a full quota, as opposed to a task's own use of zraft."""
+
+
+def lacks_room(error: Any) -> bool:
+    error = error.exc if isinstance(error, ExceptionWithTraceback) else error
+    return isinstance(error.reason if isinstance(error, Reject) else error, NoRoom)  # `retry` wraps it
+
+
+class RejectWithoutRoom(Request):
+    """A base of the `Request` class of each task that is acknowledged late."""
+
+    def on_failure(self, exc_info: Any, *args: Any, **kwargs: Any) -> None:
+        if not lacks_room(exc_info.exception):
+            return super().on_failure(exc_info, *args, **kwargs)
+        task_ready(self)
+        self.reject(requeue=False)
+
+
+def can_be_requeued() -> bool:
+    """Return whether this code runs in a task that becomes a dead letter if it raises `NoRoom`."""
+    task = current_app.current_worker_task
+    return bool(task and not task.request.is_eager and RejectWithoutRoom in getattr(task.Request, "__bases__", ()))
 
 
 def open_namespace(url: str | None, options: Mapping[str, Any]) -> zraft.Client:
@@ -40,9 +64,7 @@ def patiently[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -
         try:
             return call(*args, **kwargs)
         except zraft.QuotaExceeded as error:
-            if current_app.current_worker_task is None:
-                raise
-            raise NoRoom(str(error)) from None
+            raise NoRoom(*error.args) from None
         except OUTAGE as error:
             if current_app.current_worker_task is None:
                 raise

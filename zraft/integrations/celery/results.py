@@ -3,34 +3,25 @@
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any
 
 from celery import states
 from celery.backends.base import KeyValueStoreBackend
-from celery.exceptions import Reject
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from kombu.exceptions import EncodeError
 
 import zraft
 from zraft import txn
+from zraft.integrations.celery import cluster
 from zraft.integrations.celery.cluster import OUTAGE, RETRY_SECONDS, NoRoom, log, open_namespace, patiently
 
 LEASES = 1024
 """Results that expire at about the same time share a lease. So there are about this many, and not one for each."""
 
 type Meta = dict[str, Any]
-
-
-@contextmanager
-def _dropped_if_full(task_id: str) -> Iterator[None]:
-    """In the worker's main process, the error would leave the message unacknowledged, or end the worker."""
-    try:
-        yield
-    except zraft.QuotaExceeded as error:
-        log.error("the result of task %s is lost: %s", task_id, error)
 
 
 class Backend(KeyValueStoreBackend):
@@ -61,7 +52,7 @@ class Backend(KeyValueStoreBackend):
     def set(self, key: bytes, value: str | bytes) -> None:
         try:
             patiently(self._write, {key: value})
-        except zraft.QuotaExceeded:
+        except NoRoom:
             raise
         except zraft.InvalidRequest as error:  # Celery stores this error instead
             raise EncodeError(f"cannot store the result: {error}") from None
@@ -87,20 +78,27 @@ class Backend(KeyValueStoreBackend):
     # ---- a full quota
 
     def store_result(self, task_id: str, result: object, state: str, *args: Any, **kwargs: Any) -> Any:
-        is_needed = state == states.SUCCESS and getattr(kwargs.get("request"), "chord", None)
-        with nullcontext() if is_needed else _dropped_if_full(task_id):
-            result = super().store_result(task_id, result, state, *args, **kwargs)
-        return result
+        try:
+            return super().store_result(task_id, result, state, *args, **kwargs)
+        except NoRoom as error:
+            is_awaited = state in states.READY_STATES and getattr(kwargs.get("request"), "chord", None)
+            if is_awaited and cluster.can_be_requeued():
+                raise
+            log.error("the result of task %s is lost: %s", task_id, error)
+            if state == states.SUCCESS:  # the error may still fit, and spares the caller its timeout
+                with suppress(NoRoom):
+                    super().store_result(task_id, zraft.ResultLost(str(error)), states.FAILURE)
+            return result
 
-    def mark_as_failure(self, task_id: str, exc: Any, *args: Any, **kwargs: Any) -> None:
-        """A task without room has not failed: its workflow goes on when an operator requeues it."""
-        cause = exc.reason if type(exc) is Reject else exc  # `retry` wraps it
-        if not isinstance(cause, NoRoom):
-            with _dropped_if_full(task_id):
+    def mark_as_failure(self, task_id: str, exc: BaseException, *args: Any, **kwargs: Any) -> None:
+        if not cluster.can_be_requeued():
+            with suppress(NoRoom):  # in the main process, it would leave the message unsettled, or end the worker
                 super().mark_as_failure(task_id, exc, *args, **kwargs)
+        elif not cluster.lacks_room(exc):  # that is no failure: the workflow goes on when an operator requeues the task
+            super().mark_as_failure(task_id, exc, *args, **kwargs)
 
     def mark_as_revoked(self, task_id: str, *args: Any, **kwargs: Any) -> None:
-        with _dropped_if_full(task_id):
+        with suppress(NoRoom):
             super().mark_as_revoked(task_id, *args, **kwargs)
 
     def chord_error_from_stack(self, callback: Any, exc: BaseException | None = None) -> Any:

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 from celery import Celery, chord, signals
 from celery.app.task import Context
-from celery.exceptions import Reject
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.utils.nodenames import worker_direct
 from kombu import Connection, Exchange, pools
@@ -280,15 +279,11 @@ def test_a_chord_whose_body_does_not_fit_goes_on_when_its_last_task_runs_again(n
     assert queue.purge() == 1
     request = Context(id=header[0].id, group=header.id, chord=app.signature("body"))
 
-    @app.task(shared=False)
-    def finish():
-        app.backend.mark_as_done(request.id, 1, request)
-
-    with monkeypatch.context() as patch:
+    monkeypatch.setattr(cluster, "can_be_requeued", lambda: True)
+    with monkeypatch.context() as patch, pytest.raises(cluster.NoRoom) as raised:
         patch.setattr(Queue, "put", Mock(side_effect=zraft.QuotaExceeded("full")))
-        rejected = finish.apply()
-    assert rejected.state == "REJECTED"
-    app.backend.mark_as_failure(request.id, Reject(cluster.NoRoom("full")), request=request)  # as the worker then does
+        app.backend.mark_as_done(request.id, 1, request)
+    app.backend.mark_as_failure(request.id, raised.value, request=request)  # as Celery then does
     assert queue.size() == 0
-    finish.apply(throw=True)
+    app.backend.mark_as_done(request.id, 1, request)
     assert queue.size() == 1

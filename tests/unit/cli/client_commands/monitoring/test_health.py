@@ -10,7 +10,6 @@ from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
 from tests.unit.diagnosis.survivor_reports import damaged, survivor
 from tests.wording import mentions
-from zraft.actors.consensus.stalls import NEEDED_TO_LEAD
 from zraft.errors import Unavailable
 from zraft.node.config.settings import ACTORS
 
@@ -257,7 +256,7 @@ def test_problems_that_do_not_affect_the_quorum_do_not_prevent_a_stop(three):
 @pytest.mark.parametrize("actor", ACTORS)
 def test_a_stall_prevents_a_stop_only_if_raft_needs_the_actor(three, actor):
     three.reports[2]["actors"] = {actor: {"stalled": True}}
-    assert (run("health").exit_code, can_stop("n2")) == (1, [actor in ("consensus", *NEEDED_TO_LEAD)])
+    assert (run("health").exit_code, can_stop("n2")) == (1, [actor not in ("json_gateway", "monitor")])
     three.reports[2].update(role="pre-candidate", leader=None)
     assert can_stop("n2") == [1], "the stall hides that the node is cut off"
 
