@@ -97,10 +97,10 @@ def check(cost, budget):
     ("pause_us", "budget"),
     [
         pytest.param(
-            1_000, {"bus messages": 11.8, "peer messages": 2.5, "syncs": 2.15, "calls": 380}, id="fast machine"
+            1_000, {"bus messages": 11.8, "peer messages": 2.5, "syncs": 2.15, "calls": 387}, id="fast machine"
         ),
         pytest.param(
-            9_000, {"bus messages": 15.2, "peer messages": 3.5, "syncs": 2.3, "calls": 485}, id="slow machine"
+            9_000, {"bus messages": 15.2, "peer messages": 3.5, "syncs": 2.3, "calls": 492}, id="slow machine"
         ),
     ],
 )

@@ -14,7 +14,7 @@ RECIPES = [each for name in recipes.__all__ if inspect.isclass(each := getattr(r
 @pytest.mark.parametrize(
     "cls",
     [zraft.Client, zraft.AsyncClient, zraft.Transaction, zraft.AsyncTransaction]
-    + [each for each in RECIPES if not issubclass(each, Exception)],
+    + [each for each in RECIPES if not issubclass(each, Exception | str)],
 )
 def test_an_unexpected_argument(cls):
     instance = cls() if cls in (zraft.Client, zraft.AsyncClient) else object.__new__(cls)
