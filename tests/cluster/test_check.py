@@ -60,9 +60,9 @@ def check(node, *options, prefix=()):
         paths = (folder, *folder.glob("n1*"), *folder.glob("n1/**/*"), *folder.glob("keys/*"))
         return {path: path.lstat().st_ctime_ns for path in paths}
 
-    before = files()
+    before = None if node.is_running else files()  # a running node creates and renames files
     done = run(node, "--check", *options, prefix=prefix)
-    assert node.is_running or files() == before
+    assert before is None or files() == before
     return done
 
 

@@ -255,10 +255,17 @@ def test_a_failed_purge_reports_its_progress(client, run, monkeypatch):
 def test_show_follows_one_job(client, run):
     queue = Queue(client, "app/jobs", max_attempts=1)
     done, dead = queue.put("1"), queue.put("\x1b[2J")
-    assert run("show", "app/jobs", done, credentials="reader").split()[5:] == [done, "waiting", "0", "-", "-"]
+    headings, row = (line.split("\t") for line in run("show", "app/jobs", done, credentials="reader").splitlines())
+    assert row[:6] == [done, "waiting", "0", "-", "-", "0"]
+    shown = dict(zip(headings, row, strict=True))
+    assert (shown["DUE"], shown["FINISHED"], shown["VALUE"]) == (shown["ADDED"], "-", "1")
+    assert shown["ADDED"].startswith(time.strftime("%Y-"))
     queue.work(lambda job: str(int(job.value) + 1), until_empty=True, keep_results=60)
     expected = {"id": done, "state": "done", "attempts": 1, "error": None, "result": "2"}
-    assert json.loads(run("json", "queues", "show", "app/jobs", done, command="-o")) == expected
+    found = json.loads(run("json", "queues", "show", "app/jobs", done, command="-o"))
+    added_at, finished_at = found.pop("added_at"), found.pop("finished_at")
+    assert found == expected | {"priority": 0, "value": None, "due_at": None}
+    assert (added_at, finished_at) == (pytest.approx(time.time(), abs=600),) * 2
     assert re.search(rf"{dead}\tdead\t1\t-\tValueError: invalid literal", run("show", "app/jobs", dead))
     assert "not in the queue 'app/other'" in run("show", "app/other", done, status=1)
     assert "finished or canceled" in run("cancel", "app/jobs", done, status=1)

@@ -70,7 +70,7 @@ def test_a_full_store_reports_it_and_its_queue_drains(make_cluster, tmp_path):
             client.set_many({f"other/{number}/{lease:x}": bytes(4000) for number in range(600)}, lease=lease)
             failed_at = time.time()
             assert item.give_back(delay=2.3)
-            assert queue.counts().delayed == 0, "with half of the reserve in use, the delay gets no lease"
+            assert queue.counts().delayed == 1, "the job has paid for its delay, although the reserve is in use"
             item = queue.take(20)
             assert time.time() >= failed_at + 2.3 and item.attempts == 3
             assert item.give_back()

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.compatibility import warehouse
-from tests.compatibility.released import CURRENT_CODE, Cluster, cli
+from tests.compatibility.released import CURRENT_CODE, Cluster
+from tests.unit.cli.programs import run_cli
 from zraft import Client
 
 only_the_directory = pytest.mark.parametrize("opened", ["data directory"], indirect=True)
@@ -20,6 +21,12 @@ class Opened(NamedTuple):
     """What was read before any test wrote."""
 
 
+def restore_archived(node, backup):
+    """The node's random port may be one that the backup names, and `restore` would then ask which members to use."""
+    done = run_cli("-c", node.config_path, "restore", backup, "--members", "config")
+    assert done.exit_code == 0, done.output
+
+
 @pytest.fixture(scope="module")
 def expected(folder):
     return json.loads((folder / "expected.json").read_text())
@@ -30,7 +37,7 @@ def opened(folder, request):
     """A current node with that data, and a current client."""
     with Cluster(CURRENT_CODE, 1) as cluster:
         if request.param == "backup":
-            cli(CURRENT_CODE, "-c", cluster.nodes["n1"].config_path, "restore", folder / "backup")
+            restore_archived(cluster.nodes["n1"], folder / "backup")
         else:
             shutil.copytree(folder / "n1", cluster.folder / "n1")
         cluster.start()

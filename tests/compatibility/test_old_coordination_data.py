@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
+from tests.compatibility.opened_archive import restore_archived
 from tests.compatibility.released import CURRENT_CODE, Cluster, cli, interpreter
-from tests.unit.cli.programs import run_cli
 
 PARTS = ("in-snapshot", "in-log")
 WRITES = (
@@ -46,7 +46,7 @@ def opened(stored, request):
     folder, expected = stored
     with Cluster(CURRENT_CODE, nodes=1) as cluster:
         if request.param == "backup":
-            assert run_cli("-c", cluster.nodes["n1"].config_path, "restore", folder / "backup").exit_code == 0
+            restore_archived(cluster.nodes["n1"], folder / "backup")
         else:
             shutil.copytree(folder / "killed", cluster.folder / "n1")
         cluster.start()

@@ -10,9 +10,9 @@ import pytest
 
 from tests.compatibility import shop
 from tests.compatibility.archives import extract
+from tests.compatibility.opened_archive import restore_archived
 from tests.compatibility.released import CURRENT_CODE, Cluster
 from tests.compatibility.shop_data import ARCHIVES, LARGE_VALUE_BYTES, PREFIXES, QUOTA_BYTES
-from tests.unit.cli.programs import run_cli
 from zraft import Client, PermissionDenied, QuotaExceeded
 from zraft.recipes import Queue, Replicated
 
@@ -44,7 +44,7 @@ def opened(folder: Path, request: pytest.FixtureRequest) -> Iterator[Opened]:
     with Cluster(CURRENT_CODE, 1, auth_dir=str(keys), json_role="read", quota_bytes=QUOTA_BYTES) as cluster:
         cluster.credentials = keys / "admin.key"
         if request.param == "backup":
-            assert run_cli("-c", cluster.nodes["n1"].config_path, "restore", folder / "backup").exit_code == 0
+            restore_archived(cluster.nodes["n1"], folder / "backup")
         else:
             shutil.copytree(folder / "n1", cluster.folder / "n1")
         cluster.start()
