@@ -7,6 +7,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import dramatiq
 import pytest
@@ -406,6 +407,22 @@ def test_results_share_leases_of_a_limited_size(app, monkeypatch):
     for number in range(12):
         app.results.store_result(app.square.message(number), number, 10**11)
     assert list(Counter(entry.lease for entry in app.results.client.range("")).values()) == [4, 4, 4]
+
+
+def test_a_later_result_does_not_share_a_lease_that_ends_before_its_ttl(app, monkeypatch):
+    for number, now in enumerate((0, 1, 1000)):
+        monkeypatch.setattr(adapter, "time", SimpleNamespace(time=lambda now=now: now))
+        app.results.store_result(app.square.message(number), number, 1_600_000)
+    assert sorted(Counter(entry.lease for entry in app.results.client.range("")).values()) == [1, 2]
+
+
+def test_a_message_that_is_claimed_while_its_consumer_closes_returns_to_the_queue(app):
+    consumer = app.broker.consume("default")
+    consumer.close()
+    consumer.thread.join(PATIENT_SECONDS)
+    app.square.send(2)
+    consumer._hand_over(app.queue.take(0))
+    assert (app.queue.counts().waiting, app.errors()) == (1, [])
 
 
 def test_a_result_ends_with_its_lease_and_later_ones_get_another(app):

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from queue import Empty
 from unittest.mock import Mock
 
@@ -138,6 +138,21 @@ def test_a_countdown_waits_in_the_cluster(node, app):
     assert Queue(node.client, "queues/celery").counts().delayed == 1
     app.send_task("overdue", eta=datetime.now(UTC) - timedelta(hours=1))
     assert Queue(node.client, "queues/celery").counts().waiting == 1
+
+
+@pytest.mark.parametrize("hours", [-5, 0, 9])
+def test_an_eta_counts_in_its_own_time_zone(hours):
+    eta = datetime.now(timezone(timedelta(hours=hours))) + timedelta(days=1)
+    assert jobs.take_delay({"headers": {"task": "later", "eta": eta.isoformat()}}) == pytest.approx(86400, abs=600)
+
+
+def test_two_deliveries_of_one_job_have_different_tags(node, app):
+    app.send_task("twice")
+    queue, tags = Queue(node.client, "queues/celery"), set()
+    for _ in range(2):
+        tags.add(jobs.unpack(queue, job := queue.take(timeout=0), max_attempts=5)["properties"]["delivery_tag"])
+        job.release()
+    assert len(tags) == 2
 
 
 @pytest.mark.parametrize("end", ["done", "reject"])

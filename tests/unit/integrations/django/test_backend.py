@@ -81,6 +81,7 @@ def test_a_unique_key_lasts_until_the_task_ends(site):
 def test_a_key_of_once_outlasts_the_task_and_its_result(site):
     once = site.tasks.echo.using(once="7", within=timedelta(days=10))
     first = once.enqueue()
+    assert site.tasks.echo_later.using(once="7", within=60).enqueue(1).id != first.id, "each function has its own keys"
     site.work()
     assert once.enqueue().status == "SUCCESSFUL"
     site.advance(2 * 86400)
