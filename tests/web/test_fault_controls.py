@@ -21,8 +21,8 @@ def test_kill_an_actor(view, page):
     expect(page.get_by_label("Events")).to_contain_text("applier")
 
 
-def test_stall_an_actor_and_heal_all(view, page):
-    row = view.actor("n3", "snapshot_writer")
+def test_stall_an_actor_and_heal_all(cluster, view, page):
+    row = view.actor(cluster.followers()[0].name, "snapshot_writer")  # a stall of the leader needs a confirmation
     layout = view.layout()
     view.choose(row.get_by_role("button"), "Stall")
     expect(row).to_contain_text("stalled")
