@@ -473,3 +473,129 @@ def test_state_and_snapshot_after_random_level_5_commands_are_pinned(driver, epo
     assert [text for text in texts if text not in repr(results)] == []
     assert {ResultCode.LEASE_UNKNOWN, ResultCode.LEASE_EXISTS} < {result[0] for result in results}
     assert hashes_of(driver, results) == hashes
+
+
+# ---- from feature level 6 on -------------------------------------------------------------------------------------
+
+OPEN, SHARED = 1, "shared"
+LEVEL_6_CACHED = [
+    *LEVEL_5_CACHED,
+    ([[CLAIM, b"q", [0, 1000, False]]], CLAIM_SHAPE),
+    ([[CLAIM, b"q", [0]]], GRANT_SHAPE),
+    ([[CLAIM, b"q", [0, 999, True]]], TTLS),
+    ([[CLAIM, b"q", [2**63, 1000, True]]], LEASES),
+    ([[CLAIM, b"q", [0, 1000, True, "p" * 81]]], "the process of a lease is a text of at most 80 bytes"),
+]
+
+
+def test_state_and_snapshot_after_level_6_rejections_are_pinned(driver):
+    driver.skip(level=6)
+    (send,) = clients_of(driver, "")
+    results = [send(SET, b"q/items/%d" % number, b"") for number in range(2)]
+    results += [send(TRANSACTION, [], [[CLAIM, b"q", [7, 1000, True]]], []) for _ in range(2)]
+    assert [result[0] for result in results] == [0, 0, 0, ResultCode.LEASE_EXISTS]
+    for operations, text in LEVEL_6_CACHED:
+        assert send(TRANSACTION, [], operations, []) == (2, text)
+    for options in ([0], [None], [True, True]):
+        text = f"opening or closing a session takes 0 arguments (none), not {len(options)}"
+        assert driver.raw(msgpack.packb([0, 0, 0, OPEN, *options])) == (2, text)
+    assert hashes_of(driver, results) == ["beb8f034eca7f14e", "40de43ff0653a7e7", "57f0e72892b07fae"]
+
+
+@pytest.mark.slow
+def test_the_order_of_a_level_6_session_is_pinned(driver):
+    """Commands and batches arrive with gaps and twice, in an ordered session and in an unordered one."""
+    driver.skip(level=6)
+    sessions = [driver.raw(msgpack.packb([0, 0, 0, OPEN, *options]))[1] for options in ([], [True], [False])]
+    results = []
+    for step in range(900):
+        rng = Random(step)
+        acknowledged = max(0, step // 6 - rng.randrange(9))
+        commands = [rng.choice([[SET, b"k", b"%d" % step], [DELETE, b"k"], [RENEW, [1]]]) for _ in range(3)]
+        command = rng.choice([commands[0], [BATCH, commands], [BATCH, [[SET, b"a", b""], [SET, b"b", b"%d" % step]]]])
+        number = acknowledged + 1 + rng.randrange(14)
+        results.append(driver.raw(msgpack.packb([sessions[step % 3], number, acknowledged, *command])))
+    deferred = {step % 3 for step, result in enumerate(results) if result[0] == ResultCode.TOO_MANY_UNANSWERED}
+    assert deferred == {0, 1}
+    assert hashes_of(driver, results) == ["0511f686e3c76932", "248b43206042f2da", "13dbde98ef306d70"]
+
+
+def test_a_level_6_session_with_large_results_is_pinned(driver):
+    """The oldest command runs, however large the results of later ones are."""
+    driver.skip(level=6)
+    _, session = driver.raw(msgpack.packb([0, 0, 0, OPEN, False]))
+    driver.set(session, 1, b"k", VALUE)
+    read = (TRANSACTION, [], [[3, b"k", None]], [])
+    codes = [driver.raw(msgpack.packb([session, number, 1, *read]))[0] for number in (3, 4, 5, 6, 7, 2)]
+    assert codes == [0, 0, 0, 0, ResultCode.TOO_MANY_UNANSWERED, 0]
+    assert hashes_of(driver, codes) == ["92acd8ccb43ac685", "6f57976da50bbe0a", "f18583f3ebc6b729"]
+
+
+def draw_job_operations(rng):
+    """Return a move of a job, whose keys have the form that a deposit requires."""
+    queue, number = rng.choice([b"a", b"a", b"a/dead", b"b", b"c"]), rng.randrange(5)
+    name = b"%016x-%08x" % (number, number) + rng.choice([b"", b"+1"])
+    item, claim = queue + b"/items/" + name, queue + b"/claims/" + name
+    record = b"%s/.errors/%08x-%016x" % (queue, number, number)
+    shared = [0, rng.choice([1_000, 1_100, 9_000, 70_000]), True, SHARED]
+    take = [CLAIM, queue, rng.choice([[0, rng.randint(1_000, 3_000), True, "host:7"], rng.choice(RANDOM_LEASES)])]
+    return rng.choice(
+        [
+            [[PUT, item, bytes(rng.randrange(90))]],
+            [[PUT, item, b"new"], take],
+            [take],
+            [[PUT, claim, b"delayed", shared], [PUT, record, bytes(rng.choice([30, 80, 81, 400]))]],
+            [[PUT, queue + b"/result/" + name, bytes(rng.randrange(90)), shared]],
+            [[DELETE_RANGE, key, key + b"\0"] for key in (item, claim, record)],
+            [[DELETE_RANGE, item, item + b"\0"], [DELETE_RANGE, claim, claim + b"\0"], take],
+        ]
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("epoch", "hashes"),
+    [
+        (0, ["e8904553860f5300", "876cc409520e6633", "567950d4350d650f"]),
+        (7_000_003, ["14cfd725c5afe74b", "7f3eac6482bde2cd", "ce7834267cf46228"]),
+    ],
+    ids=["no epoch", "epoch"],
+)
+def test_state_and_snapshot_after_random_level_6_commands_are_pinned(driver, epoch, hashes):
+    """Adds deposits, shared leases and claims that grant a lease, under quotas. The first jobs are from level 5."""
+    driver.machine.start_epoch(epoch)
+    driver.skip(level=5)
+    driver.machine.set_quota(23_000)
+    clients, results = clients_of(driver, "", "app"), []
+    for number in range(1, 1501):
+        rng = Random(number)
+        send = clients[number % 2]
+        if number == 101:
+            driver.skip(level=6)
+        elif number == 1101:
+            driver.machine.set_quota(9_000)
+        elif number % 23 == 0:
+            results.append(change_quota(driver, rng.choice([b"a", b"b"]), rng.choice([None, 2_500, 9_000])))
+        elif number % 7 == 0:
+            results.append(send(*Draw(rng, 0, driver.machine.revision).command()))
+        else:
+            results.append(send(TRANSACTION, [], draw_job_operations(rng), []))
+        driver.time_ms += 97
+    texts = ("permission denied", "the prefix 'a' is", "the store is", "b'a/items/", "b'a/dead/items/")
+    assert [text for text in texts if text not in repr(results)] == []
+    assert hashes_of(driver, results) == hashes
+
+
+@pytest.mark.slow
+def test_the_leases_that_level_6_shares_are_pinned(driver):
+    """One slot gets more keys than three leases hold. Then each owner uses slots of every size."""
+    driver.skip(level=6)
+    clients, results = clients_of(driver, "", "app"), []
+    for first in range(0, 4_000, 50):
+        puts = [[PUT, b"a%d" % number, b"", [0, 60_000, True, SHARED]] for number in range(first, first + 50)]
+        results.append(clients[0](TRANSACTION, [], puts, []))
+    for number, ttl_ms in enumerate([*(1_000 << power for power in range(33)), 9 * 10**12] * 4):
+        put = [PUT, b"b%d" % number, b"", [0, ttl_ms, True, SHARED]]
+        results.append(clients[number // 68](TRANSACTION, [], [put], []))
+    assert {result[0] for result in results} == {0}
+    assert hashes_of(driver, results) == ["935d95ba36dd3048", "dbdcff911cd64345", "9822e6453dbe1d9b"]
