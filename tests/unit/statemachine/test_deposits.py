@@ -110,6 +110,67 @@ def test_a_prepaid_claim_lets_nothing_else_into_the_reserve():
     assert admin.machine.lease_count == 0
 
 
+def claimed_in_a_full_quota(limited, count=1):
+    admin = Admin(6)
+    for number in range(count):
+        admin.do(Op.SET, item(number), b"")
+        admin.do(*transaction(Put(b"a/q/claims/" + name(number), b"", 0)))
+    admin.limit(b"a/", count * JOB_BYTES) if limited == "prefix" else admin.machine.set_quota(count * JOB_BYTES)
+    return admin
+
+
+def acknowledge(number, *writes):
+    return transaction(Delete(*one(item(number))), Delete(*one(b"a/q/claims/" + name(number))), *writes)
+
+
+def successor(number, size):
+    return Put(b"a/r/items/%016x-fedc3210" % number, bytes(size))
+
+
+CLAIM_BYTES = 256 + len(b"a/q/claims/" + name(0))
+
+
+@pytest.mark.parametrize("limited", ["prefix", "store"])
+def test_a_successor_may_be_larger_by_the_size_of_a_claim(limited):
+    admin = claimed_in_a_full_quota(limited)
+    assert is_rejected(admin.do(*acknowledge(0, successor(0, CLAIM_BYTES + 1))))
+    assert admin.do(*acknowledge(0, successor(0, CLAIM_BYTES)))[0] == OK
+
+
+@pytest.mark.parametrize("limited", ["prefix", "store"])
+def test_errors_and_results_leave_the_reserve_alone(limited):
+    admin = claimed_in_a_full_quota(limited)
+    assert is_rejected(admin.do(*acknowledge(0, Put(item(9, b"+001"), b""), Put(record(0), bytes(81)))))
+    assert is_rejected(admin.do(*acknowledge(0, Put(b"a/result", bytes(JOB_BYTES - 256 - 7)))))
+
+
+@pytest.mark.parametrize("limited", ["prefix", "store"])
+def test_successors_end_with_the_reserve(limited, monkeypatch):
+    monkeypatch.setattr(quota, "reserve_bytes", lambda _: 1000)
+    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 1000)
+    admin = claimed_in_a_full_quota(limited, 6)
+    results = [admin.do(*acknowledge(number, successor(number, 250))) for number in range(6)]
+    assert list(map(is_rejected, results)) == [False] * 4 + [True] * 2
+
+
+def test_the_claims_of_one_application_leave_the_shares_of_others_free(monkeypatch):
+    monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 20_000)
+    admin = Admin(6)
+    a, b = (Application(admin, each) for each in "ab")
+    for number in range(50):
+        a.do(Op.SET, item(number), b"")
+    admin.machine.set_quota(admin.machine.store_bytes)
+    for lease in range(1, 51):
+        assert a.do(*transaction(Claim(b"a/q", Grant(lease, 9000, True))))[0] == OK
+    assert admin.machine.contents.reserve_used > 20_000
+
+    def lock(user, lease):
+        return user.do(*transaction(Put(user.prefix + b"lock/%x" % lease, b"", Grant(lease, 9000))))
+
+    assert is_rejected(lock(a, 100))
+    assert [lock(b, lease)[0] == OK for lease in range(101, 107)] == [True] * 4 + [False] * 2
+
+
 def test_keys_without_a_job_pay_for_themselves_and_a_claim_then_takes_the_reserve():
     admin = Admin(6)
     admin.limit(b"a/", 3 * JOB_BYTES)
@@ -180,7 +241,7 @@ def ends_of(admin):
     return {key: lease.expires_ms for at, lease in store.leases.by_id.items() for key in store.leases.keys_of(at).keys}
 
 
-@pytest.mark.parametrize("ttl_ms", [1000, 1023, 1024, 60_000, 86_400_000, 9_000_000_000_000])
+@pytest.mark.parametrize("ttl_ms", [1000, 1023, 1024, 60_000, 86_400_000, 8_000_000_000_000])
 def test_shared_leases_are_few_never_early_and_at_most_a_sixteenth_late(ttl_ms):
     admin, due = Admin(6), {}
     for number in range(200):
@@ -190,7 +251,17 @@ def test_shared_leases_are_few_never_early_and_at_most_a_sixteenth_late(ttl_ms):
     ends = ends_of(admin)
     assert ends[b"k0"] == due[b"k0"]
     assert all(0 <= ends[key] - due[key] <= max(512, ttl_ms / 16) for key in due)
-    assert admin.machine.lease_count <= 6 or ttl_ms == grants.MAX_TTL_MS
+    assert admin.machine.lease_count <= 6
+    admin.reload()
+
+
+def test_the_longest_ttl_shares_leases_too():
+    admin = Admin(6)
+    for number in range(200):
+        admin.time_ms += 3
+        assert admin.do(*transaction(Put(b"k%d" % number, b"", shared(grants.MAX_TTL_MS))))[0] == OK
+    assert admin.machine.lease_count == 2
+    assert min(ends_of(admin).values()) > grants.MAX_TTL_MS * 0.93
     admin.reload()
 
 

@@ -539,6 +539,7 @@ def draw_job_operations(rng):
     record = b"%s/.errors/%08x-%016x" % (queue, number, number)
     shared = [0, rng.choice([1_000, 1_100, 9_000, 70_000]), True, SHARED]
     take = [CLAIM, queue, rng.choice([[0, rng.randint(1_000, 3_000), True, "host:7"], rng.choice(RANDOM_LEASES)])]
+    finish = [[DELETE_RANGE, key, key + b"\0"] for key in (item, claim, record)]
     return rng.choice(
         [
             [[PUT, item, bytes(rng.randrange(90))]],
@@ -546,7 +547,8 @@ def draw_job_operations(rng):
             [take],
             [[PUT, claim, b"delayed", shared], [PUT, record, bytes(rng.choice([30, 80, 81, 400]))]],
             [[PUT, queue + b"/result/" + name, bytes(rng.randrange(90)), shared]],
-            [[DELETE_RANGE, key, key + b"\0"] for key in (item, claim, record)],
+            finish,
+            [*finish, [PUT, b"%s/items/%016x-%08x" % (queue, 9, rng.randrange(9)), bytes(rng.randrange(400))]],
             [[DELETE_RANGE, item, item + b"\0"], [DELETE_RANGE, claim, claim + b"\0"], take],
         ]
     )
@@ -556,8 +558,8 @@ def draw_job_operations(rng):
 @pytest.mark.parametrize(
     ("epoch", "hashes"),
     [
-        (0, ["e8904553860f5300", "876cc409520e6633", "567950d4350d650f"]),
-        (7_000_003, ["14cfd725c5afe74b", "7f3eac6482bde2cd", "ce7834267cf46228"]),
+        (0, ["c563195f9861e82b", "4a2f6b85ee715577", "fc6ef46f139319e0"]),
+        (7_000_003, ["e053845d169be4d6", "2e28d1f1bb96d9b4", "0990998370bde11c"]),
     ],
     ids=["no epoch", "epoch"],
 )
@@ -598,4 +600,17 @@ def test_the_leases_that_level_6_shares_are_pinned(driver):
         put = [PUT, b"b%d" % number, b"", [0, ttl_ms, True, SHARED]]
         results.append(clients[number // 68](TRANSACTION, [], [put], []))
     assert {result[0] for result in results} == {0}
-    assert hashes_of(driver, results) == ["935d95ba36dd3048", "dbdcff911cd64345", "9822e6453dbe1d9b"]
+    assert hashes_of(driver, results) == ["caa3731ef5ccd581", "dbdcff911cd64345", "c61c39529bca06c2"]
+
+
+@pytest.mark.slow
+def test_the_reserve_beside_the_exempt_leases_of_level_6_is_pinned(driver):
+    """An owner's claims exceed its share. The reserve counts only that share, so others get the next quarter."""
+    driver.skip(level=6)
+    admin, app = clients_of(driver, "", "app")
+    results = [app(SET, b"a/items/%016x-00000000" % number, b"") for number in range(2_000)]
+    driver.machine.set_quota(driver.machine.store_bytes)
+    results += [app(TRANSACTION, [], [[CLAIM, b"a", [0, 9_000, True]]], []) for _ in range(2_000)]
+    results += [admin(GRANT, 0, 9_000, True) for _ in range(1_400)]
+    assert [result[0] for result in results] == [0] * 5_365 + [2] * 35
+    assert hashes_of(driver, results) == ["5abc77559ebfc880", "b69df5521c102943", "5e8534353d7604c5"]
