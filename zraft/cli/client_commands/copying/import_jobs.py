@@ -20,7 +20,7 @@ from zraft.cli.client_commands.copying.import_plan import ImportPlan, KeyTally, 
 from zraft.cli.shared.program import note
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, PermissionDenied
-from zraft.protocol.key_layout import DEAD, ITEMS, RECORDS, claim_of, queue_of
+from zraft.protocol.key_layout import DEAD, ITEMS, RECORDS, claim_of, queue_of, random_half
 from zraft.protocol.limits import MAX_LIST, MAX_RESPONSE_BYTES
 from zraft.recipes.queue import records
 from zraft.recipes.queue.layout import Layout, position_of
@@ -78,7 +78,7 @@ def _moved(client: Client, plan: ImportPlan, stored: dict[bytes, _StoredQueue]) 
         layout, (jobs, revision) = Layout(queue), stored[queue.removesuffix(DEAD)]
         for job in _jobs_in(layout, entries):
             # A file may have a job twice. Its first key, which an interrupted import has written, is then no move.
-            others = (other for other in jobs.get(_random_half(job), ()) if other.key not in payload_hashes)
+            others = (other for other in jobs.get(random_half(job.key), ()) if other.key not in payload_hashes)
             if any(is_same(job, other, revision) for other in others):
                 moved.update((job.key, claim_of(queue, job.key), layout.record_key(job.id)))
                 tally.add(job.key)
@@ -114,7 +114,7 @@ def _read_queues(client: Client, names: Iterable[bytes]) -> Iterator[tuple[bytes
             jobs: defaultdict[bytes, list[_Job]] = defaultdict(list)
             for layout in (Layout(name), Layout(name + DEAD)):
                 for job in _jobs_in(layout, [*found[layout.items], *found[layout.records]]):
-                    jobs[_random_half(job)].append(job)
+                    jobs[random_half(job.key)].append(job)
             if jobs:
                 yield name, _StoredQueue(jobs, result.revision)
 
@@ -128,7 +128,3 @@ def _jobs_in(layout: Layout, entries: Sequence[KeyValue]) -> Iterator[_Job]:
             position = position_of(key.removeprefix(layout.items))
             has_first_name = key == layout.items + position
             yield _Job(key, position, ids.get(position, position), has_first_name or position in ids)
-
-
-def _random_half(job: _Job) -> bytes:
-    return job.position.partition(b"-")[2]
