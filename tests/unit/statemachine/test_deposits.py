@@ -145,12 +145,44 @@ def test_errors_and_results_leave_the_reserve_alone(limited):
 
 
 @pytest.mark.parametrize("limited", ["prefix", "store"])
-def test_successors_end_with_the_reserve(limited, monkeypatch):
-    monkeypatch.setattr(quota, "reserve_bytes", lambda _: 1000)
-    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 1000)
-    admin = claimed_in_a_full_quota(limited, 6)
-    results = [admin.do(*acknowledge(number, successor(number, 250))) for number in range(6)]
-    assert list(map(is_rejected, results)) == [False] * 4 + [True] * 2
+def test_successors_leave_half_of_the_reserve_to_locks(limited, monkeypatch):
+    monkeypatch.setattr(quota, "reserve_bytes", lambda _: 3000)
+    monkeypatch.setattr(quota, "prefix_reserve_bytes", lambda *_: 3000)
+    admin = claimed_in_a_full_quota(limited, 8)
+    results = [admin.do(*acknowledge(number, successor(number, 250))) for number in range(8)]
+    assert list(map(is_rejected, results)) == [False] * 6 + [True] * 2
+    assert admin.do(*transaction(Put(b"a/lock/7", b"", Grant(7, 9000))))[0] == OK
+
+
+def lock(user, lease):
+    return user.do(*transaction(Put(user.prefix + b"lock/%x" % lease, b"", Grant(lease, 9000))))
+
+
+def test_an_owner_is_not_charged_for_its_prepaid_claims():
+    admin = Admin(6)
+    a = Application(admin, "a")
+    a.do(Op.SET, item(0), b"")
+    admin.machine.set_quota(admin.machine.store_bytes)
+    admin.do(Op.GRANT, 99, 9000)  # an owner's charge is capped at the total use
+    a.do(*transaction(Claim(b"a/q", Grant(7, 9000, True))))
+    assert a.do(*acknowledge(0, successor(0, 1)))[0] == OK
+    assert admin.machine.contents.reserve_used_by("a") == 1
+
+
+def test_owners_beyond_their_shares_cannot_take_more(monkeypatch):
+    """Once other data is deleted, the charges of two owners cover the same bytes."""
+    monkeypatch.setattr(quota, "MIN_RESERVE_BYTES", 20_000)
+    admin = Admin(6)
+    owners = [Application(admin, each) for each in "ab"]
+    admin.do(Op.SET, b"filler", bytes(100_000))  # the owners' limits on leases follow the quota
+    admin.do(Op.SET, b"other", bytes(20_000))
+    for owner, number in product(owners, range(25)):
+        owner.do(Op.SET, item(number, queue=owner.prefix + b"q"), b"")
+    admin.machine.set_quota(admin.machine.store_bytes)
+    for owner, _ in product(owners, range(25)):
+        assert owner.do(*transaction(Claim(owner.prefix + b"q", Grant(0, 9000, True))))[0] == OK
+    admin.do(Op.DELETE, b"other")
+    assert is_rejected(lock(owners[0], 1000))
 
 
 def test_the_claims_of_one_application_leave_the_shares_of_others_free(monkeypatch):
@@ -163,10 +195,6 @@ def test_the_claims_of_one_application_leave_the_shares_of_others_free(monkeypat
     for lease in range(1, 51):
         assert a.do(*transaction(Claim(b"a/q", Grant(lease, 9000, True))))[0] == OK
     assert admin.machine.contents.reserve_used > 20_000
-
-    def lock(user, lease):
-        return user.do(*transaction(Put(user.prefix + b"lock/%x" % lease, b"", Grant(lease, 9000))))
-
     assert is_rejected(lock(a, 100))
     assert [lock(b, lease)[0] == OK for lease in range(101, 107)] == [True] * 4 + [False] * 2
 

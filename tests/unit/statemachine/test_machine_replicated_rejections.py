@@ -558,8 +558,8 @@ def draw_job_operations(rng):
 @pytest.mark.parametrize(
     ("epoch", "hashes"),
     [
-        (0, ["c563195f9861e82b", "4a2f6b85ee715577", "fc6ef46f139319e0"]),
-        (7_000_003, ["e053845d169be4d6", "2e28d1f1bb96d9b4", "0990998370bde11c"]),
+        (0, ["aa71a07300cd81c4", "4a2f6b85ee715577", "9486da9fbacb1e5b"]),
+        (7_000_003, ["a13366df523d6487", "2e28d1f1bb96d9b4", "5a3b9ca56a7a49ee"]),
     ],
     ids=["no epoch", "epoch"],
 )
@@ -612,5 +612,5 @@ def test_the_reserve_beside_the_exempt_leases_of_level_6_is_pinned(driver):
     driver.machine.set_quota(driver.machine.store_bytes)
     results += [app(TRANSACTION, [], [[CLAIM, b"a", [0, 9_000, True]]], []) for _ in range(2_000)]
     results += [admin(GRANT, 0, 9_000, True) for _ in range(1_400)]
-    assert [result[0] for result in results] == [0] * 5_365 + [2] * 35
-    assert hashes_of(driver, results) == ["5abc77559ebfc880", "b69df5521c102943", "5e8534353d7604c5"]
+    assert [result[0] for result in results] == [0] * 5_364 + [2] * 36
+    assert hashes_of(driver, results) == ["be0ca0313bca135d", "4bbef96ec201512f", "28f18abd3026ca47"]
