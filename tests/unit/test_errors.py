@@ -1,7 +1,5 @@
 """Where the public exceptions are defined, and what `Closed` does to retry loops and cleanups."""
 
-import pickle
-
 import pytest
 
 import zraft
@@ -29,20 +27,6 @@ def test_every_public_exception_is_a_zraft_error_from_one_module():
 def test_every_public_exception_is_importable_from_zraft():
     defined = {kind for kind in exceptions_among(vars(errors).values()) if not issubclass(kind, NODE_ERRORS)}
     assert exported_by(zraft) == defined | exported_by(txn, recipes, testing)
-
-
-@pytest.mark.parametrize(
-    ("module", "names"),
-    [
-        ("zraft.recipes.queue.admin", "JobFailed JobNotFound"),
-        ("zraft.recipes.replicated.errors", "Diverged ReplicaFailed ResultLost VersionMismatch"),
-        ("zraft.local.cluster", "NodeNotFound NotInTime"),
-    ],
-)
-def test_pickles_from_earlier_releases_load(module, names):
-    for name in names.split():
-        error = pickle.loads(f"c{module}\n{name}\n(Vtext\ntR.".encode())
-        assert type(error) is getattr(errors, name) and error.args == ("text",)
 
 
 @in_virtual_time

@@ -3,8 +3,6 @@
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from zraft.errors import JobFailed, JobNotFound  # noqa: F401 - pickles from before 0.16.0 name this module
-
 
 @dataclass(frozen=True, slots=True)
 class QueueCounts:
