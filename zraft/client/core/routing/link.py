@@ -193,8 +193,8 @@ class Link(Attempts):
         self._patience.on_delay(self._delay_since(call.sent_at + WATCH_SECONDS, now), now)
 
     def on_feed_response(self, call: Call, now: float) -> None:
-        """Expect the next response as if the feed had just been sent."""
-        call.sent_at = now
+        """Expect the next response as if the feed had just been sent, and had never been interrupted."""
+        call.sent_at, call.reconnects = now, 0
         self.watches[call.request_id] = self.watches.pop(call.request_id)  # the oldest comes first
         if call.earlier:  # they would keep their links from becoming the home for as long as the feed lasts
             call.withdraw_earlier()

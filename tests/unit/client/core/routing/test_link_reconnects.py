@@ -10,9 +10,12 @@ from zraft.client import requests
 from zraft.client.core.routing.failover import SILENT_LEADER_SECONDS
 from zraft.client.core.routing.link import REPEATED_BYTES_A_SECOND, TRANSFER_SECONDS, Link
 from zraft.client.core.routing.route import MEMBER_RECONNECT_SECONDS
+from zraft.client.watch import WatchReader, select
 from zraft.errors import OutcomeUnknown
 from zraft.flow.tcp_progress import Progress
 from zraft.protocol.kinds import RequestKind
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.wire.clients import ResponseStatus, pack_partial
 
 DETECTION_SECONDS = 0.4  # until a ping has timed out
 
@@ -102,6 +105,21 @@ def test_a_call_gets_twice_the_time_after_each_interruption():
     for factor in (1, 2, 4, 8):
         assert 0 < seconds_until_reconnected(script) - factor * TRANSFER_SECONDS < factor + DETECTION_SECONDS
         script.sign_of_life(A)  # a small response overtakes the large one
+
+
+def test_a_feed_that_has_worked_again_gets_no_more_time_at_the_next_freeze():
+    script = frozen(A)
+    reader = WatchReader(select("k", False, WatchDetails()), 9, lambda: None)
+    script.core.streams.add(reader.subscription)
+    script.response(script.next_attempt(), ResponseStatus.PARTIAL, pack_partial(9, ok([], 9)))
+    for _ in range(3):
+        assert seconds_until_reconnected(script) < 5
+        for attempt in script.retries + script.sent(after=0.1):
+            script.response(attempt, body=ok(None, 9) if attempt.kind == RequestKind.READ else b"[]")
+        script.response(script.next_attempt(), ResponseStatus.PARTIAL, pack_partial(9, ok([], 9)))
+        script.sent()
+        for endpoint, request_id in script.held:
+            script.answer_endpoints(endpoint, request_id)
 
 
 def test_a_call_that_cannot_be_repeated_keeps_its_connection():
