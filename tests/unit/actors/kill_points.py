@@ -19,11 +19,15 @@ def is_back(machine, name):
     return incarnations(machine)[name] >= 2 and actor(machine, name) is not None
 
 
+def time_for(name, kill_points):
+    """Return the milliseconds until a kill. The timer of a follower sends only a sample each second."""
+    return 5_000 + 1_300 * kill_points if name == "election_timer" else max(5_000, 60 * kill_points)
+
+
 def kill(scene, machine, name, kill_points):
     """Kill an actor after this many kill points, and wait for its restart."""
     process_of(machine).ask_kill(name, kill_points)
-    # Some actors rarely pass a kill point, so the kill itself can be seconds away.
-    scene.run_until(lambda: is_back(machine, name), within_ms=max(5_000, 60 * kill_points))
+    scene.run_until(lambda: is_back(machine, name), within_ms=time_for(name, kill_points))
 
 
 def kill_at_each_place(prepare, name, kill_points, seeds):

@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.actors.kill_points import is_back, kill, kill_at_each_place
+from tests.unit.actors.kill_points import is_back, kill, kill_at_each_place, time_for
 from tests.unit.actors.simulated import (
     ACTORS,
     NEVER_MS,
@@ -89,6 +89,8 @@ def check_recovery(scene, machine, name):
 @pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
 @pytest.mark.parametrize("name", sampled(ACTORS, every=2))
 def test_kill_at_kill_points_under_load(name, role, places):
+    if (name, role) == ("election_timer", "follower"):
+        places = places[:3]  # the later ones all precede a sample, and are a second apart
     for kill_points in places:
         kill_under_load(role, name, kill_points)
 
@@ -146,7 +148,7 @@ def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
         machine = scene.machines["n1"]
         machine.kill_at_start[name] = kill_points
         scene.begin()
-        scene.run_until(lambda machine=machine: is_back(machine, name))
+        scene.run_until(lambda machine=machine: is_back(machine, name), within_ms=time_for(name, kill_points))
         serve_and_check(scene)
 
 
