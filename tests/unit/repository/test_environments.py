@@ -97,12 +97,15 @@ def test_only_plain_pytest_skips_and_only_for_another_package(tmp_path, module, 
     assert outcome in plain_pytest(*options, "--confcutdir", tmp_path, tmp_path, **variables)[1]
 
 
+PINNED = "tests/unit/statemachine/test_machine_replicated_rejections.py"
+
+
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("selection", [[], ["-k", "mypy"], ["-m", "thorough"], ["tests/unit/raft/test_raft_guards.py"]])
+@pytest.mark.parametrize("selection", [[], ["-k", "level_2"], ["-m", "thorough"], [PINNED]])
 def test_plain_pytest_runs_thorough_tests_only_if_they_are_selected(selection):
-    options = "-p", "pytest_timeout", "--collect-only", "-o", "testpaths=tests/unit/raft/test_raft_guards.py"
+    options = "-p", "pytest_timeout", "--collect-only", "-o", f"testpaths={PINNED}"
     status, output = plain_pytest(*options, *selection)
-    assert status == 0 and ("test_mypy_rejects" in output) == bool(selection)
+    assert status == 0 and ("random_level_2_commands" in output) == bool(selection)
 
 
 def test_the_default_tier_imports_no_file_without_a_test_of_its_own():
