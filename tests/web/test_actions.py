@@ -5,6 +5,7 @@ import secrets
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import NamedTuple
+from urllib.parse import quote
 
 import pytest
 from playwright.sync_api import Locator, expect
@@ -30,7 +31,7 @@ class Scene:
         page.on("request", lambda request: request.method == "POST" and self.posts.append(request.url))
 
     def open_key(self, key, *clicks):
-        self.page.goto(f"{self.console.url}#/data/keys?key={key}")
+        self.page.goto(f"{self.console.url}#/data/keys?key={quote(key)}")
         for name in clicks:
             button(self.page, name).click()
 
