@@ -91,6 +91,9 @@ class ClientSession:
             self._next, self._overtaking = 0, set()
         return not 0 < self._next < number
 
+    def waits_for(self, number: int) -> bool:
+        return 0 < self._next <= number and number not in self._overtaking
+
     def on_sent(self, number: int) -> None:
         if number == self._next:
             self._next += 1

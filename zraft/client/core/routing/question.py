@@ -18,6 +18,7 @@ from collections.abc import Container
 
 from zraft.client.core.calls.call import Call
 from zraft.client.core.routing.link import PING_AFTER_SECONDS, REPEATED_BYTES_A_SECOND, WATCH_SECONDS, Link
+from zraft.protocol.codec import Op
 
 # Once a later request has a response, an attempt is overdue after this delay, plus an allowance for its size. The delay
 # doubles with each retry, in case the node is only slow. Retries after a rejection or a lost link do not double it,
@@ -71,12 +72,14 @@ def _overdue(link: Link, before_id: int, now: float, within_seconds: float = 0.0
     are_queued = now + within_seconds - link.question.advanced_at < REPEAT_AFTER_SECONDS
     calls = link.watches.values() if are_queued else link.calls()
     # A silence does not count towards the delay, because a large response may be in transit.
-    at = min(now, link.heard_at + PING_AFTER_SECONDS) + within_seconds - link.patience_seconds
-    return [call for call in calls if call.request_id < before_id and _is_overdue(call, at)]
+    at = min(now, link.heard_at + PING_AFTER_SECONDS) + within_seconds
+    return [call for call in calls if call.request_id < before_id and _is_overdue(call, at, link.patience_seconds)]
 
 
-def _is_overdue(call: Call, now: float) -> bool:
+def _is_overdue(call: Call, now: float, patience_seconds: float) -> bool:
     """Return whether the latest attempt is old enough to be retried if the node does not hold it."""
+    if not (call.request.op == Op.RENEW and call.session and call.session.waits_for(call.number)):
+        now -= patience_seconds  # except for a renewal that holds up writes, whose loss no deferral reveals
     if call.request.kind.is_watch:
         return now - call.sent_at >= WATCH_SECONDS + REPEAT_AFTER_SECONDS
     # A pinned call is retried when its frontend restarts. That goes unnoticed if the node had never responded.

@@ -2,12 +2,13 @@
 
 import pytest
 
-from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, B, Script, ok
+from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, A, B, Script, ok
 from tests.wording import facts
 from zraft import txn
 from zraft.client import operations, requests
 from zraft.client.core.calls.session import MIN_WINDOW
 from zraft.client.core.leases.renewals import renew
+from zraft.client.core.routing.patience import MAX_PATIENCE_SECONDS
 from zraft.client.txn import transaction
 from zraft.errors import InvalidRequest
 from zraft.flow.limits import MAX_REQUEST_BYTES
@@ -80,6 +81,19 @@ def test_a_write_behind_a_queued_renewal_is_sent_again_only_after_its_response(s
     assert script.sent(after=0.06) == []
     script.response(renewal, body=ok((10_000,), 1))
     assert numbers(script.sent()) == [3]
+
+
+@pytest.mark.parametrize("holds_up_a_write", [False, True])
+def test_a_lost_renewal_is_retried_without_patience_only_if_it_holds_up_a_write(script, holds_up_a_write):
+    script.core._route.target._patience.on_delay(MAX_PATIENCE_SECONDS, script.now)
+    script.submit(renew(31), timeout=10), script.set(timeout=10) if holds_up_a_write else script.get()
+    renewal, other = script.sent()
+    script.response(other, body=deferred(renewal.number) if holds_up_a_write else ok(None, 1))
+    began = script.now
+    while not (retries := script.sent(after=0.1)):
+        script.sign_of_life(A)
+    assert retries[0].number == renewal.number
+    assert (script.now - began < 1.5) == holds_up_a_write
 
 
 def test_abandoned_numbers_are_filled_so_that_all_retries_take_one_round_trip(script):
