@@ -94,7 +94,7 @@ def test_writes_recover(trigger, is_forwarded):
     for machine in scene.machines.values():
         machine.disk.bytes_per_second = DISK_BYTES_PER_SECOND
     first_index = scene.raft.log.last_index
-    assert scene.offer(WRITE, WRITES_PER_SECOND, 2_000) > 0.8
+    assert scene.offer(WRITE, WRITES_PER_SECOND, 3_000) == 1  # the slower disks cause pauses for about two seconds
     trigger(scene)
     scene.check_recovery(WRITE, WRITES_PER_SECOND)
     assert scene.raft.log.last_index - first_index < 1.15 * scene.offered
