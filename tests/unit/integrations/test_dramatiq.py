@@ -343,8 +343,21 @@ def test_a_backlog_that_fills_its_quota_drains(app, caplog):
     assert sorted(app.starts) == [0, 0, 1] and app.errors() == [] and "a result is lost" in caplog.text
 
 
+@pytest.fixture
+def no_reserve(monkeypatch):
+    """A successor gets no room from the reserve, as when half of that is used."""
+    monkeypatch.setattr("zraft.statemachine.quota._successor_allowance", lambda *_: 0)
+
+
+def test_a_callback_that_is_slightly_larger_fits_at_a_full_quota(app):
+    app.square.send_with_options(args=[2], on_success="callback")
+    app.fill_quota()
+    app.drain()
+    assert app.starts == [2, -2] and app.errors() == []
+
+
 @pytest.mark.parametrize("max_retries, runs", [(2, 3), (20, 5)])
-def test_max_retries_and_max_attempts_apply_at_a_full_quota(app, max_retries, runs):
+def test_max_retries_and_max_attempts_apply_at_a_full_quota(app, no_reserve, max_retries, runs):
     app.square.send_with_options(args=[1, 1000], max_retries=max_retries)
     app.fill_quota()
     app.drain()
@@ -371,7 +384,7 @@ def test_an_actor_keeps_its_message_when_its_own_send_exceeds_the_quota(app):
     assert app.starts == [1] and app.errors() == []
 
 
-def test_a_message_whose_successor_never_fits_becomes_a_dead_letter(app):
+def test_a_message_whose_successor_never_fits_becomes_a_dead_letter(app, no_reserve):
     app.square.send_with_options(args=[2], on_success="callback")
     app.fill_quota()
     app.drain()
