@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.cluster import eventually
 from tests.cluster.recorded_load import RecordedLoad
+from zraft import Client
 from zraft.diagnosis import ClusterView, diagnose
 from zraft.testing import Cluster
 
@@ -53,6 +54,24 @@ def test_no_second_log_writer_starts_beside_a_stalled_one(make_cluster):
     assert "log_writer" in cluster.run("zraft-chaos", "faults").stdout
     cluster.run("zraft-chaos", "heal")
     eventually("the kill takes effect", lambda: log_writer()["incarnation"] == 2)
+
+
+def test_a_clean_stop_waits_until_a_busy_log_writer_has_stored_the_commit_hint(cluster):
+    leader = cluster.leader()
+    follower = next(node for node in cluster.nodes.values() if node is not leader)
+    with cluster.client() as client, Client(follower.endpoint, 60) as reader:
+        for color in ("red", "green"):  # the second hint is not due yet when the stall begins
+            client.set("color", color)
+            while reader.get_text("color", stale=True) != color:
+                pass
+    cluster.stall_actor(follower, "log_writer", 0.3)
+    assert follower.stop() == 0
+    for node in cluster.nodes.values():
+        if node.is_running:
+            node.kill()
+    follower.start()
+    with Client(follower.endpoint, 60) as reader:
+        assert reader.get_text("color", stale=True) == "green"
 
 
 def test_a_paused_process_is_not_stalled(make_cluster):

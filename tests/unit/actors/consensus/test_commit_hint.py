@@ -103,7 +103,7 @@ def test_the_hint_is_saved_lazily_and_at_a_stop():
     scene.sync()
     scene.taken()
     scene.say("supervisor", HandOver())
-    assert scene.taken() == [("log_writer", SaveCommit(LogPosition(3, 1))), ("supervisor", HandedOver())]
+    assert scene.taken() == [("log_writer", SaveCommit(LogPosition(3, 1))), ("log_writer", HandedOver())]
 
 
 def test_the_hint_names_only_an_entry_that_is_committed_and_on_the_disk():

@@ -130,10 +130,12 @@ def test_a_transfer_to_self_or_an_unknown_node_completes_immediately(scene, targ
 
 def test_a_leader_transfers_leadership_before_shutdown(scene):
     scene.say("supervisor", HandOver())
-    assert HandedOver not in [type(message) for message in scene.context.taken_for("applier")]
+    assert HandedOver not in [type(message) for message in scene.context.taken_for("log_writer")]
     assert scene.context.taken_for("supervisor") == []
     assert any(type(message) is TimeoutNow for _, message in scene.to_peers())
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
+    assert type(scene.context.taken_for("log_writer")[-1]) is HandedOver
+    scene.say("log_writer", HandedOver())
     assert type(scene.context.taken_for("applier")[-1]) is HandedOver
 
 
@@ -171,14 +173,14 @@ def test_shutdown_proceeds_if_the_transfer_times_out(scene):
     for _ in range(40):
         scene.peers_say(("n2", HeartbeatResponse(1, 0)), ("n3", HeartbeatResponse(1, 0)))
         scene.tick()
-    assert HandedOver in [type(message) for message in scene.context.taken_for("applier")]
+    assert HandedOver in [type(message) for message in scene.context.taken_for("log_writer")]
 
 
 def test_a_follower_or_single_node_shuts_down_without_a_transfer():
     for scene in (ConsensusHarness(), ConsensusHarness(size=1).lead()):
         scene.taken()
         scene.say("supervisor", HandOver())
-        assert scene.context.taken_for("supervisor") == [HandedOver()]
+        assert type(scene.context.taken_for("log_writer")[-1]) is HandedOver
 
 
 def test_the_entry_that_raises_a_stored_level_is_flagged_in_the_log_and_precedes_every_request():

@@ -90,9 +90,11 @@ def test_every_phase_responds_to_a_term_request(any_phase):
     assert [(token, status) for token, status, _ in any_phase.responses()] == [(TOKEN, OK)]
 
 
-def test_every_phase_lets_the_node_stop(any_phase):
-    any_phase.say("supervisor", HandOver())
-    assert [type(message) for message in any_phase.context.taken_for("supervisor")] == [HandedOver]
+@pytest.mark.parametrize(("sender", "request_to_stop"), [("supervisor", HandOver()), ("log_writer", HandedOver())])
+def test_every_phase_lets_the_node_stop(any_phase, sender, request_to_stop):
+    any_phase.say(sender, request_to_stop)
+    next_actor = "supervisor" if any_phase.actor.raft is None else "log_writer" if sender == "supervisor" else "applier"
+    assert [type(message) for message in any_phase.context.taken_for(next_actor)] == [HandedOver]
 
 
 @pytest.mark.parametrize("is_default", [False, True])
