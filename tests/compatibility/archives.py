@@ -6,10 +6,10 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.compatibility.released import PREVIOUS, WITHOUT_ARCHIVES, releases_since, unpack_released_code
+from tests.compatibility.released import LATEST, WITHOUT_ARCHIVES, releases_since, unpack_released_code
 
 
-def archives_since(first: str, name: str, last: str = PREVIOUS) -> dict[str, Path]:
+def archives_since(first: str, name: str, last: str = LATEST) -> dict[str, Path]:
     """Return the path of an archive for each release from `first` to `last` that has its own."""
     omitted = WITHOUT_ARCHIVES.union(releases_since(last)[1:])
     versions = [version for version in releases_since(first) if version not in omitted]

@@ -84,6 +84,15 @@ def deposit(client: Client, name: str) -> None:
         account.call.deposit(100)
 
 
+def deposit_until_quiet(client: Client, name: str) -> None:
+    """Wait for the checksum, and keep the replica open. From 0.17.0 on, closing it replaces the log by a checkpoint."""
+    account = open_account(client, name)
+    first = client.get(f"{name}/live/checksum")
+    account.call.deposit(100)
+    while client.get(f"{name}/live/checksum") == first:
+        time.sleep(0.01)
+
+
 def deposit_until_marked(client: Client, name: str) -> None:
     """Keep the log busy until a probe has been answered."""
     account = open_account(client, name)

@@ -66,7 +66,8 @@ def write(cluster: Cluster) -> dict[str, Any]:
         old(f"bank.fill_queue(client, {QUEUES[0]!r})")
         old(f"client.snapshot({cluster.endpoints[0]!r})")
         old(f"bank.fill_queue(client, {QUEUES[1]!r})")
-        old("bank.deposit(client, 'closed'), bank.deposit(client, 'recovered')")
+        for name in ("closed", "recovered"):
+            assert old(f"run_and_die(lambda: bank.deposit_until_quiet(client, {name!r}))") == 0
         assert old("bank.balance(client, 'recovered', bank.AccountWithFee, recover=True)") == 99
         expected = {
             "contents": old("import_module('warehouse').contents(client)"),

@@ -99,8 +99,7 @@ def start_job(client: Client, name: str) -> tuple[Queue, Thread]:
 
 def drain(client: Client, name: str) -> dict[str, list[object]]:
     """End all claims and delays, and finish every job. Return the id, attempts and error of each by its value."""
-    for lease in {claim.lease for claim in client.range(f"{name}/claims/")}:
-        client.revoke_lease(lease)
+    client.delete_prefix(f"{name}/claims/")  # from 0.17.0 on, the delays of other queues share their leases
     items: list[Item] = []
     open_queue(client, name).work(items.append, until_empty=True, grace=TIMEOUT_SECONDS)
     jobs = {item.value.decode(): [item.id, item.attempts, item.error] for item in items}

@@ -46,9 +46,7 @@ def test_queue_items_keep_their_states_and_attempts(opened, expected, name):
     queue = Queue(client, name)
     assert drain(queue) == [(b"waiting retry", 2), (b"waiting", 1)]
 
-    for *_, lease, _ in expected["items"][name]:
-        if lease:  # as if the claim or the delay had expired
-            succeed("-e", cluster.endpoints[0], "lease", "revoke", str(lease))
+    client.delete_prefix(f"{name}/claims/")  # as if the leases had expired, which the other queue may share
     assert sorted(drain(queue)) == [(b"claimed", 2), (b"delayed", 1), (b"delayed retry", 2)]
 
     succeed("-e", cluster.endpoints[0], "queues", "requeue", "--all", name)

@@ -48,7 +48,7 @@ def test_an_export_keeps_all_that(cluster, folder, expected):
         check_rate_limit(client)
 
 
-def test_exported_keys_expire_when_they_would_have(cluster, folder):
+def test_exported_keys_expire_when_they_would_have(cluster, folder, request):
     records = map(json.loads, (folder / "export.jsonl").read_text().splitlines())
     exported = {record["key"].encode(): record["expires_at"] for record in records if "lease" in record}
     with cluster.client(15.0) as client:
@@ -56,5 +56,5 @@ def test_exported_keys_expire_when_they_would_have(cluster, folder):
         cli(CURRENT_CODE, "-e", ",".join(cluster.endpoints), "import", folder / "export.jsonl")
         ends = {lease.id: time.time() + lease.left for lease in client.leases()}
         imported = {entry.key: ends[entry.lease] for entry in client.range("clinic/") if entry.lease}
-    assert len(exported) == 6
+    assert len(exported) == (6 if request.node.callspec.params["folder"] == "0.16.0" else 7)  # a key for the period
     assert imported == pytest.approx(exported, abs=60)

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.released import CURRENT_CODE, PREVIOUS, RELEASES, WITHOUT_ARCHIVES
+from tests.compatibility.released import CURRENT_CODE, LATEST, RELEASES, WITHOUT_ARCHIVES
 
 pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
@@ -23,4 +23,4 @@ def selected():
 def test_the_data_of_each_release_is_opened(selected):
     for version in RELEASES.keys() - WITHOUT_ARCHIVES:
         assert re.search(UNVERSIONED_DATA.get(version, rf"test_old_shop_data\.py::.*{version}"), selected), version
-    assert f"test_salvage.py::test_a_killed_node_of_a_release[{PREVIOUS}]" in selected
+    assert f"test_salvage.py::test_a_killed_node_of_a_release[{LATEST}]" in selected
